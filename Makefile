@@ -1,4 +1,4 @@
-# Everything that one does with the project, from a fresh clone with Python 3.11 and make. `make help` lists it.
+# All project tasks. They work in a fresh clone with Python 3.11 and make. `make help` lists them.
 
 TOPOLOGY ?=
 MODE ?=
@@ -9,39 +9,39 @@ PYTHON ?= $(shell command -v python3.11 || command -v python3)
 
 VENV := .venv
 BIN := $(VENV)/bin
-# What was installed when; made anew when the list of dependencies changes.
+# Stamp files of the installations. They are rebuilt when the dependencies change.
 RUN := $(VENV)/.installed-run
 DEV := $(VENV)/.installed-dev
 BENCH := $(VENV)/.installed-bench
 # Type checkers and editors ignore `__path__`, so they find the packages through these links. Python does not use them.
 LINKS := mufakat_server/common mufakat_server/raft mufakat_server/services
 
-# Of others' packages we install the files whose hashes are in the lock files, and build none: a build would fetch tools
-# that nobody has locked. What builds our own package is locked, so that this step needs no network.
+# Third-party packages are installed only as wheels with locked hashes, because a source build would download unlocked
+# tools. The build tools for our own packages are locked, so that step needs no network.
 INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 INSTALL_LOCKED := $(INSTALL) --only-binary :all: --require-hashes --requirement
 INSTALL_OURS := $(INSTALL) --no-index --no-deps --no-build-isolation --editable clients/python --editable .
-NOT_INSTALLED := { echo "This could not be installed. The lock files name packages for Python 3.11 to 3.14; say" \
-	"PYTHON=/path/to/it after a 'make clean' if $(PYTHON) is another one."; exit 1; }
+NOT_INSTALLED := { echo "The installation failed. The lock files cover Python 3.11 to 3.14; set" \
+	"PYTHON=/path/to/it after a 'make clean' if $(PYTHON) is another version."; exit 1; }
 
-# The same files for a build of the image that cannot reach PyPI, for the Pythons of Debian 12 and 13. Once fetched, they
-# follow the lock file.
+# The locked wheels for an image build without access to PyPI, for the Python versions of Debian 12 and 13. Once they
+# exist, they are updated when the lock file changes.
 WHEELS := docker/wheels/pip.conf
 DOWNLOAD := $(BIN)/python -m pip download --quiet --disable-pip-version-check --dest docker/wheels --python-version
 
-# Both files are for every system and every Python from the oldest on. Versions that still fit stay as they are.
+# The lock files cover every platform and every supported Python. Versions that still fit are not upgraded.
 COMPILE := $(BIN)/uv pip compile --quiet --no-config --universal --python-version 3.11 --fork-strategy fewest \
 	--generate-hashes --only-binary :all: --custom-compile-command 'make lock'
 BUILD_REQUIRES := import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["build-system"]["requires"], sep="\n")
 
-# All that starts nodes runs on one worker (tests/conftest.py). A test that hangs ends its worker; another one would only
-# begin it again.
+# All tests that start nodes run on one worker (tests/conftest.py). A hanging test ends its worker. The worker is not
+# restarted, because it would run the same test again.
 PYTEST := $(BIN)/python -m pytest --numprocesses auto --max-worker-restart 0 --dist loadgroup --no-loadscope-reorder
 
-# Every warning is an error. A page that was read before would not warn again, so all are read anew.
+# Every warning is an error. Sphinx does not repeat the warnings of cached pages, so the cache is not used.
 SITE := $(BIN)/sphinx-build --quiet --fail-on-warning --fresh-env --conf-dir docs --doctree-dir build/doctrees
 
-# Nodes and commands that are started again and again would compile all of their source each time.
+# Without bytecode files, every start of a node or command would compile all source files again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
@@ -54,44 +54,44 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: chaos-library chaos-operator chaos-upgrade soak-disk
 .PHONY: base-image lock clean
 
-help:  ## this list
+help:  ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' Makefile
 
 up: $(RUN) $(wildcard $(WHEELS))  ## start a cluster: TOPOLOGY=separated|combined MODE=docker|local PORT_OFFSET=n
 	@$(BIN)/mufakat up $(if $(TOPOLOGY),--topology $(TOPOLOGY)) $(if $(MODE),--mode $(MODE)) \
 		$(if $(PORT_OFFSET),--port-offset $(PORT_OFFSET))
 
-down: $(RUN)  ## stop it; what it stored is kept
+down: $(RUN)  ## stop the cluster and keep its data
 	@$(BIN)/mufakat down
 
-status: $(RUN)  ## show the nodes and who leads
+status: $(RUN)  ## show the nodes and the leaders
 	@$(BIN)/mufakat status
 
-logs: $(RUN)  ## show the nodes' logs and follow them: NODE=node1 for one
+logs: $(RUN)  ## follow the logs of all nodes, or of one: NODE=node1
 	@$(BIN)/mufakat logs --follow $(NODE)
 
-kill-leader: $(RUN)  ## kill the leader of GROUP=lock|queue|cache, show who leads next
+kill-leader: $(RUN)  ## kill the leader of GROUP=lock|queue|cache and show the new leader
 	@$(BIN)/mufakat kill-leader --group $(GROUP)
 
-scale: $(RUN)  ## add nodes to GROUP=lock|queue|cache, or remove added ones, until it has N=3 to 9
+scale: $(RUN)  ## resize GROUP=lock|queue|cache to N=3 to 9 nodes; removes only added nodes
 	@$(BIN)/mufakat scale --group $(GROUP) $(or $(N),3)
 
-dev: $(DEV)  ## one node with all services on port 8001, reloading when a file changes
+dev: $(DEV)  ## run one node with all services on port 8001, and reload when a file changes
 	@MUFAKAT_NODE_ID=node1 MUFAKAT_GROUPS=lock,queue,cache MUFAKAT_CLUSTER=node1=127.0.0.1:8001 \
 		MUFAKAT_REDIS_PORT=6380 MUFAKAT_DATA_DIR=$${MUFAKAT_HOME:-.mufakat}/dev $(BIN)/adev runserver --root . --port 8001 \
 		--app-factory create_app services/app.py
 
-test: $(DEV)  ## run the tests: each promise once, in under five minutes on two processors
+test: $(DEV)  ## run the main tests (under five minutes on two processors)
 	@$(PYTEST) -m "not long and not docker"
 
-test-all: test  ## then all others: long campaigns, and what needs a Docker engine
+test-all: test  ## run all tests, including the long tests and the Docker tests
 	@$(PYTEST) -m "long and not docker"
 	@$(MAKE) --no-print-directory test-docker
 
-test-deployment: $(DEV)  ## run the pods of docker/kubernetes on network namespaces, and cut zones off (as root)
+test-deployment: $(DEV)  ## run the pods of docker/kubernetes on network namespaces, and partition zones (as root)
 	$(BIN)/python -m pytest tests/deployment/test_manifests.py tests/deployment/*_pods.py
 
-test-docker: $(DEV)  ## run the tests that need a Docker engine; starts one where it can (as root on Debian)
+test-docker: $(DEV)  ## run the tests that need a Docker engine; starts one if possible (as root on Debian)
 	@docker/with-engine.sh tests/docker/run.sh
 
 lint: $(DEV) | $(LINKS)  ## check the style and the types
@@ -99,27 +99,27 @@ lint: $(DEV) | $(LINKS)  ## check the style and the types
 	$(BIN)/mypy mufakat_server docker/monitoring clients/python/mufakat clients/python/mufakat_cli \
 		clients/python/examples/jobs bench
 
-docs: $(DEV)  ## make the site of the docs in build/site, and what of the pages comes from the code
+docs: $(DEV)  ## update the generated parts of the docs and build the site in build/site
 	@$(BIN)/python -m docs.tables --write
 	@$(BIN)/python -m docs.images.draw
 	@$(SITE) . build/site
-	@echo "The site is made: open build/site/index.html."
+	@echo "The site is built: open build/site/index.html."
 
-demo: $(DEV)  ## watch a cluster at work while its leader is killed; draws docs/images/failover.png
+demo: $(DEV)  ## show a cluster under load while its leader is killed; draws docs/images/failover.png
 	@$(BIN)/python -m bench.demo --picture docs/images/failover.png
 
-screenshots: $(DEV)  ## take the pictures of the page and the dashboards anew, with Chromium and Prometheus
+screenshots: $(DEV)  ## update the screenshots of the web page and the dashboards (needs Chromium and Prometheus)
 	@$(BIN)/python -m docs.images.screenshots
 	@$(BIN)/python -m docs.images.dashboards
 
-monitoring: $(RUN)  ## watch the cluster that is up, with the Prometheus of this machine: PORT=n
+monitoring: $(RUN)  ## monitor the running cluster with the locally installed Prometheus: PORT=n
 	@$(BIN)/python -m docker.monitoring.local $(if $(PORT),--port $(PORT))
 
-dashboards: $(RUN)  ## make the dashboards for Grafana from docker/monitoring/boards.py, and the alerts for Kubernetes
+dashboards: $(RUN)  ## generate the Grafana dashboards from docker/monitoring/boards.py, and the Kubernetes alerts
 	@$(BIN)/python -m docker.monitoring.grafana
 	@$(BIN)/python -m docker.monitoring.kubernetes
 
-dashboard-pictures: $(DEV)  ## draw the dashboards in build/dashboards, from what `make monitoring` sees: PORT=n MINUTES=n
+dashboard-pictures: $(DEV)  ## draw the dashboards in build/dashboards from the data of `make monitoring`: PORT=n MINUTES=n
 	@$(BIN)/python -m docker.monitoring.pictures $(if $(PORT),--port $(PORT)) $(if $(MINUTES),--minutes $(MINUTES))
 
 sim: $(DEV)  ## run the deterministic simulator: SEEDS=n SEED=first
@@ -131,113 +131,113 @@ sim-selftest: $(DEV)  ## plant known bugs and count the seeds until each is caug
 sim-shell: $(DEV)  ## run whole nodes in a simulated world: SEEDS=n SEED=first
 	@$(BIN)/python -m tests.simulation --coverage --seeds $(or $(SEEDS),200) $(if $(SEED),--seed $(SEED))
 
-sim-shell-selftest: $(DEV)  ## plant bugs of what surrounds the core and count the seeds until each is caught
+sim-shell-selftest: $(DEV)  ## plant bugs outside the Raft core and count the seeds until each is caught
 	@$(BIN)/python -m tests.simulation --selftest
 
-fuzz-stream: $(DEV)  ## send a node anything over the stream: FRAMES=n SEED=n
+fuzz-stream: $(DEV)  ## send random frames to a node's stream: FRAMES=n SEED=n
 	@$(BIN)/python -m tests.services.stream.frames --frames $(or $(FRAMES),20000) $(if $(SEED),--seed $(SEED))
 
-fuzz-http: $(DEV)  ## ten minutes of requests that are made up from /openapi.json: SECONDS=n SEED=n
+fuzz-http: $(DEV)  ## send requests generated from /openapi.json for ten minutes: SECONDS=n SEED=n
 	@$(BIN)/python -m tests.services.openapi.run --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
 
-bench-first-minutes: $(RUN)  ## how long a stranger needs: clone, make up, the page, the first lock
+bench-first-minutes: $(RUN)  ## time a new user's first steps: clone, make up, the web page, the first lock
 	@$(BIN)/python -m bench.first_minutes
 
-bench: $(DEV)  ## all scenarios, in under ten minutes: ONLY=one of them SECONDS=of each measurement
+bench: $(DEV)  ## run all scenarios (under ten minutes): ONLY=scenario SECONDS=per measurement
 	@$(BIN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS))
 
-bench-compare: $(DEV)  ## this checkout beside an earlier one, in pairs: BASE=commit ONLY=a piece of work
+bench-compare: $(DEV)  ## compare this checkout with an earlier commit, in paired runs: BASE=commit ONLY=workload
 	@$(BIN)/python -m bench.compare $(or $(BASE),HEAD~1) $(if $(ONLY),--only "$(ONLY)")
 
-bench-peers: $(DEV)  ## beside etcd, NATS, Redis and RabbitMQ, in about ten minutes: ONLY="NATS 2.15" SECONDS=of each turn
+bench-peers: $(DEV)  ## compare with etcd, NATS, Redis and RabbitMQ (about ten minutes): ONLY="NATS 2.15" SECONDS=per run
 	@$(BIN)/python -m bench.peers $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS))
 
-bench-redis: $(DEV)  ## `redis-benchmark` at a node of ours and at Redis, in turns: SECONDS=of each turn
+bench-redis: $(DEV)  ## run `redis-benchmark` alternately against a node and Redis: SECONDS=per run
 	@$(BIN)/python -m bench.redis_benchmark $(if $(SECONDS),--seconds $(SECONDS))
 
-bench-report: $(DEV)  ## write the figures of docs/performance.md and draw its pictures, from what was measured last
+bench-report: $(DEV)  ## update the tables and charts of docs/performance.md from the latest results
 	@$(BIN)/python -m bench.report
 
-bench-locust: $(BENCH)  ## a web page on port 8089 from which users are sent to a cluster: ADDRESS=http://a.node:8001
+bench-locust: $(BENCH)  ## start Locust's web page on port 8089 to generate load: ADDRESS=http://a.node:8001
 	@$(BIN)/locust --locustfile bench/locustfile.py --web-host 127.0.0.1 $(if $(ADDRESS),--host $(ADDRESS))
 
-bench-failover: $(DEV)  ## how long writes stop when the leader is killed, frozen or stopped
+bench-failover: $(DEV)  ## measure write downtime when the leader is killed, frozen or stopped
 	$(BIN)/python -m bench.faults.failover
 
-bench-calls: $(DEV)  ## calls of Python functions that a request costs the nodes: BASE=commit to compare with
+bench-calls: $(DEV)  ## count the nodes' Python function calls per request: BASE=commit to compare with
 	@$(BIN)/python -m bench.calls $(BASE)
 
-bench-stream-beside: $(DEV)  ## what a busy stream does to others, how soon messages arrive, what an idle one takes
+bench-stream-beside: $(DEV)  ## measure a busy stream's effect on other clients, delivery latency, and the cost of idle streams
 	@$(BIN)/python -m bench.costs.streams
 
-bench-large-values: $(DEV)  ## how long a lock takes beside clients that put large values into the cache
+bench-large-values: $(DEV)  ## measure lock latency while other clients write large cache values
 	@$(BIN)/python -m bench.large_values
 
-bench-library: $(DEV)  ## what the library for Python costs: its calls beside the same by hand, idle clients, held locks
+bench-library: $(DEV)  ## measure the Python library's overhead: calls, idle clients, held locks
 	@$(BIN)/python -m bench.costs.library
 
-bench-idle: $(DEV)  ## processor time and memory of nodes that nobody asks anything
+bench-idle: $(DEV)  ## measure CPU time and memory of idle nodes
 	@$(BIN)/python -m bench.costs.idle
 
-bench-memory: $(DEV)  ## bytes that a lock, a queued message and a cache key cost
+bench-memory: $(DEV)  ## measure the bytes per lock, queued message and cache key
 	$(BIN)/python -m bench.costs.memory
 
-bench-recovery: $(DEV)  ## seconds to come back from a log of 200,000 entries
+bench-recovery: $(DEV)  ## measure the time to recover from a log of 200,000 entries
 	$(BIN)/python -m bench.costs.recovery
 
-bench-restart: $(DEV)  ## seconds without service when all nodes with a million messages are killed and started again
+bench-restart: $(DEV)  ## measure downtime when all nodes are killed and restarted with a million messages
 	$(BIN)/python -m bench.costs.restart
 
-bench-bounds: $(DEV)  ## what could keep a node from its work, in four minutes: the next five targets and bench-restart
+bench-bounds: $(DEV)  ## measure work that could block a node (four minutes): the next five targets and bench-restart
 	@status=0; for each in entries scripts rounds schedules crowd restart; do \
 		$(MAKE) --no-print-directory bench-$$each || status=1; echo; done; exit $$status
 
-bench-scripts: $(DEV)  ## processor time of the most expensive Redis scripts
+bench-scripts: $(DEV)  ## measure CPU time of the most expensive Redis scripts
 	@$(BIN)/python -m bench.costs.scripts
 
-bench-schedules: $(DEV)  ## how late messages are whose 100,000 schedules are due in one minute
+bench-schedules: $(DEV)  ## measure message delay when 100,000 schedules are due in one minute
 	@$(BIN)/python -m bench.costs.schedules
 
-bench-entries: $(DEV)  ## processor time of the most expensive log entry of each command: ONLY=text
+bench-entries: $(DEV)  ## measure CPU time of the most expensive log entry of each command: ONLY=text
 	@$(BIN)/python -m bench.costs.entries $(if $(ONLY),--only "$(ONLY)")
 
-bench-rounds: $(DEV)  ## the longest time for which a crowd of requests keeps a node from everything else: ONLY=text
+bench-rounds: $(DEV)  ## measure the longest event loop stall under many concurrent requests: ONLY=text
 	@$(BIN)/python -m bench.costs.loop_stall $(if $(ONLY),--only "$(ONLY)")
 
-bench-crowd: $(DEV)  ## what others notice while 9,900 readers are granted a lock
+bench-crowd: $(DEV)  ## measure the effect on other clients while 9,900 readers are granted a lock
 	@$(BIN)/python -m bench.costs.many_readers
 
-bench-snapshot: $(DEV)  ## largest stall of the event loop while a million messages are snapshotted
+bench-snapshot: $(DEV)  ## measure the longest event loop stall during a snapshot of a million messages
 	$(BIN)/python -m bench.costs.snapshot_stall
 
-bench-network: $(DEV)  ## what slow networks and disks do to writes and elections (as root, with Debian's vde-wirefilter)
+bench-network: $(DEV)  ## measure writes and elections on slow networks and disks (as root, with Debian's vde-wirefilter)
 	@$(BIN)/python -m bench.faults.network $(if $(SECONDS),--seconds $(SECONDS))
 
-bench-thin-line: $(DEV)  ## what a follower behind a thin line costs its leader, and how often entries are sent to it
+bench-thin-line: $(DEV)  ## measure the leader's cost for a follower on a slow link, and how often entries are resent
 	@$(BIN)/python -m bench.faults.slow_link
 
-bench-cache: $(DEV)  ## writes of what other nodes hold, fills, a frozen holder
+bench-cache: $(DEV)  ## measure writes to lines that other nodes hold, fills, and the effect of a frozen holder
 	$(BIN)/python -m bench.costs.cache
 
-bench-hit-ratio: $(DEV)  ## hits of a bounded node on a Zipf trace, beside an ideal LRU
+bench-hit-ratio: $(DEV)  ## compare the hit ratio of a bounded node with an ideal LRU on a Zipf trace
 	$(BIN)/python -m bench.costs.hit_ratio
 
-chaos-library: $(DEV)  ## two minutes of faults under twenty programs that use the library: SECONDS=n SEED=n (partitions as root)
+chaos-library: $(DEV)  ## inject faults for two minutes while twenty programs use the library: SECONDS=n SEED=n (partitions as root)
 	$(BIN)/python -m tests.chaos.library --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))
 
-chaos-operator: $(DEV)  ## ten minutes of random commands on a local cluster while clients write: SECONDS=n SEED=n
+chaos-operator: $(DEV)  ## run random commands on a local cluster for ten minutes while clients write: SECONDS=n SEED=n
 	@$(BIN)/python -m tests.chaos.operator --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
 
-chaos-upgrade: $(DEV)  ## three routine restarts of every node under programs of all kinds, which are not to notice: ROUNDS=n SEED=n
+chaos-upgrade: $(DEV)  ## restart every node three times and check that no client program is affected: ROUNDS=n SEED=n
 	@$(BIN)/python -m tests.chaos.upgrade --rounds $(or $(ROUNDS),3) $(if $(SEED),--seed $(SEED))
 
-soak-disk: $(DEV)  ## three minutes of writes on 64 MiB disks, one of which is filled on purpose (as root)
+soak-disk: $(DEV)  ## write for three minutes to 64 MiB disks, and fill one of them on purpose (as root)
 	$(BIN)/python -m bench.faults.soak_disk
 
-base-image: $(WHEELS)  ## what the image is built from where neither its base nor PyPI can be reached from Docker
+base-image: $(WHEELS)  ## prepare a base image and wheels for builds where Docker reaches neither the base image nor PyPI
 	@docker/base-image.sh
 
-lock: $(DEV)  ## make the lock files follow pyproject.toml: UPGRADE=all or a package takes what is newest
+lock: $(DEV)  ## update the lock files from pyproject.toml; UPGRADE=all or UPGRADE=package also upgrades
 	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --extra dev --output-file requirements/dev.txt \
 		$(if $(UPGRADE),$(if $(filter all,$(UPGRADE)),--upgrade,--upgrade-package $(UPGRADE)))
 	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --constraint requirements/dev.txt \
@@ -245,28 +245,28 @@ lock: $(DEV)  ## make the lock files follow pyproject.toml: UPGRADE=all or a pac
 	@$(COMPILE) pyproject.toml --extra bench --constraint requirements/dev.txt --no-annotate \
 		--output-file requirements/bench.txt $(if $(UPGRADE),--upgrade)
 
-clean:  ## delete what was installed; the data of a cluster stays
+clean:  ## delete the installed packages and keep the cluster's data
 	rm -rf $(VENV) $(LINKS) *.egg-info
 
 $(LINKS):
 	@ln -s ../$(@F) $@
 
 $(BIN)/python:
-	@test -n "$(PYTHON)" || { echo "No python3 was found. Install Python 3.11 or newer, or say PYTHON=/path/to/it."; exit 1; }
+	@test -n "$(PYTHON)" || { echo "No python3 was found. Install Python 3.11 or newer, or set PYTHON=/path/to/it."; exit 1; }
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-		{ echo "$(PYTHON) is older than Python 3.11. Install a newer one, or say PYTHON=/path/to/it."; exit 1; }
-	@echo "Making $(VENV) with $(PYTHON)."
+		{ echo "$(PYTHON) is older than Python 3.11. Install a newer one, or set PYTHON=/path/to/it."; exit 1; }
+	@echo "Creating $(VENV) with $(PYTHON)."
 	@$(PYTHON) -m venv $(VENV) || { rm -rf $(VENV); \
 		echo "$(PYTHON) cannot make a virtual environment. On Debian: apt-get install python3-venv."; exit 1; }
 
 $(RUN): pyproject.toml clients/python/pyproject.toml requirements/run.txt | $(BIN)/python
-	@echo "Installing what the nodes need."
+	@echo "Installing the runtime dependencies."
 	@$(INSTALL_LOCKED) requirements/run.txt || $(NOT_INSTALLED)
 	@$(INSTALL_OURS)
 	@touch $@
 
 $(DEV): pyproject.toml clients/python/pyproject.toml requirements/dev.txt | $(BIN)/python
-	@echo "Installing what the nodes and the tests need."
+	@echo "Installing the runtime and test dependencies."
 	@$(INSTALL_LOCKED) requirements/dev.txt || $(NOT_INSTALLED)
 	@$(INSTALL_OURS)
 	@touch $(RUN) $@

@@ -1,11 +1,11 @@
-# One image for every node; which node a container is, its environment says.
+# All nodes use this image. Environment variables configure each container.
 #
-# The base image is an argument, so that the image can also be built where the usual one cannot be fetched. It must
-# be Debian or alike and have Python 3.11 or newer with venv:
+# The base image is an argument, for hosts that cannot pull the default image. It must be Debian or similar, and have
+# Python 3.11 or newer with venv:
 #     docker build -f docker/Dockerfile --build-arg MUFAKAT_BASE_IMAGE=my-debian -t mufakat:local .
 ARG MUFAKAT_BASE_IMAGE=python:3.13-slim
 
-# This stage installs. Only /opt/mufakat leaves it: neither pip, nor the sources, nor any configuration of pip.
+# Build stage. Only /opt/mufakat is copied to the final image, without pip, its configuration or the sources.
 FROM ${MUFAKAT_BASE_IMAGE} AS build
 
 ENV PIP_CONFIG_FILE=/src/docker/wheels/pip.conf PIP_NO_CACHE_DIR=1 PIP_DISABLE_PIP_VERSION_CHECK=1 \
@@ -13,9 +13,9 @@ ENV PIP_CONFIG_FILE=/src/docker/wheels/pip.conf PIP_NO_CACHE_DIR=1 PIP_DISABLE_P
 
 RUN python3 -m venv /opt/mufakat
 
-# What we depend on changes less often than we do: a layer of its own. The files are those whose hashes are locked, and
-# what builds our own packages is among them, so that the second step fetches nothing. `make wheels` puts the files into
-# docker/wheels, where the build has no way to PyPI.
+# The dependencies change less often than our code, so they have their own layer. Their hashes are locked. They
+# include the build tools for our packages, so the second step downloads nothing. If the build cannot reach PyPI,
+# `make base-image` puts the wheels into docker/wheels.
 COPY docker/wheels /src/docker/wheels/
 COPY requirements/run.txt /src/requirements/
 RUN /opt/mufakat/bin/pip install --only-binary :all: --require-hashes --requirement /src/requirements/run.txt
@@ -42,14 +42,14 @@ ENV PATH=/opt/mufakat/bin:$PATH \
     MUFAKAT_LISTEN_HOST=0.0.0.0 \
     MUFAKAT_CLIENT_PORT=8000
 
-# Whether the node's loop turns; not whether it has a leader, which no restart of one node would mend.
+# Checks only that the event loop responds. Restarting one node would not fix a missing leader.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=20s --retries=3 \
     CMD ["python3", "-I", "-S", "-c", "import http.client, os, sys; c = http.client.HTTPConnection(os.environ['MUFAKAT_LISTEN_HOST'], os.environ['MUFAKAT_CLIENT_PORT'], timeout=2); c.request('GET', '/livez'); sys.exit(c.getresponse().status != 200)"]
 
 STOPSIGNAL SIGTERM
 CMD ["mufakat", "serve"]
 
-# Last, so that another revision makes no layer anew. There is no git here, so somebody has to say the version:
+# These lines are last, so that a new revision rebuilds no layer. The build has no git, so pass the version:
 #     docker build --build-arg MUFAKAT_VERSION=$(python3 clients/python/mufakat_cli/version.py) ...
 ARG MUFAKAT_VERSION=
 ENV MUFAKAT_VERSION=${MUFAKAT_VERSION}

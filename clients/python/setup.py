@@ -1,4 +1,4 @@
-"""The version, which follows the commit. All else is in pyproject.toml."""
+"""Derives the version from the git commit. All other metadata is in pyproject.toml."""
 
 from runpy import run_path
 

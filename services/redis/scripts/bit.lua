@@ -1,20 +1,20 @@
--- The library `bit` of Redis scripts: operations on words of 32 bits, with the results of Redis 7.0.
+-- Implements the `bit` library of Redis scripts: 32-bit operations with the same results as Redis 7.0.
 --
--- A word is a number from 0 to 2^32 - 1 in this file. Scripts receive it as a signed number.
+-- In this file, a word is a number from 0 to 2^32 - 1. Scripts receive it as a signed number.
 
 local error, select, tonumber, type = error, select, tonumber, type
 local abs, floor, format, frexp, ldexp, min, sub, upper =
   math.abs, math.floor, string.format, math.frexp, math.ldexp, math.min, string.sub, string.upper
 
--- The word of argument number `place` out of `given`. Fractions are rounded to the nearest even number.
+-- Converts argument number `place` to a word. `given` is the argument count. Fractions are rounded half to even.
 local function word_of(value, place, given, name)
   local number = type(value) == "number" and value or type(value) == "string" and tonumber(value)
   if not number then
     local found = place > given and "no value" or type(value)
     error(format("bad argument #%d to '%s' (number expected, got %s)", place, name, found), 3)
   end
-  -- The addition of 2^52 + 2^51 moves the word into the lowest bits of a double's fraction. Lua BitOp takes these bits
-  -- for every number, although they have another meaning for numbers beyond 2^51.
+  -- Adding 2^52 + 2^51 moves the word into the lowest bits of a double's fraction. Lua BitOp uses these bits for
+  -- every number, even above 2^51, where they have a different meaning.
   local shifted = number + 6755399441055744
   if shifted >= 2 ^ 52 and shifted < 2 ^ 53 then return shifted % 2 ^ 32 end
   if shifted - shifted ~= 0 then return 0 end
@@ -23,7 +23,7 @@ end
 
 local function signed(word) return word < 2 ^ 31 and word or word - 2 ^ 32 end
 
--- The conjunction of two numbers of 6 bits, at first * 64 + second.
+-- Lookup table for the bitwise AND of two 6-bit numbers, indexed by first * 64 + second.
 local CONJUNCTIONS = {}
 for first = 0, 63 do
   for second = 0, 63 do
@@ -42,7 +42,7 @@ local function conjunction(first, second)
   return result
 end
 
--- A function that combines all its arguments.
+-- Returns a function that reduces all its arguments with `combine`.
 local function combining(name, combine)
   return function(...)
     local given, values = select("#", ...), {...}
@@ -52,7 +52,7 @@ local function combining(name, combine)
   end
 end
 
--- A function that moves the bits of its first argument by the lowest five bits of its second.
+-- Returns a shift or rotate function. The distance is the lowest five bits of its second argument.
 local function moving(name, move)
   return function(...)
     local given, value, count = select("#", ...), ...
@@ -84,7 +84,7 @@ function bit.bswap(...)
   return signed(first * 2 ^ 24 + (second - first) * 2 ^ 8 + (third - second) / 2 ^ 8 + (word - third) / 2 ^ 24)
 end
 
--- The number of digits is the second argument. A negative one asks for capital letters.
+-- The second argument is the number of digits. A negative number selects upper case.
 function bit.tohex(...)
   local given, value, digits = select("#", ...), ...
   local text = format("%08x", word_of(value, 1, given, "tohex"))

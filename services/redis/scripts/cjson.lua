@@ -1,4 +1,6 @@
--- The library `cjson` of Redis scripts: JSON with the results of lua-cjson 2.1.0.
+-- Implements the `cjson` library of Redis scripts, with the same results as lua-cjson 2.1.0.
+--
+-- `spend(steps)` reports the estimated cost of a C call to `limits.lua`. A step is about 0.1 us.
 
 local spend = ...
 
@@ -7,11 +9,11 @@ local ceil, floor = math.ceil, math.floor
 local byte, char, concat, find, format, gsub, match, sub =
   string.byte, string.char, table.concat, string.find, string.format, string.gsub, string.match, string.sub
 
--- Searches in strings up to this length cost less than the instructions around them.
+-- Searching a string up to this length is so cheap that the cost is not reported.
 local FREE_BYTES = 100
--- Escapes are replaced in texts up to this length, because nothing can end that.
+-- Maximum length of a string that is escaped or unescaped in one call. Such a call cannot be interrupted.
 local PIECE_BYTES = 32 * 1024
--- In longer texts, a pattern may take too long for one string.
+-- In input longer than this, matching a single JSON string with a pattern could take too long.
 local SEARCHED_BYTES = 256 * 1024
 
 local DEFAULTS = {
@@ -20,14 +22,14 @@ local DEFAULTS = {
   decode_invalid_numbers = true,
 }
 
--- The value of JSON's null, which is equal only to itself.
+-- Represents JSON null. It is equal only to itself.
 local null = newproxy(true)
 getmetatable(null).__tostring = function() return "userdata: (nil)" end
 getmetatable(null).__metatable = false
 
--- Encoding. Every table is one call of `write`, so that the script is at level `depth` + 2 in `write`.
+-- Encoding. Each table is one call of `write`, so inside `write` the script is at stack level `depth` + 2.
 
--- Text without escapes. Classes like %c would depend on the locale of the process.
+-- Matches text that needs no escapes. Classes like %c are avoided because they depend on the locale.
 local PLAIN = "^[a-~ -!#-.0-[%]^-`\128-\255]*$"
 local ESCAPED = '[%z\1-\31"\\/\127]'
 local ESCAPES = {["\b"] = "\\b", ["\t"] = "\\t", ["\n"] = "\\n", ["\f"] = "\\f", ["\r"] = "\\r"}
@@ -72,12 +74,12 @@ local function scalar_text(value, kind, settings, level)
   error("Cannot serialise " .. kind .. ": type not supported", level + 1)
 end
 
--- The length of an array with holes or in another order, or nil for an object.
+-- Returns the length of an array with holes or unordered keys, or nil if the table is an object.
 local function sparse_length(value, settings, level)
   local count, last = 0, 0
   for key in next, value do
     if type(key) ~= "number" or key < 1 or floor(key) ~= key then return nil end
-    -- The C library keeps the length in 32 bits, where larger numbers become the smallest one.
+    -- The C library stores the length in 32 bits, so larger numbers overflow to the minimum value.
     if key > last then last = key < 2 ^ 31 and key or -2 ^ 31 end
     count = count + 1
   end
@@ -89,8 +91,8 @@ local function sparse_length(value, settings, level)
   return last > 0 and last or nil
 end
 
--- Add the text of a table to the pieces, of which there are `count`. Returns their new number. `keys` has the text of
--- each key that was met before.
+-- Appends the JSON of a table to `pieces`, which has `count` items, and returns the new count. `keys` caches the
+-- encoded object keys.
 local function write(pieces, count, value, depth, settings, keys)
   if depth > settings.encode_max_depth then
     error(format("Cannot serialise, excessive nesting (%d)", depth), depth + 2)
@@ -100,7 +102,7 @@ local function write(pieces, count, value, depth, settings, keys)
     length = length + 1
     if key ~= length then
       length = sparse_length(value, settings, depth + 2)
-      -- A copy has no metatable, which might answer for the missing values.
+      -- Copy the table, because its metatable could supply values for the holes.
       if length then
         local found = value
         value = {}
@@ -158,9 +160,9 @@ local function write(pieces, count, value, depth, settings, keys)
   return count
 end
 
--- Decoding. A reader returns the value, the separator or closing bracket after it, the place of the next token and the
--- first byte of that token. After an error, the separator is false and the value is the message: `error` can name the
--- line of the script only in the function that the script has called.
+-- Decoding. A reader returns the value, the separator or closing bracket after it, and the position and first byte
+-- of the next token. On failure, the separator is false and the value is the error message. Readers do not raise,
+-- because `error` can report the script's line only from the function that the script called.
 
 local SPACE = "[ \n\r\t]*"
 local NEXT = SPACE .. "()(.?)"
@@ -190,13 +192,13 @@ local function utf8(code)
   return char(240 + (code - second) / 64, 128 + second, 128 + third, 128 + last)
 end
 
--- The character of four hexadecimal digits; nil for a half of a surrogate pair.
+-- Converts four hexadecimal digits to a UTF-8 character. Returns nil for half of a surrogate pair.
 local function character(digits)
   local code = tonumber(digits, 16)
   if code < 0xD800 or code > 0xDFFF then return utf8(code) end
 end
 
--- The character of the escape at a place, and the place after it; nil if there is no valid one.
+-- Returns the character of the Unicode escape at `at` and the position after it, or nil if the escape is invalid.
 local function unicode_escape(text, at)
   local high, low = match(text, "^\\u([dD][89abAB]%x%x)\\u([dD][c-fC-F]%x%x)", at)
   if high then return utf8((tonumber(high, 16) - 0xD800) * 0x400 + tonumber(low, 16) + 0x2400), at + 12 end
@@ -204,8 +206,8 @@ local function unicode_escape(text, at)
   return digits and character(digits), at + 6
 end
 
--- The text of a string with escapes, or nil if replacements are not enough: it has errors, surrogates, or both escaped
--- backslashes and Unicode.
+-- Unescapes a string with `gsub`. Returns nil if the slow path is needed: the string has errors, surrogates, or both
+-- escaped backslashes and Unicode escapes.
 local function unescape(text)
   if find(text, "%z") then return nil end
   if #text > FREE_BYTES then spend(#text / 4) end
@@ -216,9 +218,10 @@ local function unescape(text)
   return not find(text, "\\", 1, true) and text or nil
 end
 
--- A string with escapes and the place after it, or nil, the place of an error and what is there.
+-- Reads a string with escapes. Returns the string and the position after it, or nil, the error position and the
+-- error.
 local function escaped_string(text, at)
-  -- The string ends at the first quotation mark without a backslash, or earlier if an escaped backslash is its end.
+  -- Find the first unescaped quotation mark. The string ends earlier if its last character is an escaped backslash.
   local stop = at
   repeat stop = find(text, '"', stop + 1, true) until not stop or byte(text, stop - 1) ~= BACKSLASH
   if stop then
@@ -228,7 +231,7 @@ local function escaped_string(text, at)
     if found then return found, stop + 1 end
   end
 
-  -- One escape after the other.
+  -- Slow path: decode the escapes one at a time.
   local pieces, count = {}, 0
   at = at + 1
   while true do
@@ -247,7 +250,7 @@ local function escaped_string(text, at)
   end
 end
 
--- The place after a number in the syntax of `strtod`, which the C library uses; nil if there is none.
+-- Returns the position after a number, or nil if there is no number. Like the C library, it uses `strtod` syntax.
 local function number_end(text, at)
   at = match(text, "^[-+]?()", at)
   local after = match(text, "^0[xX]%x+%.?%x*()", at) or match(text, "^0[xX]%.%x+()", at)
@@ -260,8 +263,8 @@ local function number_end(text, at)
   return after and match(text, "^[iI][nN][iI][tT][yY]()", after) or after
 end
 
--- The name of the token at a place, its value, and the place after it. If it is broken, its name is the problem and the
--- place is that of the error.
+-- Returns the name and value of the token at `at`, and the position after it. For an invalid token, returns the
+-- error as the name, and the position of the error.
 local function token(text, at, settings)
   local first = sub(text, at, at)
   if TOKENS[first] then return TOKENS[first], nil, at
@@ -280,7 +283,7 @@ local function token(text, at, settings)
   return find(first, "%a") and "invalid token" or "invalid number", nil, at
 end
 
--- The error for the token at a place, or for the separator before it.
+-- Returns the error message for the token at `at`, or for the separator before it.
 local function unexpected(text, at, separator, expected, settings)
   if separator ~= "" then
     repeat at = at - 1 until sub(text, at, at) == separator
@@ -290,7 +293,7 @@ local function unexpected(text, at, separator, expected, settings)
   return format("Expected %s but found %s at character %d", expected, name, after), false
 end
 
--- Values that the patterns of the other functions do not match.
+-- Reads a value that the patterns of the other readers do not match.
 local function read_other(text, at, _, settings)
   local _, value, after = token(text, at, settings)
   if value == nil then return unexpected(text, at, "", "value", settings) end
@@ -311,7 +314,7 @@ end
 
 local function read_number(text, at, depth, settings)
   local digits, separator, after, first = match(text, NUMBER, at)
-  -- The pattern is too simple for hexadecimal numbers, which have no separator after their zero.
+  -- A hexadecimal number matches only up to its zero, with no separator, so it falls through to `read_other`.
   if digits and separator ~= "" and settings.decode_invalid_numbers then
     local value = tonumber(digits)
     if value then return value, separator, after, first end
@@ -349,7 +352,7 @@ READERS["["] = function(text, at, depth, settings)
   return unexpected(text, after, separator, "comma or array end", settings)
 end
 
--- A key that has escapes, with the place and the first byte of its value.
+-- Reads a key with escapes. Returns the key, and the position and first byte of its value.
 local function read_key(text, at, settings)
   local name, key, after = token(text, at, settings)
   if name ~= "T_STRING" then return unexpected(text, at, "", "object key string", settings) end
@@ -380,7 +383,7 @@ READERS["{"] = function(text, at, depth, settings)
   return unexpected(text, after, separator, "comma or object end", settings)
 end
 
--- Settings. Their functions return the value, after changing it if there is an argument.
+-- Settings. Each function sets the value if it gets an argument, and returns the current value.
 
 local function check_count(name, given, allowed)
   if given > allowed then
@@ -388,7 +391,7 @@ local function check_count(name, given, allowed)
   end
 end
 
--- An integer of 32 bits. The C library reports every range error for the first argument.
+-- Sets a 32-bit integer setting. The C library always blames the first argument for a range error.
 local function set_integer(settings, setting, name, place, value, smallest, largest)
   if value == nil then return end
   local number = type(value) == "number" and value or type(value) == "string" and tonumber(value)

@@ -1,6 +1,7 @@
--- The library `cmsgpack` of Redis scripts: MessagePack with the results of lua-cmsgpack 0.4.0.
+-- Implements the `cmsgpack` library of Redis scripts, with the same results as lua-cmsgpack 0.4.0.
 --
--- Binary data and extensions are errors there, too.
+-- As in the original, the MessagePack types bin and ext are errors. `spend(steps)` reports the estimated cost of a C
+-- call to `limits.lua`.
 
 local spend = ...
 
@@ -11,12 +12,12 @@ local byte, char, concat, find, format, sub =
 
 -- Deeper tables are packed as nil.
 local PACKED_DEPTH_MAX = 16
--- The stack of a C function in Lua 5.1, which limits the number of arguments and results and the depth of tables.
+-- Stack size of a C function in Lua 5.1. It limits the number of arguments and results, and the depth of tables.
 local SLOTS_MAX = 8000
--- Copies of strings up to this length cost less than the instructions around them.
+-- Copying a string up to this length is so cheap that the cost is not reported.
 local FREE_BYTES = 100
 
--- The positive one; processors differ in the sign of 0 / 0.
+-- Positive NaN. The sign of 0 / 0 depends on the processor.
 local NAN = 0 / 0
 if find(format("%f", NAN), "-", 1, true) then NAN = -NAN end
 
@@ -30,11 +31,11 @@ end
 
 local function eight_bytes(value) return four_bytes(floor(value / 2 ^ 32) % 2 ^ 32) .. four_bytes(value % 2 ^ 32) end
 
--- A float if that holds the number exactly, or else a double. IEEE 754 has one bit for the sign, an exponent to which
--- `bias` is added, and a fraction of `fraction_bits`.
+-- Packs a number as a float if that is exact, otherwise as a double. IEEE 754 has one sign bit, an exponent to which
+-- `bias` is added, and a fraction of `fraction_bits` bits.
 local function float_bytes(value)
   local sign = 0
-  -- The sign of NaN is visible only in its text.
+  -- Only formatting reveals the sign of NaN.
   if value < 0 or value ~= value and find(format("%f", value), "-", 1, true) then sign, value = 2 ^ 31, -value end
   if value ~= value then return "\203" .. four_bytes(sign + 2047.5 * 2 ^ 20) .. "\0\0\0\0" end
   if value == huge then return "\202" .. four_bytes(sign + 255 * 2 ^ 23) end
@@ -82,7 +83,7 @@ local function table_head(size, is_array)
   return (is_array and "\221" or "\223") .. four_bytes(size)
 end
 
--- The number of entries, and whether the table is an array without holes.
+-- Returns the number of entries, and whether the table is an array without holes.
 local function measure(value)
   local count, last, is_array = 0, 0, true
   for key in next, value do
@@ -95,7 +96,7 @@ local function measure(value)
   return count, is_array and last <= count
 end
 
--- Add the value to the pieces, of which there are `count`. Returns their new number.
+-- Appends the packed value to `pieces`, which has `count` items, and returns the new count.
 local function write(pieces, count, value, depth)
   local kind = type(value)
   count = count + 1
@@ -122,10 +123,11 @@ local function write(pieces, count, value, depth)
   return count
 end
 
--- Unpacking. A reader returns the value and the place after it. After an error, the place is false and the value is the
--- message: `error` can name the line of the script only in the function that the script has called.
+-- Unpacking. A reader returns the value and the position after it. On failure, the position is false and the value
+-- is the error message. Readers do not raise, because `error` can report the script's line only from the function
+-- that the script called.
 
--- The number of bytes after the first one that hold a number or the size of the value.
+-- For each type byte, the number of following bytes that hold the number or the size of the value.
 local HEAD_SIZES = {
   [192] = 0, [194] = 0, [195] = 0, [202] = 4, [203] = 8, [204] = 1, [205] = 2, [206] = 4, [207] = 8, [208] = 1,
   [209] = 2, [210] = 4, [211] = 8, [217] = 1, [218] = 2, [219] = 4, [220] = 2, [221] = 4, [222] = 2, [223] = 4,
@@ -190,7 +192,7 @@ local function read_map(text, at, size, slots)
     if not at then return key, false end
     value, at = read(text, at, slots + 2)
     if not at then return value, false end
-    -- These two errors of Lua name no line in Redis.
+    -- In Redis, these two Lua errors have no line number.
     if key == nil then error("table index is nil", 0) end
     if key ~= key then error("table index is NaN", 0) end
     values[key] = value
@@ -226,7 +228,7 @@ function read(text, at, slots)
   return read_sized(text, after, read_unsigned(text, at, size), slots)
 end
 
--- Library. The functions of this section are called by the library's functions, so that the script is at level 3.
+-- Library. The public functions call these helpers directly, so the script is at stack level 3.
 
 local function to_text(value, name, given)
   if type(value) == "string" then return value end
@@ -243,17 +245,17 @@ local function to_integer(value, place, name, given)
   return number < 0 and ceil(number) or floor(number)
 end
 
--- The values from an offset on, their number, and the offset after them, which is -1 at the end.
+-- Unpacks values from `offset`. Returns the values, their count, and the next offset (-1 at the end of the input).
 local function read_values(text, offset, limit)
   if offset < 0 or limit < 0 then
-    -- The message of the C library has the length of the input in the place of the limit.
+    -- The C library's message also shows the input length instead of the limit.
     error(format("Invalid request to unpack with offset of %d and limit of %d.", offset, #text), 3)
   elseif offset > #text then error(format("Start offset %d greater than input length %d.", offset, #text), 3)
   end
   local values, count, at = {}, 0, offset + 1
   while at <= #text and count < limit do
     local value
-    -- The function `unpack`, which returns the values, needs three slots for its arguments.
+    -- `unpack`, which returns the values, needs three stack slots for its arguments.
     value, at = read(text, at, count + 3)
     if not at then error(value, 3) end
     count = count + 1

@@ -1,8 +1,9 @@
--- The functions of Lua's libraries `string` and `table` for scripts.
+-- Wraps Lua's `string` and `table` libraries so that scripts cannot exceed their time limit.
 --
--- A function in C does its work in one instruction. Most of them read each argument once, which `limits.lua` expects of
--- every instruction. The others are replaced here by functions that first tell how much work they may do. Errors of the
--- original functions contain the names of the local variables of this file.
+-- A C function runs as one instruction and cannot be interrupted. `limits.lua` assumes that an instruction reads
+-- each argument once, which is true for most C functions. This file replaces the others with wrappers that first
+-- report their worst-case cost in steps (about 0.1 us each). The names of this file's local variables appear in the
+-- error messages of the original functions.
 
 local limits, read_pattern, matcher = ...
 
@@ -16,12 +17,12 @@ local find, format, gmatch, gsub, match, rep, sub =
 local concat, insert, remove, sort = table.concat, table.insert, table.remove, table.sort
 local abs, ceil, floor, max, min = math.abs, math.ceil, math.floor, math.max, math.min
 
--- Lua returns fewer values from a function in C.
+-- A C function in Lua returns fewer values than this.
 local RESULTS_MAX = 8000
--- All replacements in a text of this length take little time.
+-- Replacing all matches in a string of this length is always fast.
 local FREE_BYTES = 5000
 
--- The whole number of 32 bits that a function in C makes of a number. Other values are returned as they are.
+-- Converts a number to a 32-bit integer, as a C function would. Other values are returned unchanged.
 local function whole(value)
   local number = tonumber(value)
   if not number then return value end
@@ -29,19 +30,19 @@ local function whole(value)
   return ((number < 0 and ceil(number) or floor(number)) + 2 ^ 31) % 2 ^ 32 - 2 ^ 31
 end
 
--- The length of a string or of the text of a number. The original function reports a value of another type.
+-- Returns the length of a string, or an upper bound for a number. The original function rejects other types.
 local function length(value)
   local kind = type(value)
   return kind == "string" and #value or kind == "number" and 24 or 0
 end
 
--- The results of a function. Lua only knows which function has failed if that is not called by `return` alone.
+-- Returns its arguments. Wrapping a call in `same` avoids a tail call, so Lua can name the function that failed.
 local function same(...) return ... end
 
 -- Strings
 
--- The parts of a pattern if the search must run in Lua, because the original function might take too long or refuse
--- the pattern too late. `more_steps` are those of the replacements, if all matches are replaced.
+-- Returns the parsed pattern if the search must run in Lua, because the C function could take too long or reject the
+-- pattern too late. Otherwise returns nil. `more_steps` is the cost of replacing all matches.
 local function parts_for_lua(text, pattern, is_repeated, more_steps)
   if type(text) ~= "string" and type(text) ~= "number" or length(pattern) == 0 then return nil end
   local parts, steps = read_pattern(tostring(text), tostring(pattern), is_repeated)
@@ -50,7 +51,7 @@ local function parts_for_lua(text, pattern, is_repeated, more_steps)
   allow(steps)
 end
 
--- The position in a text that a function in C makes of a number.
+-- Converts a start index to a position in the text, as a C function would.
 local function position(text, from)
   from = tonumber(from) or 1
   from = from < 0 and ceil(from) + #text + 1 or floor(from)
@@ -63,7 +64,7 @@ local find_in_lua = trusted(function(parts, text, from)
   return first, stop - 1, matcher.captures(parts)
 end)
 
--- A pattern without these characters, or with a zero byte before them, is plain text for `string.find`.
+-- `string.find` treats a pattern as plain text if no special character occurs before the first zero byte.
 local SPECIAL = "^%Z-[%^$*+?.(%[%%-]"
 
 function string.find(text, pattern, from, is_plain)
@@ -89,7 +90,7 @@ function string.match(text, pattern, from)
 end
 
 function string.gmatch(text, pattern)
-  -- A circumflex is no anchor here.
+  -- In `gmatch`, `^` is not an anchor.
   if type(pattern) == "string" then pattern = gsub(pattern, "^%^", "%%^") end
   local following, parts = gmatch(text, pattern), parts_for_lua(text, pattern, true)
   if not parts then return following end
@@ -104,7 +105,7 @@ function string.gmatch(text, pattern)
 end
 string.gfind = string.gmatch
 
--- The function that returns what replaces a match, if the replacement is a text.
+-- Returns a function that expands a replacement string for a match.
 local function filler(parts, replacement)
   if not find(replacement, "%", 1, true) then return function() return replacement end end
   return function(whole_match, first, stop)
@@ -116,7 +117,7 @@ local function filler(parts, replacement)
   end
 end
 
--- `gsub` in Lua. `replace` gets the match, where it begins, and the position after it.
+-- Implements `gsub` in Lua. `replace` receives the match, its start, and the position after it.
 local gsub_in_lua = trusted(function(parts, text, replace, count)
   local pieces, total, made_count, copied, at = {}, 0, 0, 1, 1
   while made_count < count and at <= #text + 1 do
@@ -139,7 +140,7 @@ local gsub_in_lua = trusted(function(parts, text, replace, count)
   return concat(pieces), made_count
 end)
 
--- A replacement that ends the script when its results are too long together.
+-- Wraps a replacement function, and stops the script if the total length of its results is too large.
 local function bounded(look_up)
   local total = 0
   return function(...)
@@ -160,7 +161,7 @@ function string.gsub(text, pattern, replacement, count)
   end
   local has_marks = kind == "string" and find(replacement, "%", 1, true)
   local parts = parts_for_lua(text, pattern, true, size * (has_marks and 0.7 + #replacement / 30 or 0.05))
-  -- Only a function of the script, or a metatable, runs code of the script.
+  -- Script code runs only if the replacement is a function or has a metatable.
   local is_ours = kind == "string" or kind == "table" and not real_metatable(replacement)
   local look_up = kind == "function" and replacement or function(key)
     if kind == "table" then return replacement[key] end
@@ -174,7 +175,7 @@ function string.gsub(text, pattern, replacement, count)
       return look_up(matcher.captures(parts, first, stop_at))
     end, whole(count) or size + 1)
   end
-  -- The original function cannot be ended while it inserts texts or values of a table.
+  -- The C function cannot be interrupted while it inserts strings or table values.
   if has_marks or size < FREE_BYTES and not is_too_long(size + 1) then
     return made(gsub(text, pattern, replacement, count))
   end
@@ -184,7 +185,7 @@ end
 function string.rep(text, count)
   count = whole(count)
   local size, times = length(text), max(0, tonumber(count) or 0)
-  -- The original function would count the repetitions of nothing, too.
+  -- The C function would loop `count` times even for an empty string.
   if text == "" and times > 0 then return "" end
   if size * times > limits.STRING_BYTES_MAX then stop(limits.TOO_LONG) end
   allow((size + 0.4) * times / 30)
@@ -193,12 +194,12 @@ end
 
 function string.format(layout, ...)
   local count = select("#", ...)
-  -- A number may take 400 digits.
+  -- A formatted number can have 400 digits.
   if count > 20 then allow(50 * count) end
   if is_too_long(count + 1) then
     local size = length(layout)
     for place = 1, count do size = size + length((select(place, ...))) end
-    -- `%q` reads one character after the other.
+    -- `%q` is slower, because it processes one character at a time.
     allow(size / (find(layout, "q", 1, true) and 7 or 70))
   end
   return made(format(layout, ...))
@@ -232,7 +233,7 @@ function table.insert(values, ...)
     allow(#values / 10)
     insert(values, place, value)
   else
-    -- The original function moves all values after the place, even if that is far before the first one.
+    -- The C function would shift all values after `place` in one call, even if `place` is far below 1.
     for each = #values + 1, place + 1, -1 do rawset(values, each, rawget(values, each - 1)) end
     rawset(values, place, value)
   end
@@ -244,14 +245,14 @@ function table.remove(values, ...)
 end
 
 function table.sort(values, is_before)
-  -- The original function may compare each value with each other one. Comparisons in Lua can be ended.
+  -- The C function needs a quadratic number of comparisons in the worst case. Lua comparisons can be interrupted.
   if is_before == nil and not allows(count_of(values) ^ 2 / 8) then
     is_before = function(first, second) return first < second end
   end
   sort(values, is_before)
 end
 
--- The original function subtracts the places as numbers of 32 bits, and trusts the result.
+-- The C function subtracts the indexes as 32-bit integers and does not check for overflow.
 local function unpack_safely(values, first, last)
   first, last = whole(first), whole(last)
   local from = tonumber(first) or 1

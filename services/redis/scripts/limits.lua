@@ -1,11 +1,11 @@
--- Limits the work of a script: its processor time, the length of its strings, and its memory.
+-- Limits a script's CPU time, string length and memory.
 --
--- A hook runs between instructions of Lua. One instruction may read a whole string, so the longer the strings of a
--- script are, the more often the hook runs and looks at the clock. It may also interrupt the other functions of this
--- file, so both sides write no variable that the other one must not lose.
+-- A debug hook runs between Lua instructions and checks the clock. One instruction can read a whole string, so the
+-- hook runs more often when the script has longer strings. The hook can also interrupt the other functions of this
+-- file. Therefore the hook and these functions share no variable for which a lost update matters.
 --
--- The unit of work is a step, the time of a simple instruction: 0.1 us. Steps are estimates. They say when to look at
--- the clock, and only the clock ends a script.
+-- Work is measured in steps. A step is the time of a simple instruction: 0.1 us. Step counts are estimates and only
+-- decide when to check the clock. A script is never stopped because of its step count.
 
 local unlimit_memory, seconds_left = ...
 
@@ -13,50 +13,50 @@ local sethook, getlocal, clock, collectgarbage = debug.sethook, debug.getlocal, 
 local error, find, gmatch, gsub, type = error, string.find, string.gmatch, string.gsub, type
 local floor, log, max, min = math.floor, math.log, math.max, math.min
 
--- Maximum length of a string. The slowest instruction, which compares strings of zero bytes, takes 7 ms for it.
+-- Maximum length of a string. The slowest instruction, a comparison of strings of zero bytes, then takes 7 ms.
 local STRING_BYTES_MAX = 2 ^ 20
--- That instruction compares so many bytes in the time of one step. No other takes as long for a byte. The first bytes
--- are ignored: most scripts have only such strings.
+-- The slowest instruction compares STEP_BYTES bytes per step. The first FREE_BYTES bytes are not counted, because
+-- most scripts have only short strings.
 local STEP_BYTES, FREE_BYTES = 16, 128
--- An instruction may copy all keys and arguments, so many in one step.
+-- An instruction can copy all keys and arguments. It copies this many per step.
 local STEP_INPUTS = 64
--- An instruction may look at all keys of a table, or at all strings: a step for each KiB of memory beyond this one.
+-- An instruction can scan all keys of a table, or all strings. Each KiB of memory above this amount costs one step.
 local FREE_KIB = 16
--- The clock is read after so many steps at the latest, where each instruction counts as if it was the slowest one.
+-- Maximum steps between two clock checks. Every instruction is counted as the slowest possible instruction.
 local UNSEEN_STEPS_MAX = 40000
--- It is not read for a script that takes at most so many.
+-- The clock is never checked for a script that takes at most this many steps.
 local QUICK_STEPS = 10000
--- Maximum steps of a function in C, which nothing can end, where its work can also be done in Lua.
+-- Maximum steps of one C call, which cannot be interrupted. Larger work is done in Lua if possible.
 local UNENDED_STEPS_MAX = 60000
 -- Maximum number of instructions between two calls of the hook.
 local INTERVAL_MAX = 100
--- The operator `..` can make a string 1.32 times longer with each instruction: four copies take five instructions. The
--- hook comes before a string has more bytes than this. The first instruction may join as many strings as the compiler
--- allows, because they were copied before.
+-- The operator `..` can grow a string by a factor of 1.32 per instruction (four copies take five instructions). The
+-- hook must run before a string exceeds GROWN_BYTES. The first instruction after the hook can join up to
+-- OPERANDS_MAX strings (the compiler's limit), because its operands were copied earlier.
 local GROWTH, GROWN_BYTES, OPERANDS_MAX = math.log(1.32), 2 ^ 19, 200
--- Garbage in KiB after which it is collected.
+-- Garbage is collected when it exceeds this many KiB.
 local GARBAGE_MAX = 1024
 
 local TOO_SLOW, TOO_LONG = "it takes too long", "a string has over " .. STRING_BYTES_MAX .. " bytes"
 
--- Why the script was stopped, or nil.
+-- The reason why the script was stopped, or nil.
 local problem
--- The time of `clock` before which the script cannot have used up its own time.
+-- The earliest value of `clock` at which the script's time can be used up.
 local clock_min = 0
--- The most steps that the work since the last look at the clock may have taken.
+-- Upper bound of the steps since the last clock check.
 local unseen = 0
--- The length of the longest string that the script was given, and of the longest one that the hook has found.
+-- Lengths of the longest string that the script received, and of the longest string that the hook found.
 local longest_given, longest_found = 0, 0
--- The steps of an instruction because of the number of keys and arguments.
+-- Extra steps per instruction for the number of keys and arguments.
 local input_steps = 0
 -- Maximum number of strings that the script joins in one instruction, or 0 if it has no operator `..`.
 local operands = 0
--- Memory in KiB at the last call of the hook, when the script began, and after the last collection.
+-- Memory in KiB: at the last hook call, at the start of the script, and after the last garbage collection.
 local used_before, used_first, live = 0, 0, -1 / 0
 local interval, is_in_library = INTERVAL_MAX, false
 local watch
 
--- End the script for good: if it catches the error, the next instruction raises it again.
+-- Stops the script permanently. If the script catches the error, the next instruction raises it again.
 local function stop(why)
   unlimit_memory()
   problem = problem or why
@@ -65,8 +65,8 @@ local function stop(why)
   again()
 end
 
--- End the script if its time is over. The quick clock shows the time of all threads of the process, so the clock of
--- the script's own thread decides.
+-- Stops the script if its time is used up. `clock` is cheap but counts all threads of the process, so the final
+-- decision uses the clock of the script's thread.
 local function look()
   unseen = 0
   local now = clock()
@@ -76,21 +76,21 @@ local function look()
   clock_min = now + left
 end
 
--- The steps of the slowest instruction. A library tells itself what it does with long strings.
+-- Returns the steps of the slowest possible instruction. Library code reports its own work on long strings.
 local function weight()
   if is_in_library then return 1 end
   local longest = longest_given > longest_found and longest_given or longest_found
   return 1 + input_steps + (longest > FREE_BYTES and (longest - FREE_BYTES) / STEP_BYTES or 0)
 end
 
--- Prepare for a function in C that does its work in one instruction, and takes the time of so many steps at most.
+-- Accounts for a C call that takes at most `steps` steps. Call it before the C call.
 local function allow(steps)
   if unseen + steps > UNSEEN_STEPS_MAX then look() end
   unseen = unseen + steps
 end
 
--- Whether a function in C may do the work of so many instructions, each of which reads the longest string. If not,
--- the caller has to do it in Lua.
+-- Returns whether a C function may do the work of `instructions` instructions that each read the longest string. If
+-- not, the caller must do the work in Lua.
 local function allows(instructions)
   local steps = instructions * weight()
   if steps > UNENDED_STEPS_MAX then return false end
@@ -98,11 +98,11 @@ local function allows(instructions)
   return true
 end
 
--- Whether so many strings of the script may be too long for one string.
+-- Returns whether joining `count` strings of the script could exceed the maximum string length.
 local function is_too_long(count) return count * max(longest_given, longest_found) > STRING_BYTES_MAX end
 
--- Lua does not collect garbage when the memory limit is reached, and a collection on its own would hide from the hook
--- how much memory was taken. So the garbage is collected only here, in one step.
+-- Automatic garbage collection is off, and `collect` runs a full cycle. Lua does not collect when it reaches the
+-- memory limit, and an automatic collection would hide memory growth from the hook.
 collectgarbage("setstepmul", 0)
 local function collect()
   collectgarbage("step")
@@ -111,11 +111,11 @@ local function collect()
   used_before = live
 end
 
--- Lua doubles its list of strings when that is full. The hook would take this memory for a long string in the first
--- script that makes 1,000 short ones, so the list is filled here.
+-- Grow Lua's string table in advance. Lua doubles the table when it is full. In the first script that creates 1,000
+-- short strings, the hook would mistake that growth for one long string.
 for each = 1, 1200 do local _ = "text " .. each end
 
--- The number of instructions until the next call of the hook. They may neither take long, nor make long strings.
+-- Returns how many instructions can run before the next hook call without taking too long or building a long string.
 local function right_interval()
   if is_in_library then return INTERVAL_MAX end
   local right = UNSEEN_STEPS_MAX / weight()
@@ -125,8 +125,8 @@ local function right_interval()
   return max(1, min(INTERVAL_MAX, floor(right)))
 end
 
--- Set the hook of the present coroutine, or of another one. Lua forgets how many instructions it has counted, so they
--- are added here.
+-- Sets the hook of the current or the given coroutine. This resets Lua's instruction counter, so a full interval is
+-- accounted for here.
 local function set_hook(coroutine)
   allow(interval * weight())
   repeat
@@ -135,7 +135,7 @@ local function set_hook(coroutine)
   until interval == right_interval()
 end
 
--- Take note of a string that the script is given.
+-- Records the length of a string that the script receives.
 local function observe(size)
   if size <= longest_given then return end
   if size > STRING_BYTES_MAX then stop(TOO_LONG) end
@@ -143,8 +143,8 @@ local function observe(size)
   if interval ~= right_interval() then set_hook() end
 end
 
--- The length of the longest string in the registers of the function that the hook has interrupted. The result of an
--- instruction is in one of them.
+-- Returns the length of the longest string in the registers of the interrupted function. These registers include the
+-- result of the last instruction.
 local function longest_result()
   local found, place = 0, 1
   local name, value = getlocal(4, place)
@@ -156,13 +156,13 @@ local function longest_result()
   return found
 end
 
--- Take note of the strings that the script may have made since the last call. Returns the used memory.
+-- Estimates the longest string that the script created since the last call. Returns the used memory in KiB.
 local function measure()
   local used = collectgarbage("count")
   local grown = (used - used_before) * 1024
   used_before = used
   if grown > longest_found and grown > longest_given and operands > 0 and not is_in_library then
-    -- The memory of a table may have grown, too.
+    -- The growth could also come from a table, so check the actual strings.
     if interval == 1 then grown = longest_result() end
     if interval == 1 and grown > STRING_BYTES_MAX then stop(TOO_LONG) end
     longest_found = max(longest_found, min(grown, STRING_BYTES_MAX))
@@ -175,11 +175,11 @@ function watch()
   if longest_found > longest_before then interval = right_interval() end
   if used - live > GARBAGE_MAX then collect() end
   allow(interval * (weight() + max(0, used - used_first)))
-  -- Lua has counted the instructions of this function, too.
+  -- Reset the instruction counter, which also counted this function.
   sethook(watch, "", interval)
 end
 
--- Set the hook again, after an error or for another coroutine.
+-- Sets the hook again after an error or a coroutine switch.
 local function resume_hook()
   if problem then stop() end
   is_in_library = false
@@ -187,20 +187,20 @@ local function resume_hook()
   set_hook()
 end
 
--- Begin the work of a library, for whose instructions the hook need not run often.
+-- Enters library code, where the hook can run less often.
 local function enter()
   local before = interval
   if before < INTERVAL_MAX then
     interval = INTERVAL_MAX
     sethook(watch, "", INTERVAL_MAX)
-    -- If the hook ran after each instruction, it has seen all strings.
+    -- With an interval of 1, the hook has already seen all strings.
     if operands > 0 and before > 1 then measure() end
   end
   allow(before * weight())
   is_in_library = true
 end
 
--- End it. The hook runs often again only after the other instructions of this function.
+-- Leaves library code. The short hook interval is restored only at the end of this function.
 local function leave(...)
   local first = ...
   if type(first) == "string" then observe(#first) end
@@ -214,14 +214,14 @@ local function leave(...)
   return ...
 end
 
--- Take note of the result of a function.
+-- Records the length of a function's first result, and returns all results.
 local function made(...)
   local first = ...
   if type(first) == "string" then observe(#first) end
   return ...
 end
 
--- A function of a library that tells how much work it does.
+-- Wraps a library function that reports its own work.
 local function trusted(run)
   return function(...)
     if interval == INTERVAL_MAX then return made(run(...)) end
@@ -235,7 +235,7 @@ local function back(...)
   return ...
 end
 
--- A function of the script that a trusted one calls.
+-- Wraps a script function that is called from a trusted function.
 local function untrusted(run)
   return function(...)
     if not is_in_library then return run(...) end
@@ -245,8 +245,8 @@ local function untrusted(run)
   end
 end
 
--- What a text can do that is compiled: the length of its longest literal, and the most strings that it joins in one
--- instruction.
+-- Returns two upper bounds for source code: the length of its longest literal, and the number of strings that it
+-- joins in one instruction.
 local function read_source(text)
   local size = 0
   if find(text, "%[=*%[") or find(text, "\\[\r\n]") then size = #text end
@@ -255,7 +255,7 @@ local function read_source(text)
   return size, count > 0 and min(count + 1, OPERANDS_MAX) or 0
 end
 
--- Prepare for such a text.
+-- Applies the bounds that `read_source` returned.
 local function prepare(size, count)
   if count > operands then
     operands = count
@@ -264,8 +264,8 @@ local function prepare(size, count)
   observe(size)
 end
 
--- Begin to limit a script. `size` is the length of its longest input, `inputs` their number. The hook is set by
--- `resume_hook`.
+-- Resets the limits for a new script. `size` is the length of its longest input, and `inputs` is the number of
+-- inputs. `resume_hook` then sets the hook.
 local function begin(size, inputs)
   used_first = collectgarbage("count") + FREE_KIB
   if used_first - live > GARBAGE_MAX then
@@ -278,7 +278,7 @@ local function begin(size, inputs)
   observe(size)
 end
 
--- End it. Returns why the script was stopped, if it was.
+-- Removes the hook. Returns the reason why the script was stopped, or nil.
 local function finish()
   sethook()
   return problem

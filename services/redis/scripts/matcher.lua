@@ -1,19 +1,19 @@
--- Searches for patterns as Lua 5.1 does, but in Lua, where a long search can be ended.
+-- Implements Lua 5.1 pattern matching in Lua, so that a long search can be interrupted.
 --
--- Each part of a pattern becomes a function that gets a position in the text and calls the function of the next part.
--- The last one returns the position after the match; nil means that nothing matches.
+-- Each part of a pattern is compiled to a function that takes a position in the text and calls the function of the
+-- next part. The last function returns the position after the match. A result of nil means no match.
 
 local allow = ...
 
 local byte, find, match, sub, max = string.byte, string.find, string.match, string.sub, math.max
 local error, ipairs, unpack = error, ipairs, unpack
 
--- Characters that the original functions skip in the time of one step, and how many cost nothing.
+-- The C functions skip STEP_BYTES characters per step (see `limits.lua`). Skips up to FREE_BYTES are not counted.
 local STEP_BYTES, FREE_BYTES = 20, 200
--- Longer classes are slow in the original functions.
+-- The C functions are slow for character classes longer than this.
 local CLASS_BYTES_MAX = 40
 
--- The present text, the places where its captures begin, and those after their ends.
+-- The text being searched, the start of each capture, and the position after each capture.
 local text, starts, ends = "", {}, {}
 
 local function skip(from, to)
@@ -21,7 +21,7 @@ local function skip(from, to)
   return to
 end
 
--- The function that returns the end of the characters of a class, from a position on.
+-- Returns a function that finds the end of a run of characters of the part's class.
 local function runs_of(part)
   local set = part.set
   if part.class == "." then return function() return #text + 1 end end
@@ -35,7 +35,7 @@ local function runs_of(part)
   return function(at) return skip(at, match(text, run, at)) end
 end
 
--- The function that returns the first place from a position on where a part can match, or nil.
+-- Returns a function that finds the next position at which the part can match, or nil.
 local function finder_of(part)
   local class, set, literal = part.class, part.set, part.literal
   if literal then
@@ -76,7 +76,7 @@ BUILDERS["?"] = function(part, after)
   end
 end
 
--- `wanted` is the part with which the rest of the pattern has to begin, if there is one.
+-- `wanted` is the part with which the rest of the pattern must begin, or nil.
 BUILDERS["*"] = function(part, after, wanted)
   local end_of, set = runs_of(part), wanted and wanted.set
   return function(at)
@@ -173,16 +173,16 @@ BUILDERS["$"] = function()
   return function(at) return at == #text + 1 and at or nil end
 end
 
--- Lua looks at a part of a pattern only when it gets there.
+-- Lua reports a malformed part only when the search reaches it.
 BUILDERS.error = function(part)
   return function() error(part.problem) end
 end
 
 local function finish(at) return at end
 
--- If a pattern begins with a class that repeats, and does not match at a position, it does not match at the next
--- characters of that class either: the rest was tried at all their ends. This is the function that returns the end of
--- these characters. With back references, the rest depends on where the match begins.
+-- Optimization for a pattern that begins with a repeated class. If it fails at one position, it also fails in the
+-- rest of that run of characters, because all possible ends were already tried. Returns a function that finds the
+-- end of the run. This does not work with back references, which depend on the start of the match.
 local function run_end_of(parts)
   local first
   for _, part in ipairs(parts) do
@@ -192,14 +192,14 @@ local function run_end_of(parts)
   if first and find(first.kind, "^[*+-]$") then return runs_of(first) end
 end
 
--- The function that searches from a position on. It returns where the match begins, and the position after it.
+-- Compiles a pattern to a search function, which returns the start of the match and the position after it.
 local function build(parts)
   local after, wanted = finish, nil
   for place = #parts, 1, -1 do
     local part = parts[place]
     after = BUILDERS[part.kind](part, after, wanted)
     if part.kind == "" or part.kind == "+" then
-      -- The text with which the rest of the pattern begins, if that is always the same.
+      -- `literal` is the fixed prefix of the rest of the pattern, if there is one.
       local character = part.kind == "" and match(part.class, "^%%?([^%w.%[%%])$") or match(part.class, "^%w$")
       local rest = wanted and wanted.literal or ""
       part.literal = character and #rest < CLASS_BYTES_MAX and character .. rest or character
@@ -225,7 +225,7 @@ local function build(parts)
   end
 end
 
--- A capture of the last match. The first one is the whole match if there is no other.
+-- Returns one capture of the last match. In a pattern without captures, capture 1 is the whole match.
 local function capture(parts, place, first, stop)
   if place > parts.captures then
     if place == 1 then return sub(text, first, stop - 1) end
@@ -236,7 +236,8 @@ local function capture(parts, place, first, stop)
   return sub(text, starts[place], ends[place] - 1)
 end
 
--- All captures of the last match. Without any, this is the whole match if `first` is given.
+-- Returns all captures of the last match. For a pattern without captures, returns the whole match if `first` is
+-- given.
 local function captures(parts, first, stop)
   local found, count = {}, parts.captures
   if count == 0 and first then count = 1 end
@@ -244,7 +245,7 @@ local function captures(parts, first, stop)
   return unpack(found, 1, count)
 end
 
--- Search from a position on. Returns where the match begins and the position after it.
+-- Searches from position `at`. Returns the start of the match and the position after it.
 local function search(parts, subject, at)
   parts.search = parts.search or build(parts)
   text = subject

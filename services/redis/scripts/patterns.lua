@@ -1,4 +1,4 @@
--- Reads patterns, and estimates the most work that a search for one can take.
+-- Parses Lua patterns and estimates the worst-case cost of a search, in steps (see `limits.lua`).
 
 local allow = ...
 
@@ -6,17 +6,16 @@ local byte, find, gmatch, match, sub, char =
   string.byte, string.find, string.gmatch, string.match, string.sub, string.char
 local gsub, ipairs, max, min, next = string.gsub, ipairs, math.max, math.min, next
 
--- Maximum number of patterns that are remembered, and maximum length of those and of the ones that are analyzed.
+-- Maximum number of cached patterns, and maximum length of a pattern that is cached and analyzed.
 local PATTERNS_MAX, PATTERN_BYTES_MAX = 100, 100
--- Maximum length of a text that is read for an estimate, because that takes long, too.
+-- Maximum length of a text that is scanned for an estimate. The scan itself takes time.
 local TEXT_BYTES_MAX = 100 * 1024
--- Maximum number of captures.
 local CAPTURES_MAX = 32
 
--- The codes of the characters that `.` and classes like `%a` match, as far as they were used.
+-- Cache of the character codes that `.` and classes like `%a` match.
 local NAMED = {}
 
--- The codes of the characters that a class matches.
+-- Returns the set of character codes that a class matches.
 local function members(class)
   if NAMED[class] then return NAMED[class] end
   if class == "." or find(class, "^%%[acdlpsuwxzACDLPSUWXZ]$") then
@@ -47,7 +46,7 @@ local function members(class)
   return others
 end
 
--- The last character of the class that begins at a place, or nil and the problem.
+-- Returns the end position of the class that starts at `at`, or nil and an error message.
 local function class_end(pattern, at)
   local first = sub(pattern, at, at)
   if first == "%" then
@@ -63,10 +62,10 @@ local function class_end(pattern, at)
   return at
 end
 
--- The parts of a pattern. `kind` is the sign of a class that repeats or may be left out (`*+-?`), or names another
--- part. Nothing follows a part that is not valid.
+-- Splits a pattern into parts. For a class, `kind` is its quantifier (`*+-?`). For other parts, `kind` names the
+-- type of the part. Parsing stops at the first invalid part.
 local function parse(pattern)
-  -- Lua ignores what follows a zero byte.
+  -- Lua ignores the rest of a pattern after a zero byte.
   pattern = match(pattern, "^%Z*")
   local parts = {captures = 0, positions = {}, closed = {}, is_anchored = sub(pattern, 1, 1) == "^"}
   local at, problem = parts.is_anchored and 2 or 1, nil
@@ -112,7 +111,7 @@ local function parse(pattern)
   return parts
 end
 
--- Whether a part may end at several places, because a part after it can begin with the same characters.
+-- Returns whether a part can end at several positions, because a later part can begin with the same characters.
 local function is_ambiguous(parts, place)
   for after = place + 1, #parts do
     local following = parts[after]
@@ -124,25 +123,25 @@ local function is_ambiguous(parts, place)
   return false
 end
 
--- The class of all characters that a class does not match.
+-- Returns the negation of a character class.
 local function complement(class)
   if sub(class, 1, 2) == "[^" then return "[" .. sub(class, 3) end
   return "[^" .. gsub(class, "^%[(.*)%]$", "%1") .. "]"
 end
 
--- What a search may have to try: each choice of `power` places, of which each takes `steps`. All places but the first
--- are in a run of characters that belong to one of the classes.
+-- Estimates the worst case of a search. The search may try every combination of `power` positions, at a cost of
+-- `steps` each. All positions except the first lie in a run of characters from one of `classes`.
 local function analyze(pattern, all)
   local parts, has_end = {}, sub(pattern, -1) == "$"
   for _, part in ipairs(all) do
     if part.class then parts[#parts + 1] = {set = part.set, class = part.class, sign = part.kind}
-    -- The work of these grows with the length.
+    -- The cost of `%` parts, such as back references, grows with the length of the text.
     elseif find(part.kind, "%", 1, true) then parts[#parts + 1] = {set = members("."), sign = "+"}
     end
   end
   local count, ambiguous, others, rest, factor, run, classes = #parts, 0, 0, 0, 1, 0, {}
   if not has_end then
-    -- The end of the pattern that can be left out always matches, and so does the rest of a repetition before it.
+    -- Optional parts at the end of the pattern always match, and so do the extra repetitions of a `+` before them.
     while #parts > 0 and find(parts[#parts].sign, "[*?-]") do parts[#parts], rest = nil, 1 end
     if #parts > 0 and parts[#parts].class and parts[#parts].sign == "+" then parts[#parts].sign, rest = "", 1 end
   end
@@ -172,7 +171,7 @@ local function analyze(pattern, all)
   return {power = power, steps = factor * (power > 1 and 1 / 8 or (count + 1) / 8), classes = classes}
 end
 
--- The longest run of characters of one class.
+-- Returns one more than the length of the longest run of characters from any one of the classes.
 local function longest_run(text, classes)
   local found = 1
   for _, class in ipairs(classes) do
@@ -184,8 +183,8 @@ end
 
 local known, known_count = {}, 0
 
--- The parts of a pattern, and the most steps that the original functions take for a search, or for all searches in
--- the text. Only for these, it is worth the time to look at the text.
+-- Returns the parsed pattern and the worst-case steps of the C function. With `is_repeated`, the steps cover all
+-- searches in the text. Only then is it worth scanning the text for a better estimate.
 return function(text, pattern, is_repeated)
   local parts = known[pattern]
   if not parts then

@@ -1,8 +1,8 @@
--- Runs scripts as Redis 7 does. One interpreter runs all scripts of a node, and each run has an environment of its own:
--- a script can change nothing that another one sees.
+-- Runs scripts as Redis 7 does. One interpreter runs all scripts of a node. Each run has its own environment, so a
+-- script cannot affect other scripts.
 --
--- Memory is limited only while Lua code runs, never during a call of the node: Lua cannot report a lack of memory to
--- Python, and the process would end.
+-- The memory limit applies only while Lua code runs, never during a call into Python. Lua cannot report an
+-- out-of-memory error to Python, so the process would exit.
 
 local call, sha1, limit_memory, unlimit_memory, seconds_left, seed, version, parts, libraries = ...
 
@@ -16,13 +16,13 @@ local collectgarbage = collectgarbage
 local coroutine_create, coroutine_resume = coroutine.create, coroutine.resume
 
 local DEPTH_MAX = 100
--- Maximum length of all compiled scripts that are kept. They take about five times as much memory.
+-- Maximum total source length of the cached compiled scripts. They take about five times as much memory.
 local COMPILED_BYTES_MAX = 512 * 1024
--- Maximum length of a reply, which is joined in one instruction, and of the text of an error.
+-- Maximum length of a reply, which is concatenated in one instruction, and of an error message.
 local REPLY_BYTES_MAX, ERROR_BYTES_MAX = 8 * 1024 * 1024, 10000
--- The steps of a quick command.
+-- Estimated cost of a fast Redis command, in steps (see `limits.lua`).
 local CALL_STEPS = 500
--- A text is compiled in pieces of this length. The slowest one takes 2 ms.
+-- Source code is compiled in pieces of this length. A piece takes at most 2 ms.
 local PIECE_BYTES = 256
 
 -- Limits
@@ -31,13 +31,13 @@ local limits = parts.limits(unlimit_memory, seconds_left)
 local allow, observe, resume_hook, stop, trusted =
   limits.allow, limits.observe, limits.resume_hook, limits.stop, limits.trusted
 
--- The position that Lua adds to the errors of functions in C, if a function of the sandbox has called them.
+-- The source position that Lua adds to the error of a C function that the sandbox called.
 local OWN_SOURCE, OWN_POSITION = '[string "<python>"]', '^%[string "<python>"%]:%d+: '
 
--- Functions that are searched for the line of the script. Each part of a pattern may be one.
+-- Maximum number of stack frames that are searched for the script's line. Each part of a pattern can add a frame.
 local LEVELS_MAX = 100
 
--- After these errors no instructions can be counted reliably, so a script must not continue.
+-- After these errors, instructions cannot be counted reliably, so the script must stop.
 local USED_UP = {"stack overflow$", "^not enough memory$", "^error in error handling$"}
 
 local function check_used_up(problem)
@@ -47,8 +47,8 @@ local function check_used_up(problem)
   end
 end
 
--- The error of a function in C names a line of the sandbox if a function of the sandbox has called it. This is the same
--- error with the line of the script, if the script has called that.
+-- If the sandbox called a C function, its error message has a line number of the sandbox. Returns the message with
+-- the line of the script that called the sandbox.
 local function placed(problem)
   if type(problem) ~= "string" or not find(problem, OWN_POSITION) then return problem end
   local place = ""
@@ -63,7 +63,7 @@ local function placed(problem)
   return place .. gsub(problem, OWN_POSITION, "")
 end
 
--- `pcall` with such errors.
+-- Works like `pcall`, but corrects the line numbers of errors with `placed`.
 local function protected_call(run, ...)
   local count, given = select("#", ...), {...}
   if type(run) ~= "function" then return pcall(run, ...)
@@ -72,7 +72,8 @@ local function protected_call(run, ...)
   return xpcall(function() return run(unpack(given, 1, count)) end, placed)
 end
 
--- The results of `pcall`. An error of a command is a table; the script gets its text, as from Redis.
+-- Processes the results of `pcall`. A command's error is a table, but the script receives only its text, as in
+-- Redis.
 local function caught(is_done, problem, ...)
   if is_done then return true, problem, ... end
   check_used_up(problem)
@@ -83,10 +84,10 @@ end
 
 -- Commands
 
--- What scripts get for a null: false, or nil after `redis.setresp(3)`.
+-- The value of a null reply in scripts: false, or nil after `redis.setresp(3)`.
 local null = false
 
--- Convert a reply in the format of RESP2. Returns also the position after it.
+-- Parses a RESP2 reply. Returns the Lua value and the position after the reply.
 local function read(text, at)
   local head_end = find(text, "\r\n", at, true)
   local kind, head, after = sub(text, at, at), sub(text, at + 1, head_end - 1), head_end + 2
@@ -106,7 +107,7 @@ local function read(text, at)
   return {ok = head}, after
 end
 
--- A text without ends of lines. The function can be ended, unlike a replacement with a text.
+-- Replaces line breaks with spaces. Unlike a replacement string, a replacement function can be interrupted.
 local function line_of(text)
   if not find(text, "\n", 1, true) and not find(text, "\r", 1, true) then return text end
   allow(#text / 20)
@@ -120,7 +121,7 @@ local function add(pieces, head, text)
   if pieces.size > REPLY_BYTES_MAX then stop("its reply has over " .. REPLY_BYTES_MAX .. " bytes") end
 end
 
--- Convert a result to RESP2, or to RESP3 if only that has the type.
+-- Encodes a script's result as RESP2. Types that exist only in RESP3 are encoded as RESP3.
 local function write(pieces, value, depth)
   if depth > DEPTH_MAX then error("reached lua stack limit", 0) end
   local kind = type(value)
@@ -175,9 +176,9 @@ redis.pcall = trusted(function(...)
       return {err = "ERR Lua redis lib command arguments must be strings or integers"}
     end
   end
-  -- The node looks at the clock itself after a command that takes longer.
+  -- After a slower command, the Python side checks the clock itself.
   allow(CALL_STEPS)
-  -- It removes the memory limit first. A string or a number is the reply itself.
+  -- `call` removes the memory limit first. It returns strings and numbers directly, and other replies as RESP text.
   local reply, text = call(unpack(words, 1, count))
   if reply == nil and text == nil then stop("by the node") end
   limit_memory()
@@ -220,19 +221,19 @@ function redis.setresp(protocol)
   null = protocol == 2 and false or nil
 end
 
--- The changes of a script are replicated, never the script itself, so scripts for older servers need nothing else.
+-- Mufakat replicates the effects of a script, never the script. These functions for older servers are no-ops.
 function redis.replicate_commands() return true end
 function redis.set_repl() end
 function redis.acl_check_cmd() return true end
 function redis.breakpoint() return false end
 function redis.debug() end
 
--- The log of a node contains no keys or values, so it takes no text from scripts.
+-- A node's log must not contain keys or values, so scripts cannot write to it.
 function redis.log() end
 
 -- Libraries
 
--- The functions of a library, as scripts call them.
+-- Returns a copy of a library in which every function is wrapped by `trusted`.
 local function guarded(library)
   local found = {}
   for name, value in next, library do found[name] = type(value) == "function" and trusted(value) or value end
@@ -240,10 +241,11 @@ local function guarded(library)
   return found
 end
 
--- An error of a library names the line of the script. The function that `trusted` returns stands between the two.
+-- Raises a library error with the script's line number. The extra levels skip this function and the `trusted`
+-- wrapper.
 local function raise(problem, level) error(problem, level == 0 and 0 or level + 2) end
 
--- The libraries get the original functions of Lua, and tell themselves how much work these do.
+-- The libraries use Lua's original functions and report their cost themselves.
 local loaded_libraries, resets = {}, {}
 for _, name in ipairs({"bit", "cjson", "cmsgpack", "struct"}) do
   local library
@@ -263,7 +265,7 @@ function math.random(first, last)
   return first + floor(part * (last - first + 1))
 end
 
--- A coroutine has a hook of its own while it runs.
+-- Each coroutine has its own hook while it runs.
 local function resumed(created, is_done, problem, ...)
   sethook(created)
   if not is_done then check_used_up(problem) end
@@ -291,7 +293,7 @@ end
 
 local READ_ONLY = "Attempt to modify a readonly table"
 
--- A metatable through which a script reads a library, but cannot change it.
+-- Returns a metatable that gives a script read-only access to a library.
 local function protected(library)
   return {
     library = library, __index = library, __newindex = function() error(READ_ONLY, 2) end, __metatable = false,
@@ -304,10 +306,11 @@ local visible = {
 }
 for name, library in next, loaded_libraries do visible[name] = protected(library) end
 
--- The environment of the present script.
+-- The environment of the running script.
 local around
 
--- The function of a text, or nil and the problem. The text is given to Lua in pieces, so that the clock can be read.
+-- Returns the compiled function, or nil and an error. Lua gets the source in pieces, with a clock check between
+-- them.
 local function compile(text, name)
   if byte(text) == 27 then return nil, "bytecode is not allowed" end
   local at = 1
@@ -338,8 +341,8 @@ local functions = setmetatable({
     return loaded, problem
   end,
   collectgarbage = function(what) return what == "count" and collectgarbage("count") or 0 end,
-  -- The handler runs after the function has ended. Lua would run it before, and count no instructions if the error
-  -- comes from a hook.
+  -- The handler runs after the stack is unwound. Lua's own `xpcall` would run it earlier, and would not count its
+  -- instructions if a hook raised the error.
   xpcall = function(run, handle)
     local function finish(is_done, problem, ...)
       if is_done then return true, problem, ... end
@@ -367,7 +370,7 @@ end
 
 local compiled, compiled_bytes = {}, 0
 
--- The function of a script, or nil and the error for the client.
+-- Returns the compiled script, or nil and the error for the client.
 local function prepare(digest, text)
   local found = compiled[digest]
   if not found then
@@ -381,14 +384,14 @@ local function prepare(digest, text)
   return found[1]
 end
 
--- End the hook. Returns a reply or error for the client.
+-- Removes the hook. Returns whether the script succeeded, and the reply or error for the client.
 local function finish(is_done, reply)
   local problem = limits.finish()
   if problem then error(problem, 0) end
   return is_done, is_done and reply or "-" .. line_of(sub(reply, 1, ERROR_BYTES_MAX)) .. "\r\n"
 end
 
--- Add to an error where it was raised. Lua does not know that after `return redis.call(...)`, which is a tail call.
+-- Adds the script's line to an error. The line is unknown after `return redis.call(...)`, which is a tail call.
 local function located(problem)
   local line
   for level = 2, LEVELS_MAX do
@@ -404,15 +407,15 @@ local function located(problem)
   return {err = tostring(rawget(problem, "err")), place = line and ", on @user_script:" .. line or ""}
 end
 
--- Compile a script. Returns true, or false and the error for the client.
+-- Compiles a script. Returns true, or false and the error for the client.
 local function check(digest, text)
   limits.begin(#text, 0)
   local script, problem = prepare(digest, text)
   return finish(script ~= nil, script and "+OK\r\n" or problem)
 end
 
--- Run a script. `longest` is the length of the longest key or argument. Returns whether it has finished, and its
--- reply or error in RESP2.
+-- Runs a script. `longest` is the length of the longest key or argument. Returns whether the script finished, and
+-- its reply or error in RESP2.
 local function run(digest, text, longest, keys_count, ...)
   limits.begin(longest, select("#", ...))
   local script, problem = prepare(digest, text)

@@ -1,4 +1,4 @@
--- The library `struct` of Redis scripts: values in the layout of C structures, with the results of Redis 7.0.
+-- Implements the `struct` library of Redis scripts: packs values like C structures, with the results of Redis 7.0.
 --
 -- | letter | value                               | bytes   | letter | value                   | bytes         |
 -- |--------|-------------------------------------|---------|--------|-------------------------|---------------|
@@ -22,16 +22,16 @@ local byte, char, concat, find, format, match, rep, reverse, sub = string.byte, 
 local SIZES = {b = 1, B = 1, h = 2, H = 2, i = 4, I = 4, l = 8, L = 8, T = 8, f = 4, d = 8, x = 1, c = 1, s = 0}
 local IS_SIGNED = {b = true, h = true, i = true, l = true}
 local INTEGER_BYTES_MAX = 32
--- The positive one; processors differ in the sign of 0 / 0.
+-- Positive NaN. The sign of 0 / 0 depends on the processor.
 local NAN = 0 / 0
 if find(format("%f", NAN), "-", 1, true) then NAN = -NAN end
--- The stack of a C function in Lua 5.1.
+-- Stack size of a C function in Lua 5.1.
 local SLOTS_MAX = 8000
--- Copies of strings up to this length cost less than the instructions around them.
+-- Copying a string up to this length is so cheap that the cost is not reported to `limits.lua`.
 local FREE_BYTES = 100
 
--- Arguments. An error names the line of the script, which is at level 4: the library's function calls a function of
--- this section, and that calls `bad_argument`.
+-- Arguments. Errors report the script's line, which is at stack level 4: the script calls a public function, which
+-- calls a helper of this section, which calls `bad_argument`.
 
 local function bad_argument(place, name, problem)
   error(format("bad argument #%d to '%s' (%s)", place, name, problem), 4)
@@ -55,7 +55,7 @@ end
 
 -- Formats
 
--- The number at a place of the format, if there is one, and the place after it.
+-- Returns the number at position `at` of the format (or nil), and the position after it.
 local function read_size(layout, at)
   if #layout - at > FREE_BYTES then spend((#layout - at) / 10) end
   local digits = match(layout, "^%d*", at)
@@ -74,15 +74,15 @@ local function conjunction(first, second)
   return result
 end
 
--- Bytes that align a value. The C library uses this formula for all sizes, though it is made for powers of two.
+-- Returns the number of padding bytes. The formula assumes a power of two, but the C library uses it for all sizes.
 local function padding(offset, size, alignment)
   size = min(size, alignment)
   if size <= 1 then return 0 end
   return conjunction(size - conjunction(offset, size - 1), size - 1)
 end
 
--- The next letter for a value, its size, the bytes of padding before it, and the place in the format after it; nil at
--- the end. `order` keeps the byte order and the alignment between two calls.
+-- Returns the next format letter, the value's size, the padding before it, and the next position in the format.
+-- Returns nil at the end. `order` stores the byte order and alignment between calls.
 local function next_value(layout, at, order, offset, name)
   while true do
     local letter = sub(layout, at, at)
@@ -127,7 +127,7 @@ local function word_bytes(word, is_big)
   return char(first, second, third, word)
 end
 
--- The lowest 64 bits of the integral part in two's complement. Zeros fill larger sizes.
+-- Packs the lowest 64 bits of the integer part in two's complement. Larger sizes are padded with zeros.
 local function integer_bytes(value, size, is_big)
   value = value < 0 and ceil(value) or floor(value)
   if value >= 2 ^ 64 then value = 0 elseif not (value >= -2 ^ 63) then value = -2 ^ 63 end
@@ -138,7 +138,7 @@ local function integer_bytes(value, size, is_big)
   return sub(word_bytes(low) .. word_bytes(high), 1, size) .. rep("\0", size - 8)
 end
 
--- The lowest 64 bits. Their halves are added at the end, so that the result is rounded only once.
+-- Reads the lowest 64 bits. The two halves are added last, so that the result is rounded only once.
 local function read_integer(data, offset, size, is_big, is_signed)
   local from = is_big and size > 8 and offset + size - 8 or offset
   local bytes = sub(data, from + 1, from + min(size, 8))
@@ -146,7 +146,7 @@ local function read_integer(data, offset, size, is_big, is_signed)
   local low = (first or 0) + (second or 0) * 2 ^ 8 + (third or 0) * 2 ^ 16 + (fourth or 0) * 2 ^ 24
   local high = fifth and fifth + (sixth or 0) * 2 ^ 8 + (seventh or 0) * 2 ^ 16 + (eighth or 0) * 2 ^ 24 or 0
   if is_signed then
-    -- Processors shift by a distance modulo 64, so the C library finds the sign of larger integers in a lower bit.
+    -- Processors shift modulo 64, so the C library reads the sign of a wider integer from a lower bit.
     local sign = (size * 8 - 1) % 64
     if sign >= 32 then
       local limit = 2 ^ (sign - 32)
@@ -163,7 +163,7 @@ local function float_bytes(value, size, is_big)
   local fraction_bits, bias = 23, 127
   if size == 8 then fraction_bits, bias = 52, 1023 end
   local sign, exponent, fraction = 0, 0, 0
-  -- The sign of NaN is visible only in its text.
+  -- Only formatting reveals the sign of NaN.
   if 1 / value < 0 or value ~= value and find(format("%f", value), "-", 1, true) then sign, value = 1, -value end
   if value ~= value then exponent, fraction = 2 * bias + 1, 2 ^ (fraction_bits - 1)
   elseif value == huge then exponent = 2 * bias + 1
@@ -171,7 +171,7 @@ local function float_bytes(value, size, is_big)
     local _, power = frexp(value)
     power = max(power, 2 - bias)
     fraction = ldexp(value, fraction_bits + 1 - power)
-    -- Sums over 2^52 are rounded to the nearest integer, and to an even one in the middle.
+    -- Adding and subtracting 2^52 rounds to the nearest integer, with ties to even.
     if size == 4 then fraction = fraction + 2 ^ 52 - 2 ^ 52 end
     exponent = power + bias - 2 + floor(fraction / 2 ^ fraction_bits)
     fraction = fraction % 2 ^ fraction_bits
@@ -245,7 +245,7 @@ function struct.pack(...)
   return concat(pieces)
 end
 
--- Returns the values and, as the last result, the place in the data after them.
+-- Returns the unpacked values, followed by the next position in the data.
 function struct.unpack(...)
   local given, layout, data, from = select("#", ...), ...
   layout, data = to_text(layout, 1, "unpack", given), to_text(data, 2, "unpack", given)

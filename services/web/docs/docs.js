@@ -1,13 +1,15 @@
-// Swagger UI over the document of the node that serves this page.
+// Shows this node's OpenAPI document in Swagger UI.
 
-/** Where the page of the node keeps its token and the colours that were chosen. */
+/** Storage keys under which the node's web page saves the access token and the theme. */
 const TOKEN = "mufakat.token";
 const THEME = "mufakat.theme";
 
 const theme = localStorage.getItem(THEME) || (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
 document.documentElement.classList.toggle("dark-mode", theme === "dark");
 
-/** Swagger's own layout has a landmark within another one, a list of one server, and links within buttons. */
+/**
+ * Replaces Swagger UI's layout, which has nested landmarks, a list with only one server, and links inside buttons.
+ */
 function layout({ React: { createElement: make } }) {
   const Page = ({ getComponent, specSelectors }) => {
     const part = (name, isContainer = true) => make(getComponent(name, isContainer));
@@ -30,7 +32,7 @@ const ui = SwaggerUIBundle({
   displayOperationId: true,
   displayRequestDuration: true,
   defaultModelsExpandDepth: -1,
-  // Else the address of the document would go to a host of Swagger's, to be judged there.
+  // By default, Swagger UI sends the document's URL to an external validator.
   validatorUrl: null,
   onComplete() {
     const token = sessionStorage.getItem(TOKEN);

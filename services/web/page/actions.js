@@ -1,4 +1,4 @@
-// What can be done with a whole queue.
+// Actions on a whole queue: send a message, purge and delete.
 
 import { html, useState } from "../vendor/htm-preact/standalone.module.js";
 import { plural } from "./format.js";
@@ -7,7 +7,7 @@ import { Name } from "./names.js";
 import { AskFirst, Problem } from "./parts.js";
 import { change } from "./route.js";
 
-/** `is` is what `/queue/stats` says. `tell` is called with what was done. */
+/** `is` is the response of `/queue/stats`. `tell` is called with a message about the completed action. */
 export function Actions({ site, queue, is, tell }) {
   const [payload, setPayload] = useState('"test"');
   const [problem, setProblem] = useState(null);
@@ -21,7 +21,7 @@ export function Actions({ site, queue, is, tell }) {
     tell(null);
   };
   const remove = async () => {
-    // Who was told of messages with consumers has agreed to that.
+    // Use `force` only if the confirmation dialog warned about in-flight messages.
     const answer = await site.ask("queue.delete", { queue, force: is.in_flight > 0 });
     if (!answer.ok) throw new Error("Consumers have taken messages meanwhile. Nothing was deleted.");
     change({ queue: "", state: "", text: "", from: "" });
@@ -44,7 +44,7 @@ export function Actions({ site, queue, is, tell }) {
     <${Problem} error=${problem} />`;
 }
 
-/** Drops what is in one state, which `label` says in words. */
+/** Button that drops all messages in one state. `label` is the display name of the state. */
 export function Purge({ site, queue, state, label, count, tell }) {
   const purge = async () => {
     const { purged } = await site.ask("queue.purge", { queue, state });

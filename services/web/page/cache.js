@@ -1,4 +1,4 @@
-// The cache: which node holds what in which MESI state, as it changes.
+// The cache view: a live table of each key's MESI state on each node.
 
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact/standalone.module.js";
 import { bytes, count } from "./format.js";
@@ -9,12 +9,12 @@ import { change, to, withoutEmpty } from "./route.js";
 import { Value } from "./value.js";
 
 const ROWS_MAX = 50;
-/** A node measures itself every five seconds. */
+/** A node records a sample every five seconds. */
 const MINUTE_SAMPLES = 12;
 const STATES = { M: "modified", E: "exclusive", S: "shared", I: "invalid" };
-/** How long a cell that has changed stands out. */
+/** Duration of the highlight on a changed cell. */
 const FLASH_MS = 1200;
-/** What has changed is shown this often. */
+/** Interval at which changes are rendered. */
 const SHOW_MS = 150;
 
 export function Cache({ site, asked }) {
@@ -24,7 +24,7 @@ export function Cache({ site, asked }) {
     ${asked.key ? html`<${Value} key=${asked.key} site=${site} name=${asked.key} />` : null}`;
 }
 
-/** Of the reads of the last minute, over all nodes. */
+/** Shows the hit rate of the last minute, over all nodes. */
 function HitRate({ site }) {
   const { histories } = useHistories(site, MINUTE_SAMPLES);
   const told = site.of("cache").filter(({ stream }) => stream).map(({ id }) => histories[id]);
@@ -66,7 +66,7 @@ function Grid({ site, asked }) {
   </section>`;
 }
 
-/** A state that stands out for a moment when it has changed. */
+/** Shows a MESI state, and highlights it briefly when it changes. */
 function Cell({ state }) {
   const before = useRef(state);
   const [isNew, setNew] = useState(false);
@@ -80,8 +80,10 @@ function Cell({ state }) {
   return html`<span class="mesi ${state} ${isNew ? "new" : ""}" title=${STATES[state]}>${state}</span>`;
 }
 
-/** What has changed since `lines` were told at `at`: by key, its version and states. For a key that is new or gone,
- * `again` asks for the lines anew. However much is written, what is shown changes a few times a second. */
+/**
+ * Returns the version and states of each key that changed since `lines` was fetched at time `at`. Calls `again` to
+ * reload the lines when a key is added or removed. Renders only a few times per second, even under heavy writes.
+ */
 function useChanges(site, prefix, lines, at, again) {
   const [changed, setChanged] = useState(new Map());
   const shown = useRef();

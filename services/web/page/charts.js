@@ -1,4 +1,4 @@
-// The last 15 minutes in charts, from what each node measures of itself.
+// Charts of the last 15 minutes, from the samples that each node records.
 
 import uPlot from "../vendor/uplot/uPlot.esm.js";
 import { html, useEffect, useRef } from "../vendor/htm-preact/standalone.module.js";
@@ -8,11 +8,11 @@ import { Problem } from "./parts.js";
 import { GROUPS, TITLES } from "./site.js";
 
 const HEIGHT = 170;
-/** Of lines that stand for nodes, in the order of their ids; told apart by dashes, too. */
+/** Line colours of the nodes, in the order of their ids. The lines also have different dash patterns. */
 const COLOURS = ["--leader", "--m", "--e", "--warned", "--quiet"];
 const DASHES = [[], [7, 4], [2, 3], [10, 3, 2, 3], [1, 5]];
 
-/** By group, each chart: title, unit, and the column of each node that it draws. */
+/** The charts of each group, as [title, unit, history column]. */
 const CHARTS = {
   lock: [
     ["Requests", "a second", "lock.requests_per_s"], ["A change takes, 99 in 100", "ms", "lock.write_p99_ms"],
@@ -41,7 +41,10 @@ export function Charts({ site }) {
       </section>`)}`;
 }
 
-/** One column of several nodes over one axis of time: intervals that end at about the same moment stand together. */
+/**
+ * Aligns one column of several nodes on a common time axis. Samples that end at about the same time share an x
+ * value.
+ */
 function joined(nodes, histories, column) {
   const known = nodes.filter(({ id }) => histories[id]?.columns[column]);
   const values = new Map();
@@ -58,7 +61,7 @@ function joined(nodes, histories, column) {
   return { names: known.map(({ id }) => id), data: [times, ...known.map((_, line) => times.map((at) => values.get(at)[line]))] };
 }
 
-/** Where a line has a value between two moments without one: that is no line yet, and gets a dot. */
+/** Returns the indexes of values that have a gap on both sides. They are drawn as dots. */
 function alone({ data }, line) {
   const isNone = (at) => (data[line][at] ?? null) === null;
   return data[0].map((_, at) => at).filter((at) => !isNone(at) && isNone(at - 1) && isNone(at + 1));
@@ -69,7 +72,7 @@ function Chart({ title, unit, names, data }) {
   const plot = useRef();
   const theme = document.documentElement.dataset.theme + matchMedia("(prefers-color-scheme: dark)").matches;
   useEffect(() => {
-    // A canvas knows no variables: it is told what they come to here and now.
+    // A canvas does not support CSS variables, so resolve them to their current values.
     const colour = (name) => {
       place.current.style.color = `var(${name})`;
       return getComputedStyle(place.current).color;

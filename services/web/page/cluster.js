@@ -1,4 +1,4 @@
-// The cluster: every node by group, what it was in the last two minutes, and the elections.
+// The cluster view: the nodes of each group, their roles in the last two minutes, and the elections.
 
 import { html } from "../vendor/htm-preact/standalone.module.js";
 import { Elections } from "./elections.js";
@@ -20,7 +20,7 @@ export function Cluster({ site, asked }) {
     <${Elections} site=${site} groups=${groups} asked=${asked} />`;
 }
 
-/** Who leads a group, as the reachable node with the highest term says. */
+/** Returns the leader of a group, according to the reachable nodes with the highest term. */
 export function leaderOf(site, group) {
   const said = site.of(group).filter((node) => node.stream && node.status?.groups[group]);
   const latest = Math.max(...said.map((node) => node.status.groups[group].term));
@@ -44,7 +44,7 @@ function Summary({ site, groups }) {
     ${said.filter(Boolean).join(" ")}</p>`;
 }
 
-/** By group, what may be in trouble: the column that counts it, and the list that begins with it. */
+/** The warning of each group, as [history column, text for the count, link to the sorted list]. */
 const TROUBLE = {
   lock: ["lock.waiting", (number) => `${plural(number, "owner")} in line`, to("locks", { sort: "waiting" })],
   queue: ["queue.dead", (number) => plural(number, "dead letter"), to("queues", { sort: "dead" })],
@@ -78,7 +78,7 @@ function Group({ site, group, histories }) {
   </section>`;
 }
 
-/** By its name, what is told of a node, where `is` is what the node says of the group. */
+/** The columns of the node table. Each function formats a value from `is`, the node's status for the group. */
 const FACTS = {
   Term: (_, is) => count(is?.term),
   Committed: (_, is) => count(is?.commit_index),
@@ -108,7 +108,7 @@ const ROLE_WORDS = {
   asked: "being asked",
 };
 
-/** What a node was, from left to right, now at the right. */
+/** Draws a timeline of a node's roles. The right edge is the current time. */
 function Strip({ spans, id }) {
   const now = spans.at(-1)?.to ?? 0;
   const x = (at) => Math.max(0, ROLES_SECONDS - (now - at) / 1000);

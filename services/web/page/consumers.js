@@ -1,4 +1,4 @@
-// Who has which messages of a queue, and for how long.
+// Shows the in-flight messages of each consumer of a queue, with their remaining time.
 
 import { html } from "../vendor/htm-preact/standalone.module.js";
 import { count, plural } from "./format.js";
@@ -6,7 +6,7 @@ import { Name } from "./names.js";
 import { Countdown, Pager, Problem, useAnswer } from "./parts.js";
 import { change, to, withoutEmpty } from "./route.js";
 
-/** As many as one look may show. */
+/** The largest `limit` that `queue.peek` accepts. */
 const MESSAGES_MAX = 100;
 
 export function Consumers({ site, asked }) {

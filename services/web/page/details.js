@@ -1,10 +1,10 @@
-// One thing of a list in full. It stands beside the list, and where there is no room in its place, so it is in sight
-// wherever its row is.
+// The details panel for one item of a list. It appears next to the list, or replaces the list on narrow screens, so
+// it is visible for any row.
 
 import { html, useEffect, useRef } from "../vendor/htm-preact/standalone.module.js";
 import { Name } from "./names.js";
 
-/** `says` is a word on it, `tools` are its buttons. */
+/** `of` is the item's name, `says` is a short status text, and `tools` are the buttons. */
 export function Details({ of, says, tools, onClose, children }) {
   const heading = useRef();
   useEffect(() => {
@@ -13,7 +13,7 @@ export function Details({ of, says, tools, onClose, children }) {
   }, []);
   const close = () => {
     const row = document.querySelector("tr.chosen a");
-    // By then the list is back.
+    // Focus the row after the list is visible again.
     addEventListener("hashchange", () => setTimeout(() => row?.focus()), { once: true });
     onClose();
   };

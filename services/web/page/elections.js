@@ -1,7 +1,7 @@
-// The elections, as the nodes remember them: a list, and one of them drawn in milliseconds.
+// Shows a list of elections, and a millisecond timeline of the selected election.
 //
-// Each node tells its own steps. Those that ended in the same term are one election; clocks that differ are corrected
-// by what each node says that the time is.
+// Each node reports its own steps. Reports that ended in the same term are merged into one election. Times are
+// corrected by the offset of each node's clock.
 
 import { html } from "../vendor/htm-preact/standalone.module.js";
 import { count, duration, timeOfDay } from "./format.js";
@@ -10,7 +10,7 @@ import { TITLES } from "./site.js";
 
 const SHOWN_MAX = 50;
 
-/** What a node did, in words; `by` is the node that tells it, `of` whom the step names. */
+/** The description of each step. `by` is the reporting node, and `of` is the node that the step refers to. */
 const WORDS = {
   leader_lost: (by, of) => (by === of ? `${by} no longer leads` : `${by} no longer hears ${of}`),
   transfer: (by, of) => `${of} hands over, as ${by} hears`,
@@ -20,7 +20,7 @@ const WORDS = {
   elected: (by, of) => (by === of ? `${by} is elected` : `${by} follows ${of}`),
   committed: (by, of) => (by === of ? `${by} commits the first entry of its term: writes go on` : `${by} hears of the first entry`),
 };
-/** What a node is after a step, for the colour of its lane. */
+/** The role of a node after each step. It selects the colour of the node's lane. */
 const AFTER = {
   leader_lost: () => "lost", transfer: () => "lost", pre_vote: () => "candidate",
   vote: (by, of) => (by === of ? "candidate" : "lost"), leader_heard: () => "follower",
@@ -48,7 +48,7 @@ export function Elections({ site, groups, asked }) {
   </section>`;
 }
 
-/** The elections of a group, each with the steps of all nodes, in the page's time. */
+/** Returns the elections of a group with the steps of all nodes. Times are converted to the browser's clock. */
 function electionsOf(site, group) {
   const byTerm = new Map();
   for (const node of site.of(group)) {
@@ -70,7 +70,7 @@ function electionsOf(site, group) {
 
 function Picture({ election, nodes }) {
   const { steps, from } = election;
-  // A node may hear of the end late; that it does is no part of the picture.
+  // A node can learn the result late. The timeline omits such late steps.
   const end = Math.max(election.to ?? 0, ...steps.filter(({ step }) => step === "elected").map(({ at }) => at), from + 1);
   const to = end + (end - from) * 0.08;
   const place = (at) => `${(100 * (Math.min(at, to) - from)) / (to - from)}%`;
@@ -93,9 +93,9 @@ function Picture({ election, nodes }) {
   </figure>`;
 }
 
-/** What a node was, from the beginning to the end of the picture. */
+/** Returns the roles of a node over the timeline, as time spans. */
 function spans(steps, id, election, to) {
-  // One that was not there says nothing, and one that came back meanwhile remembers no leader that it has lost.
+  // A node that was down reports no steps, and a restarted node does not report losing the leader.
   const wasThere = ["leader_lost", "transfer"].includes(steps[0]?.step);
   const found = [{ is: !wasThere ? "gone" : id === election.previous ? "leader" : "follower", begin: election.from }];
   for (const { step, at, node } of steps) {
@@ -106,7 +106,7 @@ function spans(steps, id, election, to) {
   return found;
 }
 
-/** Four to eight round numbers of milliseconds for an axis. */
+/** Returns four to eight round tick values, in milliseconds, for an axis. */
 function marks(length) {
   const rough = length / 6;
   const power = 10 ** Math.floor(Math.log10(rough));

@@ -1,10 +1,10 @@
-// How the one in trouble is found in a long list. What is asked for is in the address.
+// Filter and sort controls for long lists. Their state is stored in the URL.
 
 import { html } from "../vendor/htm-preact/standalone.module.js";
 import { Search } from "./parts.js";
 import { change } from "./route.js";
 
-/** The filter of a list. It is in the address, where `prefix` stands in links of before. */
+/** The name filter of a list. Older links use the URL parameter `prefix` instead of `contains`. */
 export function Filter({ asked }) {
   return html`<${Search} label="Name contains" value=${filterOf(asked)}
     onChange=${(contains) => change({ contains, prefix: "", after: "" }, { replace: true })} />`;
@@ -14,7 +14,7 @@ export function filterOf({ contains, prefix }) {
   return contains ?? prefix;
 }
 
-/** The heading of a column by which a list can be sorted: the most first, and names as in a dictionary. */
+/** A column heading that sorts the list. Numbers sort in descending order, and names alphabetically. */
 export function SortBy({ by, asked, children }) {
   const isName = by === "name";
   const order = by !== (asked.sort ?? "name") ? null : isName ? "ascending" : "descending";

@@ -1,4 +1,4 @@
-// How numbers, sizes and times are written.
+// Formats numbers, sizes and times.
 
 const whole = new Intl.NumberFormat("en");
 const UNITS = ["B", "KiB", "MiB", "GiB", "TiB"];
@@ -17,7 +17,7 @@ export function bytes(value) {
   return `${value < 10 && unit > 0 ? value.toFixed(1) : Math.round(value)} ${UNITS[unit]}`;
 }
 
-/** A length of time in one or two units: `340 ms`, `12 s`, `3 min`, `2 h 5 min`, `4 d`. */
+/** Formats a duration with one or two units: `340 ms`, `12 s`, `3 min`, `2 h 5 min`, `4 d`. */
 export function duration(seconds) {
   if (seconds === null || seconds === undefined) return "–";
   if (seconds < 1) return `${Math.round(seconds * 1000)} ms`;
@@ -34,7 +34,7 @@ export function rate(perSecond) {
   return `${perSecond < 10 && perSecond > 0 ? perSecond.toFixed(1) : whole.format(Math.round(perSecond))}/s`;
 }
 
-/** The time of day, with milliseconds where asked. `at` is in milliseconds since 1970. */
+/** Formats the time of day, optionally with milliseconds. `at` is in milliseconds since 1970. */
 export function timeOfDay(at, withMs = false) {
   const options = { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" };
   if (withMs) options.fractionalSecondDigits = 3;

@@ -1,4 +1,4 @@
-// Who waits for whom: locks and owners as a picture, and the deadlocks that were refused.
+// Draws the wait-for graph of locks and owners, and lists the requests that were rejected as deadlocks.
 
 import dagre from "../vendor/dagre/dagre.esm.js";
 import { html, useLayoutEffect, useMemo, useRef } from "../vendor/htm-preact/standalone.module.js";
@@ -9,10 +9,10 @@ import { change, to, withoutEmpty } from "./route.js";
 
 const EDGES_MAX = 100;
 const HEIGHT = 34;
-/** Letters of a name that a box shows; the whole name is its title. */
+/** Maximum number of characters in a box. The tooltip shows the full name. */
 const LETTERS_MAX = 24;
 const LETTER_HEIGHT = 13;
-/** What measures the width of letters, of which some are twice as wide as others. */
+/** Canvas context for measuring text. Some characters are twice as wide as others. */
 const ruler = document.createElement("canvas").getContext("2d");
 
 export function Graph({ site, asked }) {
@@ -39,7 +39,7 @@ export function Graph({ site, asked }) {
     <${Deadlocks} found=${answer?.deadlocks} />`;
 }
 
-/** What is around a lock or an owner. */
+/** Returns the URL of the graph around a lock or an owner. */
 function around(kind, name) {
   return to("locks", { show: "graph", [kind === "lock" ? "key" : "owner"]: name });
 }
@@ -48,7 +48,7 @@ function Around({ kind, name }) {
   return html`<a href=${around(kind, name)}><${Name} of=${name} /></a>`;
 }
 
-/** `centre` is the id of what was asked for, if that was one thing. */
+/** `centre` is the id of the selected lock or owner, or null. */
 function Picture({ centre, nodes, edges }) {
   const drawn = useMemo(() => lay(nodes, edges), [JSON.stringify([nodes, edges.map(({ owner, key, relation, mode }) => [owner, key, relation, mode])])]);
   const frame = useRef();
@@ -58,15 +58,16 @@ function Picture({ centre, nodes, edges }) {
     const box = drawn.nodes.find(isAsked);
     if (!box) return;
     const { clientWidth: width, clientHeight: height } = frame.current;
-    // First it stands in the middle, and then it stays where it is whatever comes beside it.
+    // Centre the selected box at first. Later, scroll so that it stays in the same position when the graph changes.
     const before = place.current ?? { x: width / 2, y: height / 2 };
     frame.current.scrollLeft += box.x - before.x;
     frame.current.scrollTop += box.y - before.y;
-    // Who came by a link that is gone goes on from here.
+    // If the focused link was removed, move the focus to the selected box.
     if (!place.current && document.activeElement === document.body) frame.current.querySelector("[aria-current]").focus();
     place.current = box;
   }, [drawn]);
-  // The browser leaves a box that it shows half of. A mouse is on its box already, which must not run away from it.
+  // Browsers do not scroll to a half-visible box. Scroll only on keyboard focus, so no box moves away from the
+  // mouse.
   const showWhole = ({ target }) => target.matches(":focus-visible") && target.scrollIntoView({ block: "nearest", inline: "nearest" });
   return html`<div class="scroll picture" tabindex="0" role="group" aria-label="Who waits for whom, as a picture" ref=${frame}
       onfocusin=${showWhole}>
@@ -91,7 +92,7 @@ function Picture({ centre, nodes, edges }) {
     </ul></details>`;
 }
 
-/** Where everything stands. An owner points at the lock that it waits for, and a lock at its holders. */
+/** Computes the layout. An owner points to the lock that it waits for, and a lock points to its holders. */
 function lay(nodes, edges) {
   const graph = new dagre.graphlib.Graph({ multigraph: true });
   graph.setGraph({ rankdir: "LR", nodesep: 18, ranksep: 46, marginx: 8, marginy: 8 });
@@ -111,13 +112,13 @@ function lay(nodes, edges) {
   return {
     width: Math.ceil(width),
     height: Math.ceil(height),
-    // As they are read, so that the keyboard goes from one to the next.
+    // Sort in reading order, which is also the tab order.
     nodes: graph.nodes().map((id) => graph.node(id)).sort((a, b) => a.x - b.x || a.y - b.y),
     edges: graph.edges().map((edge) => graph.edge(edge)),
   };
 }
 
-/** A smooth line through the points. */
+/** Returns an SVG path for a smooth line through the points. */
 function curve([first, ...others]) {
   const middles = others.slice(0, -1).map((point, index) => {
     const next = others[index + 1];

@@ -1,10 +1,10 @@
-// What the nodes have measured of themselves, asked anew every few seconds.
+// Polls the nodes for their recorded metrics every few seconds.
 
 import { useEffect, useState } from "../vendor/htm-preact/standalone.module.js";
 
 const RENEW_MS = 5000;
 
-/** By node, its last `samples` measurements, or all. */
+/** Returns the last `samples` samples of each node, or all samples if `samples` is omitted. */
 export function useHistories(site, samples) {
   const [found, setFound] = useState({ histories: {}, problem: null });
   useEffect(() => {
@@ -19,7 +19,7 @@ export function useHistories(site, samples) {
         const histories = Object.fromEntries(told.map(({ value }, index) => [nodes[index].id, value]));
         const problem = nodes.length && told.every(({ reason }) => reason) ? told[0].reason : null;
         setFound((before) => ({ histories: { ...before.histories, ...histories }, problem }));
-        // The page was just opened, and not every node has answered yet.
+        // Poll sooner while some nodes are not connected, as happens just after the page loads.
         if (nodes.length < site.nodes.size) wait = RENEW_MS / 10;
       }
       timer = setTimeout(ask, wait);

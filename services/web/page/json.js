@@ -1,12 +1,12 @@
-// JSON in which the numbers of users stay what they are: 2^63, 1.0, -0 and 1e400, which JavaScript would change.
+// Parses and writes JSON without changing user numbers such as 2^63, 1.0, -0 and 1e400, as JavaScript would.
 
-/** Fields that hold what users have written. All else comes from the nodes, and is counted with here. */
+/** Fields that contain user data. All other numbers come from the nodes and become plain numbers. */
 const OF_USERS = new Set(["payload", "val", "value", "item"]);
 
-/** Whether this browser tells how a number was written. Else a value that was read must not be written again. */
+/** True if the browser exposes the source text of JSON numbers. If not, a parsed value must not be written back. */
 export const KEEPS_NUMBERS = "rawJSON" in JSON;
 
-/** A number as it was written. */
+/** A number that keeps its source text. */
 export class Written {
   constructor(source) {
     this.source = source;
@@ -17,12 +17,12 @@ export class Written {
   }
 }
 
-/** What a node has sent. */
+/** Parses JSON that a node sent. */
 export function parse(text) {
   return /"(payload|val|value|item)":/.test(text) ? counted(parseWritten(text)) : JSON.parse(text);
 }
 
-/** What a user has typed. Throws `SyntaxError`. */
+/** Parses JSON that a user typed. Throws `SyntaxError`. */
 export function parseWritten(text) {
   return JSON.parse(text, (_, value, context) =>
     typeof value === "number" && context?.source && context.source !== String(value) ? new Written(context.source) : value);
@@ -32,7 +32,7 @@ export function stringify(value, indent) {
   return JSON.stringify(value, (_, each) => (each instanceof Written ? JSON.rawJSON(each.source) : each), indent);
 }
 
-/** With plain numbers wherever no user has written them. */
+/** Converts `Written` numbers to plain numbers, except in user data. */
 function counted(value) {
   if (value instanceof Written) return Number(value);
   if (Array.isArray(value)) return value.map(counted);

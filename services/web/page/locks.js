@@ -1,4 +1,4 @@
-// The locks: who holds what and who waits, one lock in full, and who waits for whom.
+// The locks view: the list of locks, the details of one lock, and the wait-for graph.
 
 import { html } from "../vendor/htm-preact/standalone.module.js";
 import { Details } from "./details.js";
@@ -57,7 +57,7 @@ function List({ site, asked }) {
   </section>`;
 }
 
-/** One lock: its holders, and its line in the order in which it will be served. */
+/** Shows the holders of a lock, and its waiters in the order in which they will be served. */
 function Lock({ site, name }) {
   const { answer, problem, at, again } = useAnswer(site, "lock.status", { key: name }, { every: 1000 });
   const force = async () => {

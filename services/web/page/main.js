@@ -1,4 +1,4 @@
-// The page of a node: what stands around the views, and which view is shown.
+// Entry point of a node's web page. Renders the common layout and the selected view.
 
 import { html, render, useEffect, useMemo, useState } from "../vendor/htm-preact/standalone.module.js";
 import { Cache } from "./cache.js";
@@ -11,7 +11,7 @@ import { to, useRoute } from "./route.js";
 import { Site } from "./site.js";
 import { TryIt, describe } from "./try.js";
 
-/** By the name in the address: what the menu calls it, and what shows it. */
+/** Maps the view name in the URL to [menu label, component]. */
 const VIEWS = {
   cluster: ["Cluster", Cluster],
   locks: ["Locks", Locks],
@@ -20,7 +20,7 @@ const VIEWS = {
   charts: ["Charts", Charts],
   try: ["Try it", TryIt],
 };
-/** The token is kept as long as the tab is open, and nowhere else. */
+/** The token is kept only in session storage, so it is deleted when the tab closes. */
 const TOKEN = "mufakat.token";
 const THEME = "mufakat.theme";
 
@@ -69,7 +69,7 @@ function Page() {
     </footer>`;
 }
 
-/** The version of all nodes; where they differ, as in the middle of an upgrade, that of each. */
+/** Returns the version text. If the nodes differ, as during an upgrade, it lists the nodes of each version. */
 function versionsOf(site) {
   const known = [...site.nodes.values()].filter(({ status }) => status);
   const versions = [...new Set(known.map(({ status }) => status.version))];
@@ -88,7 +88,7 @@ function Lost({ site }) {
   return html`<p class="problem" role="alert">The connection is lost; trying again. What is shown is of before.</p>`;
 }
 
-/** The page stands still, to read it; nothing else does. */
+/** Button that pauses the page's updates. The cluster is not affected. */
 function Freeze({ site }) {
   const [isFrozen, setFrozen] = useState(site.isFrozen);
   const turn = () => {
@@ -116,7 +116,7 @@ function AskToken({ problem, onToken }) {
   const enter = (event) => {
     event.preventDefault();
     const typed = text.trim();
-    // No header can hold others. Quotes of a text processor are the usual ones.
+    // An HTTP header allows only printable ASCII. The usual mistake is curly quotes from a word processor.
     setOdd(/[^!-~]/.test(typed));
     if (/^[!-~]+$/.test(typed)) onToken(typed);
   };

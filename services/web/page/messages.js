@@ -1,4 +1,4 @@
-// One queue: its messages by state, to look, to search, to send dead letters back; who has them; its settings.
+// The details of one queue: browse and search messages, redrive dead letters, and see consumers and settings.
 
 import { html, useState } from "../vendor/htm-preact/standalone.module.js";
 import { Actions, Purge } from "./actions.js";
@@ -14,12 +14,12 @@ import { Settings } from "./settings.js";
 
 const ROWS_MAX = 20;
 const STATES = { ready: "Ready", in_flight: "In flight", delayed: "Delayed", dead: "Dead letters" };
-/** What else there is to see of a queue. */
+/** The tabs of a queue that are not message states. */
 const OTHERS = { consumers: "Consumers", settings: "Settings" };
-/** A payload that is longer is folded. */
+/** Longer payloads are collapsed. */
 const LETTERS_MAX = 160;
 
-/** The address of a queue beside the list as it is. */
+/** Returns the URL that opens a queue and keeps the current state of the list. */
 export function toQueue(queue, state) {
   return to("queues", { ...read().asked, queue, state, text: "", from: "" });
 }
@@ -130,10 +130,10 @@ function Table({ messages, state, at, chosen, setChosen, mayChoose }) {
   </table></div>`;
 }
 
-/** What runs down in a state, by the name of its field. */
+/** The countdown column of each state, as [heading, field]. */
 const TIMES = { in_flight: ["Comes back in", "due_in_s"], delayed: ["Ready in", "due_in_s"] };
 
-/** How the last delivery ended. */
+/** Shows why the last delivery failed. */
 function Failed({ how }) {
   if (!how) return "–";
   return html`${how.reason ? html`<${Name} of=${how.reason} />` : "No reason was given."}

@@ -1,16 +1,16 @@
-// What users have named, so that it can be told apart and does nothing to the text around it.
+// Displays user-chosen names so that similar names look different and do not affect the surrounding text.
 
 import { html } from "../vendor/htm-preact/standalone.module.js";
 
-/** What cannot be seen: all but letters, signs and single spaces. */
+/** Matches invisible characters: control characters, unusual spaces, and leading, trailing or repeated spaces. */
 const UNSEEN = /(?! )[\p{C}\p{Z}]|^ | $|(?<= ) /gu;
 
-/** A name where only text can stand. In place of what cannot be seen stands its JSON, as in what `mufakat` prints. */
+/** Returns the name as plain text. Invisible characters become JSON escapes, as in the output of `mufakat`. */
 export function visible(name) {
   return name.replace(UNSEEN, (unseen) => unseen.split("").map((unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`).join(""));
 }
 
-/** A name in a text. It may run from right to left, and the text goes on as it was. */
+/** Shows a name. `<bdi>` prevents a right-to-left name from reordering the surrounding text. */
 export function Name({ of }) {
   return html`<bdi class="name">${visible(of)}</bdi>`;
 }

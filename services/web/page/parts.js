@@ -1,18 +1,20 @@
-// Small parts that several views use.
+// Small components and hooks that several views use.
 
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact/standalone.module.js";
 import { duration } from "./format.js";
 import { visible } from "./names.js";
 
-/** Renders anew whenever the site has news. */
+/** Renders the component again whenever the site changes. */
 export function useSite(site) {
   const [, setCount] = useState(0);
   useEffect(() => site.subscribe(() => setCount((count) => count + 1)), [site]);
 }
 
-/** The answer of an operation, asked again every `every` milliseconds: `{answer, problem, again}`. The last answer
- * stays until there is a new one; with `isKept` also where something else is asked by then, so that what is focused
- * stays, and `isOld` says so. `operation` null asks nothing. */
+/**
+ * Polls an operation every `every` milliseconds, and returns `{answer, problem, again}`. The last response is kept
+ * until a new one arrives. With `isKept`, it is also kept when the request changes, so the focused element stays;
+ * `isOld` is then true. If `operation` is null, no request is sent.
+ */
 export function useAnswer(site, operation, body, { every = 2000, node, isKept } = {}) {
   const [found, setFound] = useState({ answer: null, problem: null });
   const asked = JSON.stringify([operation, body, node]);
@@ -22,7 +24,7 @@ export function useAnswer(site, operation, body, { every = 2000, node, isKept } 
     let isOver = !operation;
     let isFirst = true;
     const ask = async () => {
-      // A page that is frozen still shows what its user has just asked for.
+      // Always send the first request, so that a frozen page still responds to the user.
       if (isFirst || !(document.hidden || site.isFrozen)) {
         isFirst = false;
         try {
@@ -54,21 +56,21 @@ export function Problem({ error }) {
   return error ? html`<p class="problem" role="alert">${visible(error.message)}</p>` : null;
 }
 
-/** A sentence whose `names` are set apart, as the docs write them. */
+/** Shows a text and renders its `backticked` parts as code. */
 export function Said({ text }) {
   return (text ?? "").split("`").map((part, index) => (index % 2 ? html`<code>${part}</code>` : part));
 }
 
-/** A word with a colour of its own; the colour says nothing that the word does not. */
+/** A coloured label. The colour only repeats the meaning of the text. */
 export function Tag({ kind, children }) {
   return html`<span class="tag ${kind}">${children}</span>`;
 }
 
-/** A text field that tells what was typed once its user pauses. */
+/** A text field that calls `onChange` when the user pauses typing. */
 export function Search({ label, value, onChange, placeholder }) {
   const [text, setText] = useState(value ?? "");
   const told = useRef(text);
-  // What comes back of its own telling must not undo what was typed since.
+  // Ignore a `value` that only echoes our own `onChange`, because it would overwrite newer input.
   useEffect(() => {
     if ((value ?? "") !== told.current) setText(value ?? "");
     told.current = value ?? "";
@@ -88,7 +90,7 @@ export function Search({ label, value, onChange, placeholder }) {
   </label>`;
 }
 
-/** Pages of a list: `next` is the answer's, `after` where this page begins. The way back is the browser's. */
+/** Pagination buttons. `after` and `next` are the cursors of this page and the next. Use the browser to go back. */
 export function Pager({ after, next, onGo, label = "Pages" }) {
   if (!after && !next) return null;
   return html`<nav class="pager" aria-label=${label}>
@@ -97,14 +99,14 @@ export function Pager({ after, next, onGo, label = "Pages" }) {
   </nav>`;
 }
 
-/** A button for what hurts others or cannot be taken back. `children` say what it will do; then `onYes` does it. */
+/** Button for a destructive action. It shows `children` in a confirmation dialog, then calls `onYes`. */
 export function AskFirst({ name, yes = name, onYes, isDangerous, disabled, children }) {
   const [isAsking, setAsking] = useState(false);
   return html`<button class=${isDangerous ? "danger" : null} disabled=${disabled} onClick=${() => setAsking(true)}>${name}</button>
     ${isAsking ? html`<${Question} title="${name}?" yes=${yes} onYes=${onYes} onClose=${() => setAsking(false)}>${children}<//>` : null}`;
 }
 
-/** `onYes` may return a promise; its error is shown here. */
+/** The confirmation dialog. If `onYes` returns a promise that rejects, the dialog shows the error. */
 function Question({ title, children, yes, onYes, onClose }) {
   const dialog = useRef();
   const [problem, setProblem] = useState(null);
@@ -134,7 +136,7 @@ function Question({ title, children, yes, onYes, onClose }) {
   </dialog>`;
 }
 
-/** Seconds that run down between two answers. */
+/** Shows a time that counts down between two responses. */
 export function Countdown({ seconds, at }) {
   const [, setNow] = useState(0);
   useEffect(() => {

@@ -1,4 +1,4 @@
-// The queues: how each stands, and the messages of one, which looking at them never delivers.
+// The queues view: the statistics of each queue and the messages of one queue. Viewing never delivers a message.
 
 import { html, useRef } from "../vendor/htm-preact/standalone.module.js";
 import { Filter, SortBy, filterOf } from "./finding.js";
@@ -10,12 +10,12 @@ import { change, to, withoutEmpty } from "./route.js";
 import { Schedules } from "./schedules.js";
 
 const ROWS_MAX = 50;
-/** By what the list can be sorted. On a phone, the first columns are in sight. */
+/** The sortable columns. On a phone, only the first columns are visible without scrolling. */
 const COLUMNS = {
   name: "Queue", dead: "Dead letters", ready: "Ready", oldest: "Oldest", in_flight: "In flight", delayed: "Delayed",
 };
 
-/** By the order of the list, which messages of a queue are shown first, if not those that are ready. */
+/** Maps the sort order to the message state that opens first. The default is the ready messages. */
 const OPENED = { dead: "dead", in_flight: "in_flight", delayed: "delayed" };
 
 export function Queues({ site, asked }) {
@@ -68,7 +68,7 @@ function List({ site, asked }) {
   </section>`;
 }
 
-/** Where they go to another queue, the way there. */
+/** Shows the number of dead letters, or a link to the queue's dead-letter queue. */
 function DeadLetters({ of: { queue, dead, settings } }) {
   if (dead) return html`<a href=${toQueue(queue, "dead")}>${count(dead)}</a>`;
   const letters = settings.dead_letter_queue;
@@ -81,7 +81,7 @@ function Totals({ of, asked }) {
     count(of.delayed)} delayed, ${of.dead ? html`<a href=${to("queues", { ...asked, sort: "dead", after: "" })}>${dead}</a>` : dead}</p>`;
 }
 
-/** Messages a second, by queue, from what was counted at this answer and the one before. */
+/** Returns the messages per second of each queue, computed from the counters of the last two responses. */
 function useRates(queues, at) {
   const kept = useRef({ at: 0, totals: {}, rates: {} });
   const before = kept.current;

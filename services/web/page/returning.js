@@ -1,18 +1,18 @@
-// The way back of messages that were dead letters of other queues.
+// Moves messages from a dead-letter queue back to their original queues.
 
 import { html } from "../vendor/htm-preact/standalone.module.js";
 import { count, plural } from "./format.js";
 import { Name } from "./names.js";
 import { AskFirst, Problem, useAnswer } from "./parts.js";
 
-/** Why the last move stopped, by its `trouble`. */
+/** Explanations for the `trouble` field of a stopped move. */
 const TROUBLES = {
   no_source: "The next message was never a dead letter.",
   queue_gone: "The queue of the next message is gone.",
   queue_full: "The queue of the next message is full.",
 };
 
-/** `ready` is how many messages there are. `tell` is called with what was done. */
+/** `ready` is the number of ready messages. `tell` is called with a message about the completed action. */
 export function Returning({ site, queue, ready, tell }) {
   const { answer, problem, again } = useAnswer(site, "queue.moves", { queue });
   const last = answer?.moves[0];

@@ -1,5 +1,5 @@
-// The state of the page is in its address, behind the `#`: `#/queues?queue=jobs&state=dead`. So a link shows to others
-// what it shows here, and the browser's "back" works.
+// Stores the page state in the URL fragment, as in `#/queues?queue=jobs&state=dead`. This makes links shareable and
+// lets the browser's back button work.
 
 import { useEffect, useState } from "../vendor/htm-preact/standalone.module.js";
 
@@ -8,18 +8,18 @@ export function read() {
   return { view: path || "cluster", asked: Object.fromEntries(new URLSearchParams(query)) };
 }
 
-/** The address of a view; what is empty or missing in `asked` is left out. */
+/** Returns the URL of a view. Empty parameters in `asked` are omitted. */
 export function to(view, asked = {}) {
   const query = new URLSearchParams(withoutEmpty(asked)).toString();
   return `#/${view}${query ? `?${query}` : ""}`;
 }
 
-/** What is asked, without the fields that hold nothing. */
+/** Returns the parameters without undefined, null and empty values. */
 export function withoutEmpty(asked) {
   return Object.fromEntries(Object.entries(asked).filter(([, value]) => value !== undefined && value !== null && value !== ""));
 }
 
-/** Go on with some of what is asked changed. With `replace` the browser's "back" skips this step. */
+/** Changes some parameters of the current URL. With `replace`, no browser history entry is added. */
 export function change(changes, { replace = false } = {}) {
   const { view, asked } = read();
   const address = to(view, { ...asked, ...changes });

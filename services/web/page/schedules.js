@@ -1,4 +1,4 @@
-// Messages that the cluster puts in again and again.
+// Lists the schedules, which enqueue messages repeatedly.
 
 import { html } from "../vendor/htm-preact/standalone.module.js";
 import { count, duration } from "./format.js";
@@ -7,7 +7,7 @@ import { AskFirst, Pager, Problem, Tag, useAnswer } from "./parts.js";
 import { change, to, withoutEmpty } from "./route.js";
 
 const ROWS_MAX = 50;
-/** What became of the last due time, where that is no message. */
+/** Labels for a last due time that enqueued no message. */
 const OUTCOMES = { missed: "missed: no node ran", refused: "refused: the queue is full" };
 
 export function Schedules({ site, asked }) {
@@ -39,7 +39,7 @@ export function Schedules({ site, asked }) {
   </section>`;
 }
 
-/** As the clock there shows it: `2026-12-28T08:00:00+01:00`. */
+/** Shows a time such as `2026-12-28T08:00:00+01:00` in its own time zone. */
 function Moment({ at }) {
   return at ? html`<time datetime=${at}>${at.slice(0, 16).replace("T", " ")}</time>` : "–";
 }

@@ -1,4 +1,4 @@
-// The settings of one queue, each with what it means.
+// Shows, explains and edits the settings of one queue.
 
 import { html, useState } from "../vendor/htm-preact/standalone.module.js";
 import { bytes, count, duration } from "./format.js";
@@ -7,7 +7,7 @@ import { AskFirst } from "./parts.js";
 
 const seconds = (value) => (value ? duration(value) : "none");
 
-/** By the field of `/queue/config`: its name, how it is told, and what it means. */
+/** Maps each field of `/queue/config` to [label, format function, explanation]. */
 const SETTINGS = {
   visibility: ["Time to acknowledge, seconds", duration, "Then a message comes back, and another consumer gets it."],
   max_deliveries: ["Deliveries", count, "After so many, a message is a dead letter. 0: never."],
@@ -23,7 +23,7 @@ const SETTINGS = {
   dead_ttl: ["Dead letters go after, seconds", seconds, "Since they were put in as messages. 0: they stay."],
 };
 
-/** `are` is what `/queue/stats` says. `tell` is called with what was done. */
+/** `are` has the settings from `/queue/stats`. `tell` is called with a message about the completed action. */
 export function Settings({ site, queue, are, tell }) {
   const [typed, setTyped] = useState({});
   const now = (name) => are[name] ?? 0;

@@ -1,16 +1,17 @@
-// The site as this page sees it: every node, each with a stream of its own, and what the nodes say of themselves.
+// Keeps a stream to every node and tracks the status of the nodes.
 //
-// All streams go through one node, the door: first the one that served the page, and where that fails any other whose
-// address is known. So one open port is enough, and a node that dies does not take the page with it.
+// One node, called `door` in the code, is the proxy for all streams. At first this is the node that served the page.
+// If it fails, the page tries every other known address. So one open port is enough, and the page survives the death
+// of a node.
 
 import { Lost, Refused, Stream } from "./stream.js";
 
-/** How often each node is asked how it is, and how long it may take to say so. */
+/** Interval and timeout of the status requests to each node. */
 export const LOOK_MS = 1000;
 const LOOK_MS_MAX = 1500;
-/** How long a question waits for the first node that can be asked. */
+/** Maximum time that a request waits for a reachable node. */
 const FIRST_MS_MAX = 2500;
-/** For how long it is kept what each node was. */
+/** Length of each node's role history. */
 export const ROLES_SECONDS = 120;
 
 export const GROUPS = ["lock", "queue", "cache"];
@@ -19,23 +20,23 @@ export const TITLES = { lock: "Locks", queue: "Queues", cache: "Cache" };
 class Node {
   constructor(id) {
     this.id = id;
-    /** Null while it cannot be reached. */
+    /** Null while the node is unreachable. */
     this.stream = null;
-    /** Whether it was tried, and not reached. */
+    /** True if an attempt to reach the node failed. */
     this.isGone = false;
     this.groups = [];
-    /** What `/status` says; kept while the node cannot be reached. */
+    /** The last response of `/status`. It is kept while the node is unreachable. */
     this.status = null;
-    /** What it was, by group, oldest first: `{role, from, to}`, in milliseconds since 1970. */
+    /** Role history by group, oldest first: `{role, from, to}`, in milliseconds since 1970. */
     this.roles = {};
-    /** What it remembers of elections, by group. */
+    /** The elections that the node reported, by group. */
     this.elections = {};
     /** Milliseconds by which this browser's clock is ahead of the node's. */
     this.clockAhead = 0;
     this.told = "";
   }
 
-  /** Whether it has yet to say how it is. */
+  /** True while the page is still waiting for the node's status. */
   get isAsked() {
     return !this.isGone && !(this.stream && this.status);
   }
@@ -52,10 +53,10 @@ export class Site {
   constructor(token) {
     this.token = token;
     this.nodes = new Map();
-    /** The stream through which all others are reached, and what its node said first. */
+    /** The stream to the proxy node, and that node's first frame. */
     this.door = null;
     this.greeting = null;
-    /** Why there is no door: a sentence, and whether a token would help. */
+    /** The error message if no proxy node is connected, and whether a token is needed. */
     this.problem = null;
     this.needsToken = false;
     this.isFrozen = false;
@@ -71,18 +72,18 @@ export class Site {
     this.#waiting.splice(0).forEach((go) => go());
   }
 
-  /** Call `listen` whenever something is known anew; returns what ends that. */
+  /** Calls `listen` after every change. Returns a function that unsubscribes. */
   subscribe(listen) {
     this.#listeners.add(listen);
     return () => this.#listeners.delete(listen);
   }
 
-  /** Where the node is that the page goes through; for links, and for programs. */
+  /** The HTTP address of the proxy node, for links and code examples. */
   get address() {
     return new URL(".", (this.doorUrl ?? this.#doors[0]).replace(/^ws/, "http")).href.replace(/\/$/, "");
   }
 
-  /** What the token may do: `reader`, `client` or `admin`. */
+  /** The role of the access token: `reader`, `client` or `admin`. */
   get role() {
     return this.greeting?.role ?? "admin";
   }
@@ -92,7 +93,7 @@ export class Site {
     return ranks.indexOf(this.role) >= ranks.indexOf(right);
   }
 
-  /** Nodes that carry a group, by id; of one that was never reached, the others know it. */
+  /** Returns the nodes of a group, sorted by id. Includes unreached nodes that other nodes report as members. */
   of(group) {
     const nodes = [...this.nodes.values()];
     const told = nodes.map(({ status }) => status?.groups[group]).filter(Boolean);
@@ -101,8 +102,10 @@ export class Site {
     return found.sort((a, b) => (a.id < b.id ? -1 : 1));
   }
 
-  /** The answer of an operation, from `node`, or from any that carries its group. What may change something is asked
-   * under one key, so that asking again does nothing twice. Rejects with `Refused` or `Lost`. */
+  /**
+   * Runs an operation on `node`, or on any node of the operation's group. All attempts of a write use the same
+   * idempotency key, so it is applied only once. Rejects with `Refused` or `Lost`.
+   */
   async ask(operation, body = {}, { node, wait } = {}) {
     const key = randomKey();
     const group = operation.split(".")[0];
@@ -111,7 +114,7 @@ export class Site {
       try {
         return await each.stream.ask(operation, body, { key, wait });
       } catch (error) {
-        // In the middle of an upgrade, one node may know a field that another does not.
+        // A 400 is also retried, because during an upgrade another node may support the field.
         const isElsewhere = error instanceof Lost || [400, 503, 504].includes(error.status);
         if (!isElsewhere) throw error;
         problem = error;
@@ -120,7 +123,7 @@ export class Site {
     throw problem;
   }
 
-  /** Nodes that can be asked now; a page that was just opened has to wait for the first. */
+  /** Returns the connected nodes. Waits for the first connection if the page has just loaded. */
   async #able(group, node) {
     for (let left = FIRST_MS_MAX; left > 0; left -= FIRST_MS_MAX / 50) {
       const able = node ? [this.nodes.get(node)] : this.of(group);
@@ -140,7 +143,7 @@ export class Site {
     });
   }
 
-  /** A stream that has been greeted. Rejects with `Refused` or `Lost`. */
+  /** Opens a stream and returns it with its first frame. Rejects with `Refused` or `Lost`. */
   async #open(url) {
     if (this.#isOver) throw new Lost("The page has left.");
     const stream = new Stream(url, this.token);
@@ -149,7 +152,7 @@ export class Site {
     return [stream, await stream.greeting];
   }
 
-  // The door
+  // The proxy node
 
   async #keepDoor() {
     for (let tried = 0; !this.#isOver; tried += 1) {
@@ -166,7 +169,7 @@ export class Site {
         this.door.close();
         this.door = null;
         this.#changed();
-        // What went through it has ended, although nobody may have said so.
+        // All streams through the proxy are dead, even if they were not closed.
         this.nodes.forEach((node) => {
           node.stream?.close();
           node.isGone = node.id === this.greeting.node;
@@ -181,7 +184,7 @@ export class Site {
     this.doorUrl = url;
     this.greeting = greeting;
     this.problem = null;
-    // A page that came by HTTPS may open no other kind of stream.
+    // A page that was loaded over HTTPS can open only secure WebSockets.
     const scheme = location.protocol === "https:" ? "wss" : "ws";
     const others = Object.values(greeting.site).flat().map((address) => `${scheme}://${address}/stream`);
     this.#doors = [...new Set([this.#doors[0], ...others])];
@@ -190,7 +193,7 @@ export class Site {
     this.#changed();
   }
 
-  /** A node that stands still, or is cut off, closes nothing. Rejects once it does not answer. */
+  /** Rejects when the proxy node stops responding. A frozen or partitioned node does not close its connections. */
   async #watchDoor(stream) {
     while (stream.isOpen) {
       if (!document.hidden) await stream.ask("node.livez", {}, { within: LOOK_MS_MAX });
@@ -198,7 +201,7 @@ export class Site {
     }
   }
 
-  /** A browser does not say why a stream did not begin; a request by HTTP does. */
+  /** Browsers hide the reason why a WebSocket failed to open, so this finds the reason with an HTTP request. */
   async #findProblem() {
     const headers = this.token ? { Authorization: `Bearer ${this.token}` } : {};
     try {
@@ -223,7 +226,7 @@ export class Site {
     this.#keepNode(node);
   }
 
-  /** Whether the other members of its groups know it no more. */
+  /** Returns true if the other members of the node's groups no longer list it. */
   #isRemoved(node) {
     const others = node.groups.map((group) => this.of(group).filter((each) => each !== node && each.stream && each.status));
     return others.length > 0 && others.every((those) => those.length && those.every((each) => !(node.id in each.status.members)));
@@ -242,7 +245,7 @@ export class Site {
         node.groups = greeting.groups;
         await this.#look(node);
       } catch {
-        // It is told by what it is not: reached.
+        // The error is not needed: the node is shown as unreachable.
       }
       node.stream?.close();
       node.stream = null;
@@ -251,7 +254,7 @@ export class Site {
         this.#changed();
         return;
       }
-      // Without a door nothing is known of it.
+      // Without a proxy node, the state of this node is unknown.
       if (this.door) {
         node.isGone = true;
         this.#note(node, "gone");
@@ -260,7 +263,7 @@ export class Site {
     }
   }
 
-  /** Ask a node how it is, again and again. Rejects once it does not answer. */
+  /** Polls the status of a node. Rejects when the node stops responding. */
   async #look(node) {
     const { stream } = node;
     while (stream.isOpen && !this.#isOver) {
@@ -289,7 +292,7 @@ export class Site {
     }
   }
 
-  /** Keep what a node is now, in each of its groups. */
+  /** Records the node's current role in each of its groups. */
   #note(node, role) {
     const now = Date.now();
     for (const group of GROUPS.filter((each) => this.of(each).includes(node))) {
@@ -304,7 +307,7 @@ export class Site {
   }
 }
 
-/** Since when a node that is seen for the first time has been what it is: no election, and no start, is newer. */
+/** Estimates when a newly seen node got its role: at the last election or at its start, whichever is later. */
 function since(node, group, now) {
   if (!node.status) return now;
   const last = node.elections[group]?.elections.at(-1);

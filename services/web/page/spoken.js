@@ -1,5 +1,5 @@
-// One call, as a shell or a program says it: `{method, path, name, body, address, hasToken}`. The token itself is not
-// written: who copies a call may show it to others.
+// Formats a call `{method, path, name, body, address, hasToken}` as curl, PowerShell or Python code. The code never
+// contains the token, because users may share it.
 
 import { Written, stringify } from "./json.js";
 
@@ -13,7 +13,7 @@ function curl({ method, path, body, address, hasToken }) {
 }
 
 function powershell({ method, path, body, address, hasToken }) {
-  // To PowerShell these are all single quotes.
+  // PowerShell treats all these characters as single quotes.
   const quoted = (text) => `'${text.replace(/['\u2018-\u201b]/g, "$&$&")}'`;
   const lines = [`Invoke-RestMethod -Uri ${quoted(method === "GET" ? `${address}${path}${query(body)}` : address + path)}`];
   if (hasToken) lines.push('-Headers @{ Authorization = "Bearer $env:MUFAKAT_TOKEN" }');
@@ -32,7 +32,7 @@ print(client.ask(${stringify(name)}, ${literal(body)}${wait}${more}))`;
 }
 
 function query(body) {
-  // A list is said one by one, under the same name.
+  // A list becomes a repeated query parameter.
   const pairs = Object.entries(body).flatMap(([name, value]) => [value].flat().map((each) => [name, typeof each === "string" ? each : stringify(each)]));
   return pairs.length ? `?${new URLSearchParams(pairs)}` : "";
 }
@@ -41,7 +41,7 @@ function inShell(text) {
   return /^[\w:/.-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
 }
 
-/** JSON as Python writes it. A number goes through as it was written. */
+/** Converts a JSON value to a Python literal. Numbers keep their source text. */
 function literal(value) {
   if (value === null) return "None";
   if (value === true) return "True";

@@ -1,14 +1,14 @@
-// One stream to a node: any number of requests under way on one WebSocket (docs/http-api.md, "The stream").
+// Client for the stream: concurrent requests to a node over one WebSocket (docs/http-api.md, "The stream").
 
 import { parse, stringify } from "./json.js";
 
-/** Events that a node may send before it is told that they were handled. */
+/** Number of events that a node may send before the page grants more credit. */
 const CREDIT = 200;
-/** An answer that takes longer than this is not waited for. */
+/** Default timeout of a request. */
 const ANSWER_MS_MAX = 5000;
 const CONNECT_MS_MAX = 3000;
 
-/** What a node refused: `status` and `reason` as by HTTP, the message is its sentence. */
+/** An error response. `status` and `reason` are the same as over HTTP, and the message is the `detail` field. */
 export class Refused extends Error {
   constructor(status, body) {
     super(body?.detail ?? `The node answered ${status}.`);
@@ -18,7 +18,7 @@ export class Refused extends Error {
   }
 }
 
-/** The stream has ended, or never began; whether the request was done is not known. */
+/** The stream closed or never opened. The outcome of the request is unknown. */
 export class Lost extends Error {}
 
 export class Stream {
@@ -26,9 +26,9 @@ export class Stream {
   #asked = new Map();
   #last = 0;
   #end;
-  /** Resolves to the node's first words; rejects with `Lost`. */
+  /** Resolves to the node's first frame. Rejects with `Lost`. */
   greeting;
-  /** Resolves once the stream has ended, however. */
+  /** Resolves when the stream ends for any reason. */
   ended;
 
   constructor(url, token) {
@@ -55,13 +55,13 @@ export class Stream {
     return this.#socket.readyState === WebSocket.OPEN;
   }
 
-  /** At once: a node that stands still would not say that it has heard of it. */
+  /** Closes immediately, because a frozen node would never complete the closing handshake. */
   close() {
     this.#socket.close();
     this.#end();
   }
 
-  /** The answer of an operation. Rejects with `Refused` or `Lost`. */
+  /** Sends a request and returns the response. Rejects with `Refused` or `Lost`. */
   ask(operation, body = {}, { key, wait = 0, within = ANSWER_MS_MAX } = {}) {
     const { promise, resolve, reject } = Promise.withResolvers();
     const id = this.#send(operation, body, key ? { idempotency_key: key } : {}, { done: resolve, fail: reject });
@@ -72,8 +72,10 @@ export class Stream {
     return promise.finally(() => clearTimeout(timer));
   }
 
-  /** Calls `tell(event, data)` for what happens, until the function that it returns is called. `end` is called with an
-   * error, or with nothing, once nothing more comes. */
+  /**
+   * Calls `tell(event, data)` for each event, and returns a function that unsubscribes. When the events end, calls
+   * `end` with an error or with no argument.
+   */
   follow(operation, body, tell, end) {
     let handled = 0;
     const event = ({ event: name, data }) => {

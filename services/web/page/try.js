@@ -1,5 +1,4 @@
-// Every operation as a form, made from the description that the nodes give of themselves (`/openapi.json`), with the
-// same call for a shell and for a program.
+// Builds a form for every operation from `/openapi.json`, and shows the same call as shell and Python code.
 
 import { html, useEffect, useMemo, useState } from "../vendor/htm-preact/standalone.module.js";
 import { count } from "./format.js";
@@ -9,7 +8,7 @@ import { change, to } from "./route.js";
 import { LANGUAGES } from "./spoken.js";
 
 const FAMILIES = { lock: "Locks", queue: "Queues", cache: "Cache", node: "Every node", admin: "For operators" };
-/** How long a node may take to describe its operations, and when one that did not is asked again. */
+/** Timeout for fetching `/openapi.json`, and the delay before a retry. */
 const DESCRIBE_MS_MAX = 5000;
 const AGAIN_MS = 2000;
 
@@ -37,8 +36,10 @@ export function TryIt({ site, asked }) {
 
 let described = null;
 
-/** The rows of the description that HTTP can ask, with what a form needs of each. Only the node that served the page may be
- * asked for it, so the page does that while it lives. */
+/**
+ * Fetches the HTTP operations and their form fields. Only the node that served the page can be asked for them, so
+ * the page fetches them early, while that node is alive.
+ */
 export function describe() {
   const signal = AbortSignal.timeout(DESCRIBE_MS_MAX);
   described ??= fetch("openapi.json", { signal }).then((response) => response.json()).then(rowsOf).catch((error) => {
@@ -67,7 +68,7 @@ function rowsOf({ paths, components }) {
   return Object.entries(paths).flatMap(([path, methods]) => Object.entries(methods).filter(([, row]) => !row["x-same-as"]).map(([method, row]) => {
     const content = row.requestBody?.content["application/json"];
     const body = resolve(content?.schema);
-    // Of a pair of names for one thing, one is needed.
+    // If a field has two alternative names, one of them is required.
     const pairs = [body, ...(body?.allOf ?? [])].flatMap((each) => each?.oneOf ?? []).flatMap(({ required }) => required);
     const needed = new Set([...(body?.required ?? []), ...pairs]);
     const query = (row.parameters ?? []).filter((each) => each.in === "query");
@@ -84,7 +85,7 @@ function rowsOf({ paths, components }) {
   }));
 }
 
-/** A schema without its "or null": who wants that leaves the field empty. */
+/** Removes the null alternative from a schema. The user leaves the field empty instead. */
 function plain(schema) {
   const kinds = schema.anyOf?.filter(({ type }) => type !== "null");
   return kinds?.length === 1 ? { ...schema, ...kinds[0] } : schema;
@@ -99,7 +100,7 @@ function Operation({ site, operation }) {
   const { body, wrong } = useMemo(() => bodyOf(fields, typed), [fields, typed]);
   const call = { ...operation, body, address: addressOf(site, operation), hasToken: right !== "public" && Boolean(site.token) };
   const isFit = !isFile && site.may(right) && !Object.keys(wrong).length;
-  /** An example that is sent by one click may be the queue of others. */
+  /** Confirm admin writes, because the example values could name a queue that is in use. */
   const asksFirst = right === "admin" && method === "POST";
   const submit = (event) => {
     event.preventDefault();
@@ -149,7 +150,7 @@ function Field({ field: { name, schema, isNeeded }, text, problem, onType }) {
     <span class="quiet"><${Said} text=${problem ?? hint} /></span></label>`;
 }
 
-/** What was typed, as the fields want it. An empty field is left out. */
+/** Converts the form input to a request body. Empty fields are omitted. */
 function bodyOf(fields, typed) {
   const body = {};
   const wrong = {};
@@ -163,7 +164,7 @@ function bodyOf(fields, typed) {
     try {
       body[name] = parseWritten(text);
     } catch {
-      // Any JSON will do here, and text is the most usual.
+      // If the field accepts any JSON, treat input that is not valid JSON as a string.
       if (schema.type) wrong[name] = `This has to be JSON: ${schema.type}.`;
       else body[name] = text;
     }

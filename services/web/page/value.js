@@ -1,4 +1,4 @@
-// One value of the cache: to look at, to read at a node, and to write with all that a write replaces.
+// Shows one cache value. The user can read it through a node, or edit it with its tags and TTL.
 
 import { html, useEffect, useState } from "../vendor/htm-preact/standalone.module.js";
 import { Details } from "./details.js";
@@ -8,11 +8,11 @@ import { Name, visible } from "./names.js";
 import { AskFirst, Countdown, Problem, useAnswer } from "./parts.js";
 import { change } from "./route.js";
 
-/** To look at a value here takes no copy to any node; to read it at a node does, as a program's read would. */
+/** Viewing a value does not cache it on any node. An explicit read through a node does, like a client's read. */
 export function Value({ site, name }) {
   const line = useAnswer(site, "cache.line", { key: name }, { every: 1000 });
   const value = useAnswer(site, "cache.get", { key: name, stale_ok: true }, { every: 0 });
-  /** What is being edited (`draftOf`); null where nothing is. */
+  /** The edit in progress (see `draftOf`), or null. */
   const [draft, setDraft] = useState(null);
   const [told, setTold] = useState(null);
   const [problem, setProblem] = useState(null);
@@ -41,7 +41,7 @@ export function Value({ site, name }) {
     setDraft(null);
     return `Written as version ${answer.version}. Every other copy is invalid.`;
   });
-  // What is written back belongs together only if both answers are of one version.
+  // The value and its metadata can be written back together only if both responses have the same version.
   const isWhole = found && line.answer && version === (found.hit ? found.version : 0);
   const remove = async () => {
     await site.ask("cache.delete", { key: name, if_version: found.version });
@@ -80,7 +80,7 @@ function Facts({ line, at, onInvalidate }) {
   </dl>`;
 }
 
-/** A value with its tags and its time, as its user changes them. */
+/** Returns the initial form state for editing a value, its tags and its TTL. */
 function draftOf(found, line, at) {
   const left = line.expires_in_s ?? null;
   const ttl = left === null ? "" : String(Math.ceil(left));
@@ -89,7 +89,7 @@ function draftOf(found, line, at) {
     text: found.hit ? stringify(found.val, 2) : "",
     tags: (line.tags ?? []).join("\n"),
     ttl,
-    /** As long as nobody types another time, the value ends when it would have ended. */
+    /** The value keeps its original expiry time unless the user changes the TTL. */
     kept: { ttl, endsAt: left === null ? null : at + left * 1000 },
   };
 }
