@@ -1,10 +1,8 @@
-"""Why a parser refused a request, in one sentence that says what would be right: of a body or a query it names the
-field.
+"""Turns parser errors from msgspec and aiohttp into one sentence that explains how to fix the request.
 
-The rule of the file: it only runs once a request is refused. It reads the messages of msgspec and aiohttp, and tests
-fix their forms. A form of msgspec's that it does not know is passed on as it is, so nothing is lost when there is a
-new one. Of what is not HTTP it repeats nothing: the parser quotes the line that it could not read, and that may be a
-header with a secret.
+This code runs only for rejected requests. It matches the libraries' message formats, which tests pin down. An
+unknown msgspec message is passed through. An aiohttp message is never passed through, because it quotes the
+malformed line, which may be a header with a secret.
 """
 
 import difflib
@@ -16,7 +14,7 @@ import msgspec
 from aiohttp import http_exceptions
 from msgspec import inspect
 
-#: Longest piece of a client's own text that is repeated to it.
+#: Maximum length of client input that is quoted in an error.
 QUOTED_LENGTH_MAX = 60
 
 _AT = re.compile(r"(?P<what>.*?)(?: - at `(?P<path>\$.*)`)?", re.DOTALL)
@@ -26,24 +24,24 @@ _WRONG_TYPE = re.compile(r"Expected `(?P<wanted>[^`]*)`, got `(?P<got>[^`]*)`")
 _LENGTH = re.compile(r"Expected `(?P<kind>[^`]*)` of length (?P<relation>[<>]=)?\s?(?P<bound>\d+)")
 _BOUND = re.compile(r"Expected `[^`]*` (?P<relation>[<>]=?) (?P<bound>\S+)")
 _MALFORMED = re.compile(r"JSON is malformed: (?P<what>.*) \(byte (?P<at>\d+)\)", re.DOTALL)
-#: How gzip and zstd begin.
-_PACKED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd")
+#: Magic numbers of gzip and zstd.
+_COMPRESSED = (b"\x1f\x8b", b"\x28\xb5\x2f\xfd")
 _FORM = re.compile(rb"[\w.%+-]+=")
 _WORD = re.compile(rb"[A-Za-z_]+")
 _WORD_LENGTH_MAX = 16
 _ENUM = re.compile(r"Invalid enum value (?P<value>.*)", re.DOTALL)
 _STEP = re.compile(r"\.([^.\[]+)|\[(\d+|\.\.\.)\]")
 
-#: Words of other languages that clients send as values.
+#: Literals from programming languages that clients send by mistake, with the hint for each.
 _LITERALS = {
     **dict.fromkeys((b"True", b"TRUE"), "`true` is"),
     **dict.fromkeys((b"False", b"FALSE"), "`false` is"),
     **dict.fromkeys((b"None", b"undefined", b"nil", b"NULL", b"Null"), "`null` is"),
-    **dict.fromkeys((b"NaN", b"nan", b"Infinity", b"inf", b"Inf"), "which has no such number; send null or a text"),
+    **dict.fromkeys((b"NaN", b"nan", b"Infinity", b"inf", b"Inf"), "which has no such number; send null or a string"),
 }
 
 _TYPES = {
-    "str": "a text in quotes",
+    "str": "a string in quotes",
     "int": "a whole number",
     "float": "a number",
     "bool": "true or false",
@@ -51,18 +49,18 @@ _TYPES = {
     "object": "an object",
     "null": "null",
 }
-_GOT_TYPES = {**_TYPES, "str": "a text", "float": "a decimal number"}
+_GOT_TYPES = {**_TYPES, "str": "a string", "float": "a decimal number"}
 _RELATIONS = {">=": "at least", "<=": "at most", ">": "above", "<": "below", None: "exactly"}
 _UNITS = {"str": "character", "array": "item", "object": "field"}
-#: What aiohttp's parser says, by its beginning, in our words.
-_NO_HTTP = (
+#: Maps the start of an aiohttp parser error to the message for the client.
+_HTTP_ERRORS = (
     ("Missing 'Host'", "The header `Host` is missing; HTTP/1.1 needs it"),
     ("Too many headers", "The request has too many headers; send fewer"),
     ("Transfer-Encoding can't be present", "`Content-Length` and `Transfer-Encoding` exclude each other; send one"),
     ("Content-Length can't be present", "`Content-Length` and `Transfer-Encoding` exclude each other; send one"),
-    ("Invalid character in chunk size", "The body is not chunked as HTTP asks"),
+    ("Invalid character in chunk size", "The body has invalid chunked encoding"),
     ("Received HTTPS traffic", "This port speaks HTTP, not HTTPS; use http://"),
-    ("Invalid method", "This is not a method that HTTP knows"),
+    ("Invalid method", "The HTTP method is invalid"),
     ("Pause on PRI", "This port speaks HTTP/1.1, not HTTP/2"),
 )
 
@@ -70,8 +68,9 @@ _NO_HTTP = (
 def refusal_of(
     error: Exception, kind: type[msgspec.Struct], *, noun: str = "field", whole: str = "body", text: bytes = b""
 ) -> str:
-    """The sentence for what msgspec raised while it read a `kind` from the `whole`, whose parts are `noun`s. `text`
-    is what it read, if that was JSON or should have been."""
+    """Returns the message for an error that msgspec raised while decoding the struct `kind`.
+    `whole` names the input ("body"), `noun` names its parts ("field"), and `text` is the raw JSON input, if any.
+    """
     if isinstance(error, UnicodeDecodeError):
         return f"The {whole} is not valid UTF-8: {_encoding(text) or 'send text encoded as UTF-8'}."
     if isinstance(error, RecursionError):
@@ -84,7 +83,7 @@ def refusal_of(
 
 
 def _not_json(message: str, text: bytes) -> str:
-    """What is wrong with a text that is not JSON, and what would be right."""
+    """Explains why `text` is not valid JSON."""
     if message == "Input data was truncated":
         return "it ends too early, or an escape in it is half of a surrogate pair" if text.strip() else "it is blank"
     match = _MALFORMED.fullmatch(message)
@@ -99,29 +98,29 @@ def _not_json(message: str, text: bytes) -> str:
 
 
 def _encoding(text: bytes) -> str:
-    """What to do about a text that does not have the encoding of JSON; empty if nothing shows that."""
-    if text.startswith(_PACKED):
-        return "it is compressed; send it as it is"
+    """Returns a hint if `text` looks compressed or encoded as UTF-16 or UTF-32, and otherwise an empty string."""
+    if text.startswith(_COMPRESSED):
+        return "it is compressed; send it uncompressed"
     if text.startswith((b"\xff\xfe", b"\xfe\xff")) or b"\x00" in text[:4]:
         return "it is encoded as UTF-16 or UTF-32; send UTF-8"
     return ""
 
 
 def _advice(what: str, text: bytes, at: int) -> str:
-    """What would be right, judged by the byte where reading ended."""
+    """Returns a hint based on the byte at which parsing failed."""
     if what.startswith("trailing comma"):
-        return "; leave out the comma behind the last item"
+        return "; remove the comma after the last item"
     if what == "trailing characters":
-        return "; send one value, and nothing behind it"
+        return "; send one value, and nothing after it"
     if what == "invalid escape character in string":
-        return "; a backslash in a text is written as \\\\"
+        return "; a backslash in a string is written as \\\\"
     if what == "invalid number":
         return "; numbers are like 5, -0.5 or 1e9"
     word = _word_at(text, at)
     if word in _LITERALS:
         return f"; `{word.decode()}` is not JSON, {_LITERALS[word]}"
     if text[at : at + 1] in (b"\n", b"\r", b"\t"):
-        return "; line ends and tabs in a text are written as \\n, \\r and \\t"
+        return "; line breaks and tabs in a string are written as \\n, \\r and \\t"
     if text[at : at + 1] in (b",", b"}", b"]"):
         return "; a name or a value is missing before it"
     if text[at : at + 1] == b"/":
@@ -129,12 +128,12 @@ def _advice(what: str, text: bytes, at: int) -> str:
     if text[at : at + 1] in (b"+", b"."):
         return "; numbers are like 5, -0.5 or 1e9"
     if text[at : at + 1] in (b"'", b"`", b"\xe2") or (what == "object keys must be strings" or word):
-        return "; names and texts stand in double quotes"
+        return "; names and strings need double quotes"
     return ""
 
 
 def _word_at(text: bytes, at: int) -> bytes:
-    """The bare word that the byte at `at` belongs to; empty if it belongs to none."""
+    """Returns the unquoted word that contains the byte at offset `at`, or empty bytes."""
     if not _WORD.match(text, at):
         return b""
     start = at
@@ -145,7 +144,7 @@ def _word_at(text: bytes, at: int) -> bytes:
 
 
 def _invalid(what: str, path: str, kind: type[msgspec.Struct], noun: str, whole: str) -> str:
-    """`path` is empty for the whole, else like `locks[0].key`."""
+    """Explains a validation error. `path` looks like `locks[0].key`, or is empty for the top-level object."""
     subject = f"The {noun} `{_clip(path)}`" if path else f"The {whole}"
     if match := _MISSING.fullmatch(what):
         return f"The {noun} `{_join(path, match['name'])}` is missing; add it."
@@ -165,7 +164,7 @@ def _invalid(what: str, path: str, kind: type[msgspec.Struct], noun: str, whole:
         return f"{subject} cannot be {_clip(match['value'])}; use {allowed or 'a listed value'}."
     if what.lower().endswith("out of range"):
         return f"{subject} is a number out of range; give a smaller one."
-    return f"{subject} is refused: {what[:200]}."
+    return f"{subject} is invalid: {what[:200]}."
 
 
 def _unknown(name: str, path: str, kind: type[msgspec.Struct], noun: str) -> str:
@@ -179,9 +178,9 @@ def _unknown(name: str, path: str, kind: type[msgspec.Struct], noun: str) -> str
     if near:
         hint = f"did you mean `{near[0]}`?"
     elif known:
-        hint = f"known here are {', '.join(f'`{each}`' for each in known)}."
+        hint = f"valid names are {', '.join(f'`{each}`' for each in known)}."
     else:
-        hint = f"no {noun} is taken here."
+        hint = f"no {noun} is accepted here."
     return f"There is no {noun} `{_join(path, name)}`; {hint}"
 
 
@@ -194,7 +193,7 @@ def _clip(text: str) -> str:
 
 
 def _type_at(kind: type[msgspec.Struct], path: str) -> inspect.Type | None:
-    """The type at `path` in a `kind`; None if it is unknown."""
+    """Returns the type at `path` in the struct `kind`, or None if it is unknown."""
     found: inspect.Type | None = inspect.type_info(kind)
     for name, index in _STEP.findall(f".{path}" if path else ""):
         found = next(_inside(found, name if not index else None), None)
@@ -202,7 +201,7 @@ def _type_at(kind: type[msgspec.Struct], path: str) -> inspect.Type | None:
 
 
 def _inside(container: inspect.Type | None, name: str | None) -> Iterator[inspect.Type]:
-    """The type of the field `name`, or of an item if `name` is None."""
+    """Yields the possible types of the field `name`, or of the container's items if `name` is None."""
     for each in _alternatives(container):
         if name is not None and isinstance(each, inspect.StructType):
             yield from (field.type for field in each.fields if field.encode_name == name)
@@ -232,15 +231,15 @@ def _choices(found: inspect.Type | None) -> list[Any]:
     return choices
 
 
-def sentence_for(error: http_exceptions.HttpProcessingError) -> str:
-    """Why what came is not HTTP."""
+def describe_http_error(error: http_exceptions.HttpProcessingError) -> str:
+    """Explains why a request is not valid HTTP."""
     if isinstance(error, http_exceptions.LineTooLong):
         return f"The request line or a header is over {error.args[1]} bytes; send less in it."
-    for beginning, words in _NO_HTTP:
+    for beginning, words in _HTTP_ERRORS:
         if error.message.removeprefix("Bad status line:").lstrip().startswith(beginning):
             return f"{words}."
     if isinstance(error, http_exceptions.InvalidURLError):
-        return "The address is not one that HTTP knows; check what stands between the method and the version."
+        return "The URL is invalid; check the text between the method and the HTTP version."
     if isinstance(error, http_exceptions.BadStatusLine):
-        return "The first line is not one of HTTP; it is like `GET /health HTTP/1.1`."
-    return "The request is not as HTTP asks; check its headers, and how its body is sent."
+        return "The request line is invalid; it must look like `GET /health HTTP/1.1`."
+    return "The request is not valid HTTP; check its headers, and how its body is sent."

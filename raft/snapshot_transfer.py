@@ -1,13 +1,13 @@
-"""A snapshot's way from the leader to a follower (paper 7), in pieces of its file, each with its CRC.
+"""Transfers a snapshot file from the leader to a follower, in chunks with a CRC each (Raft paper, section 7).
 
-    leader    sends the newest file, from where the follower says that it goes on; to each follower one at a time, the
-              one that the core asked for last
-    follower  gathers the pieces in a file beside; the last one hands the message to the core like any other
+    leader    sends its newest file, starting at the offset that the follower requests. Each follower has at most one
+              active transfer, which is the transfer that the core requested last.
+    follower  writes the chunks to a temporary file. After the last chunk, its core receives the InstallSnapshot.
 
-The rule of the file: every transfer ends. The follower answers each piece with where to go on, with its core's reply,
-or with why it takes none. The leader stops at such a refusal, at a connection that breaks, at answers that lead no
-further, and once its core wants the transfer no more. After a failure the core hears of it only when a pause is over,
-which doubles with each failure: it asks for the next try at once.
+Every transfer terminates. The follower replies to each chunk with the next offset, the core's reply or a rejection.
+The leader stops after a rejection, a broken connection or too many replies without progress, or when its core no
+longer needs the transfer. The core retries a failed transfer immediately, so a failure is reported to the core only
+after an exponential backoff.
 """
 
 import asyncio
@@ -28,11 +28,11 @@ from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkReply, Transport
 from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
 
-#: Bytes of a snapshot file in one message.
+#: Maximum size of a chunk.
 CHUNK_BYTES = 256 << 10
-#: Answers of one transfer that may lead no further; the first question where to begin may be one.
+#: Maximum number of replies without progress in one transfer. The reply to the first, empty chunk counts too.
 SETBACKS_MAX = 4
-#: Pause after a transfer that failed; doubles with each one up to the upper bound.
+#: Backoff after a failed transfer. It doubles with each failure, up to the maximum.
 PAUSE_SECONDS_MIN = 0.05
 PAUSE_SECONDS_MAX = 5.0
 
@@ -53,27 +53,27 @@ class TransferNode(NodeView, Protocol):
 
 
 class TransferFailed(Exception):
-    """The follower did not get the snapshot; the text says why."""
+    """The follower did not receive the snapshot. The message gives the reason."""
 
 
 class SnapshotSending:
-    """Leader: the transfers under way."""
+    """The leader's side of snapshot transfers."""
 
     def __init__(self, node: TransferNode, storage: Storage, transport: Transport) -> None:
         self._node = node
         self._storage = storage
         self._transport = transport
-        #: To each follower the transfer that counts: an earlier one ends when it notices that it is not here.
-        self._under_way: dict[NodeId, InstallSnapshot] = {}
-        #: The last pause after a failure, and what was logged of it: each reason once until a transfer succeeds.
+        #: The active transfer to each follower. A transfer stops when it finds that it was replaced here.
+        self._active: dict[NodeId, InstallSnapshot] = {}
+        #: The last backoff and the last logged error for each follower. A repeated error is logged only once.
         self._pause_seconds: dict[NodeId, float] = {}
         self._logged: dict[NodeId, str] = {}
-        #: Transfers that reached their end.
+        #: Number of completed transfers.
         self.sent = 0
 
     def begin(self, message: InstallSnapshot) -> Coroutine[None, None, None]:
-        """Take on a transfer to the follower that the core names; what is returned carries it out."""
-        self._under_way[message.to] = message
+        """Makes `message` the active transfer to its follower. Returns the coroutine that performs the transfer."""
+        self._active[message.to] = message
         return self._run(message)
 
     async def _run(self, message: InstallSnapshot) -> None:
@@ -97,7 +97,7 @@ class SnapshotSending:
             node.receive(reply)
 
     async def _stream(self, message: InstallSnapshot) -> InstallSnapshotReply | AppendEntriesReply | None:
-        """The follower's answer; None where the transfer is not wanted any more."""
+        """Sends the chunks and returns the reply of the follower's core. Returns None for an obsolete transfer."""
         disk, core = self._node.disk, self._node.core
         reader = await disk.run_aside(self._storage.open_snapshot)
         if reader is None:
@@ -117,7 +117,7 @@ class SnapshotSending:
                 else:
                     setbacks += 1
                     if setbacks > SETBACKS_MAX:
-                        raise TransferFailed("its answers lead no further")
+                        raise TransferFailed("the follower's replies show no progress")
                 offset = answer.next_offset
                 data = await disk.run_aside(partial(reader.read, offset, CHUNK_BYTES))
         finally:
@@ -134,57 +134,54 @@ class SnapshotSending:
         await asyncio.sleep(pause)
 
     def _report(self, message: InstallSnapshot, *, delivered: bool) -> None:
-        """Tell the core, unless it has gone over to something else."""
+        """Reports the outcome to the core, unless the core no longer needs this transfer."""
         wanted = self._is_wanted(message)
-        if self._under_way.get(message.to) is message:
-            del self._under_way[message.to]
+        if self._active.get(message.to) is message:
+            del self._active[message.to]
         if wanted:
             self._node.core.snapshot_sent(message.to, delivered=delivered, now_ms=self._node.now_ms())
             self._node.wake()
 
     def _is_wanted(self, message: InstallSnapshot) -> bool:
-        return self._under_way.get(message.to) is message and snapshotting.is_wanted(self._node.core, message)
+        return self._active.get(message.to) is message and snapshotting.is_wanted(self._node.core, message)
 
 
 class SnapshotReceiving:
-    """Follower: what a leader sends."""
+    """The follower's side of snapshot transfers."""
 
     def __init__(self, node: TransferNode, storage: Storage) -> None:
         self._node = node
         self._storage = storage
-        #: The snapshot that pieces came of last.
+        #: The InstallSnapshot of the last chunk.
         self._message: InstallSnapshot | None = None
-        #: Its size in bytes, where the disk has no room for it; else 0.
-        self._no_room_bytes = 0
+        #: The size of that snapshot in bytes if the disk has no space for it; otherwise 0.
+        self._no_space_bytes = 0
 
     @property
     def hindrance(self) -> str:
-        """Why this node lacks what a leader has begun to send; empty where it lacks nothing of it."""
+        """The reason why a snapshot from the leader is still incomplete, or "" if no snapshot is pending."""
         if self._message is None or not snapshotting.would_install(self._node.core, self._message):
             return ""
-        if self._no_room_bytes:
+        if self._no_space_bytes:
             return (
-                f"no room on the disk for the leader's snapshot of {self._no_room_bytes} bytes; free some space, "
-                "it goes on by itself"
+                f"not enough disk space for the leader's snapshot of {self._no_space_bytes} bytes; free some space, "
+                "and the transfer resumes automatically"
             )
         return "the leader's snapshot is being received"
 
     async def receive(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
-        """A piece of a leader's snapshot arrived. An empty piece asks where to begin.
-
-        Raises:
-            DiskClosed: this node takes nothing more.
-        """
+        """Handles a chunk from the leader. An empty chunk asks for the offset at which to start. Raises DiskClosed
+        if this node's disk queue has failed or is closed."""
         run_aside, storage = self._node.disk.run_aside, self._storage
         if not snapshotting.would_install(self._node.core, chunk.message):
-            return await self._tell_core(chunk.message, 0)
+            return await self._pass_to_core(chunk.message, 0)
         self._message = chunk.message
         try:
             if chunk.data:
                 offset = await run_aside(
                     lambda: storage.receive_snapshot(chunk.snapshot_id, chunk.offset, chunk.data, chunk.checksum)
                 )
-                self._has_room()
+                self._on_space_available()
             else:
                 offset = await run_aside(lambda: storage.received_bytes(chunk.snapshot_id))
             if offset < chunk.size:
@@ -193,22 +190,22 @@ class SnapshotReceiving:
         except RejectedChunk as rejected:
             return SnapshotChunkReply(rejected.expected_offset)
         except DiskFull:
-            return self._refuse_for_room(chunk.size)
-        return await self._tell_core(replace(chunk.message, snapshot=meta), chunk.size)
+            return self._reject_for_space(chunk.size)
+        return await self._pass_to_core(replace(chunk.message, snapshot=meta), chunk.size)
 
-    def _refuse_for_room(self, size: int) -> SnapshotChunkReply:
-        if not self._no_room_bytes:
-            logger.warning("no room for the leader's snapshot", group=self._node.group, bytes=size)
-        self._no_room_bytes = size
-        return SnapshotChunkReply(0, refusal="it has no room for the snapshot")
+    def _reject_for_space(self, size: int) -> SnapshotChunkReply:
+        if not self._no_space_bytes:
+            logger.warning("no disk space for the leader's snapshot", group=self._node.group, bytes=size)
+        self._no_space_bytes = size
+        return SnapshotChunkReply(0, refusal="the follower has no disk space for the snapshot")
 
-    def _has_room(self) -> None:
-        if self._no_room_bytes:
-            self._no_room_bytes = 0
-            logger.info("there is room for the leader's snapshot again", group=self._node.group)
+    def _on_space_available(self) -> None:
+        if self._no_space_bytes:
+            self._no_space_bytes = 0
+            logger.info("there is disk space for the leader's snapshot again", group=self._node.group)
 
-    async def _tell_core(self, message: InstallSnapshot, next_offset: int) -> SnapshotChunkReply:
+    async def _pass_to_core(self, message: InstallSnapshot, next_offset: int) -> SnapshotChunkReply:
         reply = await self._node.call(message, self._node.config.request_timeout_ms / 1000)
         if isinstance(reply, InstallSnapshotReply | AppendEntriesReply):
             return SnapshotChunkReply(next_offset, reply)
-        return SnapshotChunkReply(next_offset, refusal="it did not answer in time")
+        return SnapshotChunkReply(next_offset, refusal="the follower did not reply in time")

@@ -6,7 +6,7 @@ from mufakat_server.services.node.damaged import DamagedGroup
 
 
 class GroupNodes(dict[str, RaftNode]):
-    """The replicas on this node by group. Asking for one that is damaged says so."""
+    """The replicas on this node by group. Looking up a group with damaged data raises `ApiError` (503)."""
 
     def __init__(self, damaged: dict[str, DamagedGroup]) -> None:
         super().__init__()
@@ -18,5 +18,5 @@ class GroupNodes(dict[str, RaftNode]):
             raise KeyError(group)
         raise refused(
             "storage_failed",
-            f"This node's data of the group {group} is damaged and it takes no part in it; use another node.",
+            f"This node cannot serve the group {group}, because its data is damaged; use another node.",
         )

@@ -1,6 +1,6 @@
-"""What clients may say to the cache: bodies and queries, and how their fields become a command's.
+"""Defines and validates the request bodies and queries of the cache API, and converts them to command fields.
 
-The rule of this file: plain data and checks; whatever is refused is refused here, with the field named.
+Each validation error names the invalid field.
 """
 
 from typing import Annotated, ClassVar
@@ -21,9 +21,9 @@ from mufakat_server.services.cache.replicated.machine import INTEGER_MAX, INTEGE
 from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
 from mufakat_server.services.node.context import NodeContext
 
-#: Rows that one `/cache/lines` answers.
+#: Maximum number of rows in one response of `/cache/lines`.
 LINES_LIMIT_MAX = 1000
-#: Longest wait for somebody else's fill, seconds.
+#: Maximum wait for another client's fill, in seconds.
 WAIT_S_MAX = 300
 
 Ttl = Annotated[float, Meta(gt=0, le=TTL_MS_MAX / 1000)]
@@ -46,7 +46,7 @@ class ItemBody(Struct, forbid_unknown_fields=True):
 
 
 class PutBody(ItemBody, forbid_unknown_fields=True):
-    lease: Annotated[Token | None, Meta(description="under which the value was computed")] = None
+    lease: Annotated[Token | None, Meta(description="the fill lease under which the value was computed")] = None
 
 
 class PutManyBody(Struct, forbid_unknown_fields=True):
@@ -57,13 +57,13 @@ class PutManyBody(Struct, forbid_unknown_fields=True):
 
 
 class CommitBody(Struct, forbid_unknown_fields=True):
-    """Up to 1,000 different keys in all."""
+    """A commit may name up to 1,000 different keys in total."""
 
-    items: Annotated[list[ItemBody], Meta(max_length=KEYS_MAX, description="written, each as in an mput")] = []
+    items: Annotated[list[ItemBody], Meta(max_length=KEYS_MAX, description="values to write, as in an mput")] = []
     delete: Annotated[list[Name], Meta(max_length=KEYS_MAX, description="keys to remove")] = []
     if_versions: Annotated[
         dict[Name, Version],
-        Meta(max_length=KEYS_MAX, description="only if each of these keys has this version; 0: is absent"),
+        Meta(max_length=KEYS_MAX, description="required version of each key; 0: must be missing"),
     ] = {}
 
 
@@ -72,8 +72,9 @@ class KeyBody(Struct, forbid_unknown_fields=True):
 
 
 class ReadBody(Struct, forbid_unknown_fields=True):
-    """A read. With `stale_ok` it never waits for anybody, and what may be out of date says so; with `wait` or
-    `lease_ttl` (seconds both) it takes the lease to fill an absent key, or waits for whoever has it."""
+    """Reads one key. With `stale_ok`, the read never waits, and a result that may be outdated is marked. With
+    `wait` or `lease_ttl` (both in seconds), a read of a missing key takes its fill lease or waits for the lease
+    holder."""
 
     NOT_BOTH: ClassVar = (("stale_ok", "wait"), ("stale_ok", "lease_ttl"))
 
@@ -81,7 +82,7 @@ class ReadBody(Struct, forbid_unknown_fields=True):
     stale_ok: Annotated[
         bool,
         Meta(
-            description="answer at once from what this node has applied; what may be out of date has "
+            description="respond at once from this node's replica; a result that may be outdated has "
             '`"stale": true`'
         ),
     ] = False
@@ -89,7 +90,7 @@ class ReadBody(Struct, forbid_unknown_fields=True):
     lease_ttl: LeaseTtl | None = None
 
     @property
-    def is_guarded(self) -> bool:
+    def uses_fill_lease(self) -> bool:
         return self.wait is not None or self.lease_ttl is not None
 
 
@@ -100,13 +101,13 @@ class KeysBody(Struct, forbid_unknown_fields=True):
 class DeleteBody(Struct, forbid_unknown_fields=True):
     key: Name
     if_version: Version | None = None
-    lease: Annotated[Token | None, Meta(description="only give this lease back")] = None
+    lease: Annotated[Token | None, Meta(description="only return this fill lease")] = None
 
 
 class IncrBody(Struct, forbid_unknown_fields=True):
     key: Name
     by: Integer = 1
-    ttl: Annotated[Ttl | None, Meta(description="none: the line keeps its expiry")] = None
+    ttl: Annotated[Ttl | None, Meta(description="if omitted, the line keeps its expiry")] = None
 
 
 class InvalidateBody(Struct, forbid_unknown_fields=True):
@@ -120,21 +121,21 @@ class LinesQuery(Struct, forbid_unknown_fields=True):
 
 
 class WatchQuery(Struct, forbid_unknown_fields=True):
-    """Of one key, or of all keys that begin so."""
+    """Selects one key, or all keys with a prefix."""
 
     ONE_OF: ClassVar = (("key", "prefix"),)
 
     key: Name | None = None
     prefix: str | None = None
-    since: Annotated[str | None, Meta(description="from behind a version or an event's id on")] = None
+    since: Annotated[str | None, Meta(description="resume after this version or event id")] = None
 
 
 def item_of(context: NodeContext, body: ItemBody) -> tuple[str, bytes, int | None, int | None, tuple[str, ...]]:
-    """The checked `(key, value, ttl_ms, if_version, tags)` of one write."""
+    """Validates one write and returns `(key, value, ttl_ms, if_version, tags)`."""
     key = key_of(context, body.key, is_new=True)
     val, value = bytes(body.val), bytes(body.value)
     if bool(val) == bool(value):
-        raise bad_request("Give the value, as either `val` or `value`.")
+        raise bad_request("Provide exactly one of `val` and `value`.")
     value = val or value
     value_bytes_max = context.settings.value_bytes_max
     if len(value) > value_bytes_max:
@@ -144,13 +145,13 @@ def item_of(context: NodeContext, body: ItemBody) -> tuple[str, bytes, int | Non
 
 
 def commit_of(context: NodeContext, body: CommitBody) -> Commit:
-    """The checked command."""
+    """Validates the body and returns its `Commit` command."""
     versions = {key_of(context, key, "if_versions"): version for key, version in body.if_versions.items()}
     changes: list[Change] = []
     for item in body.items:
         key, value, ttl_ms, if_version, tags = item_of(context, item)
         if if_version is not None and versions.setdefault(key, if_version) != if_version:
-            raise bad_request("The fields `if_versions` and `if_version` name two versions of a key; give one.")
+            raise bad_request("`if_versions` and `if_version` name two versions of the same key; remove one.")
         changes.append((key, value, ttl_ms, tags, False))
     changes += [(key_of(context, key, "delete"), None, None, (), False) for key in body.delete]
     changed = {key for key, *_ in changes}
@@ -158,19 +159,19 @@ def commit_of(context: NodeContext, body: CommitBody) -> Commit:
         raise bad_request("The fields `items` and `delete` name a key twice; name each key once.")
     count = len(changed | versions.keys())
     if not count:
-        raise bad_request("Nothing is asked for; give `items`, `delete` or `if_versions`.")
+        raise bad_request("The commit is empty; provide `items`, `delete` or `if_versions`.")
     if count > KEYS_MAX:
         raise bad_request(f"The request names {count} keys; at most {KEYS_MAX} are allowed.")
     return Commit(tuple(versions.items()), tuple(changes), context.node_id)
 
 
 def key_of(context: NodeContext, key: str, field: str = "key", *, is_new: bool = False) -> str:
-    """A checked name; `is_new` as in `check_name`."""
+    """Validates a key or tag and returns it. See `check_name` for `is_new`."""
     return check_name(key, field, context.settings.name_bytes_max, is_new=is_new)
 
 
 def tags_of(context: NodeContext, tags: list[str]) -> tuple[str, ...]:
-    """Each once, in the order in which they came."""
+    """Validates the tags and removes duplicates. The order is preserved."""
     return tuple(dict.fromkeys(key_of(context, tag, "tags", is_new=True) for tag in tags))
 
 

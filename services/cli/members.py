@@ -1,7 +1,4 @@
-"""The commands about a cluster's members: `member list`, `member add`, `member remove`, and `scale`.
-
-As in `services.cli.main`, this file only has the names and the arguments of the commands.
-"""
+"""Declares the commands `member list`, `member add`, `member remove` and `scale`."""
 
 from collections.abc import Callable
 
@@ -12,24 +9,24 @@ from mufakat_server.services.launcher.members import Whom, add_member, list_memb
 from mufakat_server.services.launcher.printing import echo
 
 
-def _whom(command: Callable[..., None]) -> Callable[..., None]:
-    """The options that say which nodes are asked."""
-    command = click.option("--group", default=None, help="lock, queue or cache; else all there.")(command)
+def _target_options(command: Callable[..., None]) -> Callable[..., None]:
+    """Adds the options `--node` and `--group` to a command."""
+    command = click.option("--group", default=None, help="lock, queue or cache. Default: all groups.")(command)
     return click.option(
-        "--node", "address", default="", metavar="HOST:PORT", help="Whom to ask; else the cluster that is up here."
+        "--node", "address", default="", metavar="HOST:PORT", help="The node to contact. Default: the local cluster."
     )(command)
 
 
 @click.group("member")
 def member_group() -> None:
-    """See and change which servers the cluster has.
+    """List, add and remove the servers of the cluster.
 
-    If tokens are in use, the command sends the cluster's admin token; with --node, the one in MUFAKAT_AUTH_TOKENS.
+    If authentication is on, the cluster's admin token is sent. With --node, it is read from MUFAKAT_AUTH_TOKENS.
     """
 
 
 @member_group.command("list")
-@_whom
+@_target_options
 def list_command(address: str, group: str | None) -> None:
     """Show the members of each group, their addresses and whether they vote."""
     echo(list_members(Surroundings.of_this_shell(), Whom(address, group)))
@@ -38,21 +35,21 @@ def list_command(address: str, group: str | None) -> None:
 @member_group.command("add")
 @click.argument("member", metavar="ID")
 @click.argument("where", metavar="[HOST:PORT]", default="")
-@_whom
+@_target_options
 def add_command(member: str, where: str, address: str, group: str | None) -> None:
-    """Add the server ID, whose clients reach it at HOST:PORT. Without HOST:PORT, start it here first.
+    """Add the server ID with the client address HOST:PORT. Without HOST:PORT, start the server on this host first.
 
-    Elsewhere, start it with `mufakat serve`, MUFAKAT_JOIN=true and a MUFAKAT_CLUSTER that names everybody,
-    before or after this.
+    On another host, start the server with `mufakat serve`, MUFAKAT_JOIN=true and a MUFAKAT_CLUSTER that lists all
+    members. You can do that before or after this command.
     """
     add_member(Surroundings.of_this_shell(), Whom(address, group), member, where)
 
 
 @member_group.command("remove")
 @click.argument("member", metavar="ID")
-@_whom
+@_target_options
 def remove_command(member: str, address: str, group: str | None) -> None:
-    """Remove the server ID. A leader hands over leadership first."""
+    """Remove the server ID. A leader transfers its leadership first."""
     remove_member(Surroundings.of_this_shell(), Whom(address, group), member)
 
 
@@ -60,9 +57,9 @@ def remove_command(member: str, address: str, group: str | None) -> None:
 @click.option("--group", default="lock", show_default=True, help="lock, queue or cache.")
 @click.argument("count", type=int, metavar="N")
 def scale_command(group: str, count: int) -> None:
-    """Add nodes to a group, or remove added ones, until it has N.
+    """Add nodes to a group, or remove added nodes, until the group has N nodes.
 
-    It serves all the while. Where the nodes carry several groups, a new one joins all of these.
+    The group stays available. If the nodes host several groups, a new node joins all of them.
     """
     scale(Surroundings.of_this_shell(), group, count)
 

@@ -1,7 +1,4 @@
-"""The commands about a cluster's settings: `config show`, `config set`, and `certs`, which makes the files for TLS.
-
-As in `services.cli.main`, this file only has the names and the arguments of the commands, and what they print.
-"""
+"""Declares the commands `config show`, `config set` and `certs`."""
 
 import os
 from pathlib import Path
@@ -16,9 +13,9 @@ from mufakat_server.services.launcher.lifecycle import Surroundings
 from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.topology import TOPOLOGIES
 
-#: How long a node's certificate lasts, days: browsers take none that lasts much longer.
+#: Validity of a node certificate. Browsers reject certificates that are valid for much longer.
 DAYS_DEFAULT, DAYS_MAX = 365, 825
-#: Which setting of a node names which file.
+#: The certificate file for each TLS setting.
 SETTINGS = {
     "MUFAKAT_TLS_CERT": "{node}.pem",
     "MUFAKAT_TLS_KEY": "{node}.key",
@@ -29,17 +26,16 @@ SETTINGS = {
 }
 
 
-#: A file with settings, for `take_env_file`.
 ENV_FILE = click.option(
     "--env-file",
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     metavar="FILE",
-    help="Take the settings in FILE, too, with lines such as MUFAKAT_NODE_ID=node1; they win over the environment.",
+    help="Read settings from FILE, with lines such as MUFAKAT_NODE_ID=node1. They override the environment.",
 )
 
 
 def take_env_file(path: Path) -> None:
-    """Go on as if what the file says stood in the environment. Raises: UsageError."""
+    """Loads the variables of a file into the environment. Raises UsageError if the file is invalid."""
     try:
         os.environ.update(read_env_file(path))
     except ValueError as error:
@@ -48,23 +44,23 @@ def take_env_file(path: Path) -> None:
 
 @click.group("config")
 def config_group() -> None:
-    """See and change the settings that all nodes of the cluster share."""
+    """Show and change the settings that apply to all nodes of the cluster."""
 
 
 @config_group.command("show")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show_command(as_json: bool) -> None:
-    """Show each setting, its value and where the value comes from. Secrets are not shown."""
+    """Show each setting with its value and source. Secrets are not shown."""
     echo(show_settings(Surroundings.of_this_shell(), as_json=as_json))
 
 
 @config_group.command("set")
 @click.argument("assignment", nargs=-1, required=True, metavar="VARIABLE=VALUE...")
 def set_command(assignment: tuple[str, ...]) -> None:
-    """Change settings: VARIABLE=VALUE, or VARIABLE alone to take its value from the environment, which keeps secrets
-    out of the process list. An empty value restores the default.
+    """Change settings. A node applies them at its next start.
 
-    A node takes the new settings at its next start.
+    Give VARIABLE=VALUE, or VARIABLE alone to take the value from the environment, which keeps secrets out of the
+    process list. An empty value restores the default.
     """
     set_settings(Surroundings.of_this_shell(), assignment)
 
@@ -72,17 +68,17 @@ def set_command(assignment: tuple[str, ...]) -> None:
 @click.command("certs")
 @click.argument("nodes", metavar="[NODE[=HOST,...]]...", nargs=-1)
 @click.option(
-    "--folder", type=click.Path(path_type=Path), help="Where they go; else `certs` in the cluster's folder."
+    "--folder", type=click.Path(path_type=Path), help="Output folder. Default: `certs` in the cluster's folder."
 )
 @click.option(
-    "--days", type=click.IntRange(1, DAYS_MAX), default=DAYS_DEFAULT, show_default=True, help="How long they last."
+    "--days", type=click.IntRange(1, DAYS_MAX), default=DAYS_DEFAULT, show_default=True, help="Validity in days."
 )
-@click.option("--use", "is_used", is_flag=True, help="Nodes of the cluster here take them at their next start.")
+@click.option("--use", "is_used", is_flag=True, help="Use them in the local cluster from its next start.")
 def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_used: bool) -> None:
-    """Make a private authority and a certificate for each node, to speak TLS with.
+    """Create a private certificate authority (CA) and a TLS certificate for each node.
 
-    NODE is a node's id, with the names and addresses at which others reach it: node1=10.0.0.1,db1.example.org.
-    Without any, the nodes are those that `up` starts. Call it again for new certificates of the same authority.
+    NODE is a node id, optionally with the node's host names and addresses: node1=10.0.0.1,db1.example.org. The
+    default is all nodes that `up` can start. Run the command again to issue new certificates from the same CA.
     """
     try:
         from mufakat_server.services.launcher.certificates import make_certificates
@@ -91,21 +87,21 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
             "Certificates are made by the package `cryptography`, which is not installed: pip install cryptography"
         ) from error
     named = dict(map(_node, nodes)) or {node.id: () for each in TOPOLOGIES.values() for node in each.nodes}
-    surroundings = Surroundings.of_this_shell()
-    target = (folder or surroundings.home.root / "certs").absolute()
+    context = Surroundings.of_this_shell()
+    target = (folder or context.home.root / "certs").absolute()
     make_certificates(target, named, days)
     echo(f"Made in {target}, for {days} days: certificates for {', '.join(named)}.")
     settings = [f"{name}={target / file}" for name, file in SETTINGS.items()]
     if is_used:
-        set_settings(surroundings, settings)
+        set_settings(context, settings)
     else:
         echo("\n".join(["", "Nodes use them with these settings:", "", *settings]))
-    echo(f"\nClients reach the nodes at https://, and trust them by\n\nexport MUFAKAT_TLS_CA={target / 'ca.pem'}\n")
-    echo(f"Whoever has {target / 'ca.key'} can pass for any node: keep it to yourself.")
+    echo(f"\nClients reach the nodes at https://, and trust them with\n\nexport MUFAKAT_TLS_CA={target / 'ca.pem'}\n")
+    echo(f"Keep {target / 'ca.key'} secret: anyone who has it can impersonate any node.")
 
 
 def _node(text: str) -> tuple[str, tuple[str, ...]]:
-    """Raises: UsageError."""
+    """Parses an argument of the form `NODE[=HOST,...]`."""
     id, _, hosts = text.partition("=")
     try:
         return parse_node_id(id), tuple(parse_host(each) for each in hosts.split(",") if each)

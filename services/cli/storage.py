@@ -1,7 +1,6 @@
-"""The commands that inspect and move stored data: `backup`, `restore`, `repair`, `recover`, `wal dump`, `wal verify`.
+"""Declares the commands `backup`, `restore`, `repair`, `recover`, `wal dump` and `wal verify`.
 
-As in `services.cli.main`, this file only has the names and the arguments of the commands. Some import what they need
-only when they are called: it needs the services, which take a moment that the other commands have no use for.
+Some commands import their implementation lazily, because it loads the services, which is slow.
 """
 
 import os
@@ -25,33 +24,34 @@ from mufakat_server.services.launcher.topology import TOPOLOGIES
 
 
 @click.command("backup")
-@click.option("--group", default="", help="lock, queue or cache; with --data-dir only where it holds several.")
+@click.option("--group", default="", help="lock, queue or cache. Optional if --data-dir has only one group.")
 @click.option(
-    "--node", "address", default="", metavar="HOST:PORT", help="Whom to ask; else a node of the cluster up here."
+    "--node", "address", default="", metavar="HOST:PORT", help="The node to contact. Default: the local cluster."
 )
 @click.option(
     "--data-dir",
     type=click.Path(path_type=Path),
-    help="Ask nobody: read this data directory, or this folder of a group, whose node does not run.",
+    help="Read this data directory or group folder of a stopped node instead.",
 )
-@click.option("--id", "node", default="", help="With --data-dir: whose it is, where it does not say so itself.")
+@click.option("--id", "node", default="", help="With --data-dir: the node id, if the directory lacks it.")
 @ENV_FILE
 @click.argument("file", type=click.Path(path_type=Path))
 def backup_command(
     group: str, address: str, data_dir: Path | None, node: str, env_file: Path | None, file: Path
 ) -> None:
-    """Write a group's present state to FILE.
+    """Write a backup of a group's current state to FILE.
 
-    The command replaces FILE only once it has the whole backup and has checked it, and only if FILE is a regular
-    file. If tokens are in use, it takes the admin token from MUFAKAT_AUTH_TOKENS. With --env-file it asks the node
-    that has these settings.
+    An existing FILE must be a regular file, and is replaced only after the backup is complete and verified. If
+    authentication is on, the admin token comes from MUFAKAT_AUTH_TOKENS. With --env-file, the backup is taken from
+    the node that has these settings.
 
-    With --data-dir it writes the state of one disk, which is not that of the group. It does not change the directory.
+    With --data-dir, the backup contains the state of one disk, which may differ from the state of the group. The
+    directory is not changed.
     """
     if data_dir is not None:
         if address or env_file:
             flag = "--node" if address else "--env-file"
-            raise UsageError(f"{flag} asks a node that runs, --data-dir reads a disk whose node does not: give one.")
+            raise UsageError(f"{flag} is for a running node and --data-dir is for a stopped node: give only one.")
         echo(describe_backup(back_up_disk(data_dir, group, file, node=node)))
         echo(CAVEAT)
         return
@@ -70,7 +70,7 @@ def backup_command(
     type=click.Choice(list(TOPOLOGIES)),
     default=None,
     envvar="MUFAKAT_TOPOLOGY",
-    help="Of the local cluster to restore into; else the one in which it ran last.",
+    help="The topology of the local cluster. Default: as in the last run.",
 )
 @click.option(
     "--data-dir",
@@ -78,21 +78,21 @@ def backup_command(
     help="Restore into this node's data directory instead; needs --cluster.",
 )
 @click.option("--cluster", default="", help="The nodes of the group: node1=host:port,...")
-@click.option("--life", default="", help="With --data-dir, on all nodes but the first: what that restore named.")
+@click.option("--life", default="", help="With --data-dir: the group identity that the first restore printed.")
 @click.option("--abandon", is_flag=True, help="Give up a restore that was interrupted, and remove what it wrote.")
 def restore_command(
     file: Path | None, topology: str | None, data_dir: Path | None, cluster: str, life: str, *, abandon: bool
 ) -> None:
-    """Begin a group again from the backup FILE.
+    """Restore a group from the backup FILE.
 
-    The cluster must be down and hold nothing of that group. Other groups are left alone. If a restore was
-    interrupted, the same command finishes it.
+    The cluster must be down and must have no data of that group. Other groups are not changed. To finish an
+    interrupted restore, repeat the command.
     """
     from mufakat_server.services.launcher.restoring import abandon_restore, restore_cluster, restore_node
 
     if abandon:
         if file or data_dir or cluster or life:
-            raise UsageError("--abandon stands alone: it gives up the restore that was interrupted.")
+            raise UsageError("--abandon takes no other arguments: it undoes the interrupted restore.")
         abandon_restore(Home.from_environ(os.environ))
         return
     if file is None:
@@ -108,24 +108,24 @@ def restore_command(
 @click.command("repair")
 @click.argument("node")
 def repair_command(node: str) -> None:
-    """Heal NODE, whose data is damaged; the other nodes send it theirs.
+    """Replace the damaged data of NODE with data from the other nodes.
 
-    The data that it refuses to use is put aside, not deleted, and the node joins those groups again. A majority of
-    each must be sound without it.
+    The damaged files are moved aside, not deleted, and the node joins the affected groups again. Each of these
+    groups needs a healthy majority without NODE.
     """
     repair_node(Surroundings.of_this_shell(), node)
 
 
 @click.command("recover")
 @click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
-@click.option("--group", default="", help="lock, queue or cache; else all that DIR holds.")
-@click.option("--id", "node", default="", help="Whose disk it is, where that cannot be told from DIR.")
-@click.option("--yes", is_flag=True, help="Go on without being asked.")
+@click.option("--group", default="", help="lock, queue or cache. Default: all groups in DIR.")
+@click.option("--id", "node", default="", help="The node id, if DIR does not record it.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def recover_command(directory: Path, group: str, node: str, *, yes: bool) -> None:
-    """Make a group of one node from DIR, when a majority of the group's disks is lost for ever.
+    """Create a single-node group from DIR after a majority of the group's disks is permanently lost.
 
-    DIR is a node's data directory or a group's folder, and its node does not run. What only the other disks hold is
-    lost. The old folder is kept beside the new one.
+    DIR is the data directory of a stopped node, or a group's folder in it. Writes that only the other disks contain
+    are lost. The old folder is kept next to the new one.
     """
     from mufakat_server.services.launcher.recovering import recover
 
@@ -134,49 +134,49 @@ def recover_command(directory: Path, group: str, node: str, *, yes: bool) -> Non
 
 def _agrees() -> bool:
     if not sys.stdin.isatty():
-        raise UsageError("Nothing was changed, because nobody can be asked here. `--yes` goes on without asking.")
+        raise UsageError("Nothing was changed: there is no terminal for the confirmation. `--yes` skips it.")
     return click.confirm("Go on?", default=False)
 
 
 @click.group("wal")
 def wal_group() -> None:
-    """Look into data directories; this changes nothing."""
+    """Inspect data directories without changing them."""
 
 
 _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 
 
-def _note_beside(found: Found) -> None:
+def _note_skipped(found: Found) -> None:
     if found.beside:
-        echo(f"note: not looked at, because no node opens it: {quoted(found.beside)}")
+        echo(f"note: skipped, because no node uses it: {quoted(found.beside)}")
 
 
 @wal_group.command("dump")
 @click.argument("directory", type=_DIRECTORY)
 def dump_command(directory: Path) -> None:
-    """Print every record in DIRECTORY: a group's data, or a node's with one folder for each group."""
+    """Print every record in DIRECTORY, which is a node's data directory or a group's folder."""
     with reading_under(directory):
         found = found_in(directory)
         for each in found.groups:
             echo(f"{each}:")
             for line in dump(each):
                 echo(line)
-    _note_beside(found)
+    _note_skipped(found)
 
 
 @wal_group.command("verify")
 @click.argument("directory", type=_DIRECTORY)
 def verify_command(directory: Path) -> None:
-    """Check everything in DIRECTORY as a node does on its start; the exit code is 1 if the node would refuse.
+    """Check DIRECTORY as a node does at startup. The exit code is 1 if a node would reject the data.
 
-    To check a folder that a repair or a recovery has put aside, name that folder itself.
+    To check a folder that a repair or a recovery has moved aside, give the path of that folder.
     """
     with reading_under(directory):
         found = found_in(directory)
         verifications = [verify(each) for each in found.groups]
     for verification in verifications:
         echo(str(verification))
-    _note_beside(found)
+    _note_skipped(found)
     sys.exit(0 if all(verification.ok for verification in verifications) else 1)
 
 

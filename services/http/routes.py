@@ -50,7 +50,7 @@ from mufakat_server.services.http.guard import Guard, check_own_page, role_of
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import Command
 
-#: A client that takes no bytes of its file for so long is given up: what the file is made of costs memory.
+#: A file download is aborted if the client reads nothing for this long, because its source data uses memory.
 FILE_STALL_SECONDS_MAX = 30.0
 
 #: The node that an application serves.
@@ -62,20 +62,21 @@ FAST_PATH: "web.AppKey[FastPath]" = web.AppKey("fast path")
 _IDEMPOTENCY_KEY = istr("Idempotency-Key")
 _STATUS = {status.value: f"{status.value} {status.phrase}" for status in HTTPStatus}
 
-#: All who ask by HTTP, each one thing at a time, in `raft.flow_control`.
+#: The single identity that all HTTP clients share in `raft.flow_control`.
 HTTP = object()
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class HttpCall(Call):
-    """A request with this method and these headers, which came by that connection."""
+    """The `Call` for an HTTP request."""
 
     __slots__ = ("_connection", "_headers", "_method")
 
     def __init__(
-        self, context: NodeContext, group: str, method: str, headers: CIMultiDictProxy[str], connection: RequestHandler
-    ) -> None:
+        self, context: NodeContext, group: str, method: str, headers: CIMultiDictProxy[str],
+        connection: RequestHandler,
+    ) -> None:  # fmt: skip
         super().__init__(context, group)
         self._method = method
         self._headers = headers
@@ -109,7 +110,7 @@ class HttpCall(Call):
 
     @property
     def is_connected(self) -> bool:
-        """Whether what was written may still reach the caller."""
+        """Whether the connection is still open, so that written data may reach the client."""
         transport = self._connection.transport
         return transport is not None and not transport.is_closing()
 
@@ -119,7 +120,6 @@ class HttpCall(Call):
 
 
 def routes_of(operations: Iterable[Operation], context: NodeContext) -> list[web.RouteDef]:
-    """The routes of these operations at `context`."""
     handlers = [(each, _handler(each, context)) for each in operations]
     return [_route(each, path, handler) for each, handler in handlers for path in each.paths]
 
@@ -131,7 +131,7 @@ def _route(operation: Operation, path: str, handler: Handler) -> web.RouteDef:
 
 
 def _handler(operation: Operation, context: NodeContext) -> Handler:
-    answer = {Kind.ANSWER: _answer, Kind.EVENTS: _tell_events, Kind.FILE: _send_file}[operation.kind]
+    answer = {Kind.ANSWER: _answer, Kind.EVENTS: _send_events, Kind.FILE: _send_file}[operation.kind]
 
     async def handle(request: web.Request) -> web.StreamResponse:
         body = await _read(request, operation, context)
@@ -142,7 +142,7 @@ def _handler(operation: Operation, context: NodeContext) -> Handler:
 
 
 async def _read(request: web.Request, operation: Operation, context: NodeContext) -> Any:
-    """What a request asks, as the struct of its operation."""
+    """Decodes the query or the body into the request struct of the operation."""
     kind = operation.body
     if not kind.__struct_fields__:
         return kind()
@@ -152,20 +152,19 @@ async def _read(request: web.Request, operation: Operation, context: NodeContext
 
 
 async def _answer(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
-    answer, content = await carry_out(operation, call, body)
+    answer, content = await execute(operation, call, body)
     if type(answer) is Text:
         return web.Response(body=content, headers={hdrs.CONTENT_TYPE: answer.content_type})
     response = encoded_response(content)
     if call.undo is not None:
         await tell(call, partial(write, request, response))
-    # Last, with no await before its time is taken: the two are read together.
+    # Count last, with no await before the middleware records the latency. Scrapes combine the two metrics.
     count_declined(operation, call.context, answer)
     return response
 
 
-async def carry_out(operation: Operation, call: HttpCall, body: Any) -> tuple[Any, bytes]:
-    """The operation's one answer, and how it is sent. If that fails, its caller does not hear of it: what it says is
-    to be taken back is taken back."""
+async def execute(operation: Operation, call: HttpCall, body: Any) -> tuple[Any, bytes]:
+    """Runs the operation and returns its result and the encoded body. On any failure, runs the undo hook."""
     if call.context.starting:
         await call.context.wait_started(operation.group)
     try:
@@ -178,34 +177,34 @@ async def carry_out(operation: Operation, call: HttpCall, body: Any) -> tuple[An
 
 
 async def tell(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
-    """Write the answer. If the client did not get it, the call takes back what it is about."""
-    is_told = False
-    # Looked at before: who has the answer may hang up at once.
-    is_there = not call.has_gone()
+    """Sends the response with `write`, and runs the undo hook if the response did not reach the client."""
+    is_delivered = False
+    # Check before writing, because a client may disconnect as soon as it has the response.
+    was_connected = not call.has_gone()
     try:
         await write()
-        is_told = is_there and call.is_connected
+        is_delivered = was_connected and call.is_connected
     except ConnectionError:
-        # Whoever writes the response for us meets the same, and knows that it is no error.
+        # aiohttp gets the same error when it finishes the response, and treats it as a normal disconnect.
         pass
     finally:
-        if not is_told and call.undo is not None:
+        if not is_delivered and call.undo is not None:
             call.undo()
 
 
 async def write(request: web.Request, response: web.Response) -> None:
-    """Send the whole answer, for `tell`."""
+    """Sends the complete response."""
     await response.prepare(request)
     await response.write_eof()
 
 
 def count_declined(operation: Operation, context: NodeContext, answer: Any) -> None:
-    """Count an answer that says "not done", which has the status of one that says "done"."""
+    """Counts an `"ok": false` response. Its status is 200, so the status does not distinguish it from a success."""
     if not getattr(answer, "ok", True):
         context.metrics.declined[operation.name] += 1
 
 
-async def _tell_events(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
+async def _send_events(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
     since = request.headers.get(LAST_EVENT_ID)
     if since:
         body.since = since
@@ -233,7 +232,7 @@ async def _send_file(request: web.Request, operation: Operation, call: HttpCall,
 
 
 class FastPath:
-    """Finds who answers a request directly: `common.http_fast_path.Find`."""
+    """Selects the fast-path handler for a request. Implements `common.http_fast_path.Find`."""
 
     def __init__(self, context: NodeContext, table: Table, guard: Guard) -> None:
         self._guard = guard
@@ -246,7 +245,7 @@ class FastPath:
         }
 
     def __call__(self, message: RawRequestMessage, body_bytes: int) -> Answer | None:
-        # With a query, a POST is refused on the ordinary way.
+        # A POST with a query matches no path here, so the normal path rejects it.
         path = message.path.partition("?")[0] if message.method == GET else message.path
         found = self._operations.get((message.method, path))
         if found is None or body_bytes > self._body_bytes_max or "#" in message.path:
@@ -259,7 +258,7 @@ class FastPath:
 
 
 class _Operation:
-    """An operation as one of its paths asks for it."""
+    """The fast-path handler for one path of an operation."""
 
     def __init__(self, operation: Operation, context: NodeContext, path: str) -> None:
         self.right = operation.right
@@ -267,13 +266,13 @@ class _Operation:
         self._context = context
         self._path = path
         kind = operation.body
-        #: What is read where nothing can be asked for.
-        self._nothing = None if kind.__struct_fields__ else kind()
-        #: Counts how long a request took, by the status of its answer.
+        #: The reusable request struct of an operation that has no parameters.
+        self._empty_request = None if kind.__struct_fields__ else kind()
+        #: The latency observer for each response status.
         self._observe: dict[int, Callable[[float], None]] = {}
 
     async def answer(self, connection: DirectHandler, message: RawRequestMessage, body: bytes) -> None:
-        """See `common.http_fast_path.Answer`."""
+        """Handles one request. Implements `common.http_fast_path.Answer`."""
         started, status, answer = perf_counter(), CLIENT_CLOSED_REQUEST, b""
         operation, context = self._operation, self._context
         try:
@@ -281,8 +280,8 @@ class _Operation:
                 await self._context.body_turns.wait(len(body))
             asked = self._read(message, body)
             call = HttpCall(context, operation.group, message.method, message.headers, connection)
-            done, content = await carry_out(operation, call, asked)
-            answer = _written(200, content)
+            done, content = await execute(operation, call, asked)
+            answer = _response_bytes(200, content)
             if call.undo is not None:
                 await tell(call, partial(connection.send, answer))
                 answer = b""
@@ -291,15 +290,15 @@ class _Operation:
         except Exception as error:
             refusal = error if isinstance(error, ApiError) else from_raft(error)
             refusal = refusal or unforeseen(error, self._path)
-            status, answer = refusal.status, _written(refusal.status, encode(refusal.body), refusal.headers)
+            status, answer = refusal.status, _response_bytes(refusal.status, encode(refusal.body), refusal.headers)
         finally:
             self._count(status, perf_counter() - started)
         if answer:
             await connection.send(answer)
 
     def _read(self, message: RawRequestMessage, body: bytes) -> Any:
-        if self._nothing is not None:
-            return self._nothing
+        if self._empty_request is not None:
+            return self._empty_request
         if message.method == GET:
             return query_as(self._operation.body, message.path.partition("?")[2])
         return body_as(self._operation.body, body, message.headers)
@@ -312,8 +311,8 @@ class _Operation:
         observe(seconds)
 
 
-def _written(status: int, content: bytes, headers: Mapping[str, str] = MappingProxyType({})) -> bytes:
-    """An answer in JSON as aiohttp writes it."""
+def _response_bytes(status: int, content: bytes, headers: Mapping[str, str] = MappingProxyType({})) -> bytes:
+    """Returns the bytes of a JSON response, exactly as aiohttp would write them."""
     further = "".join([f"{name}: {value}\r\n" for name, value in headers.items()]) if headers else ""
     length = len(content) + len(JSON_END)
     head = (

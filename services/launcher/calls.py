@@ -1,7 +1,7 @@
-"""What the commands ask the nodes of their own cluster, and no others.
+"""Sends requests to the nodes of the local cluster, after verifying their identity.
 
-Another cluster may listen on our ports: one that was started from another folder. So the node that answers first says
-its cluster, and we compare that before we ask or change anything.
+A cluster that was started from another folder may listen on the same ports. The node id and cluster id in a node's
+response are therefore checked before the node receives a token or a command.
 """
 
 from collections.abc import Sequence
@@ -9,53 +9,52 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from mufakat_server.common.parsers import join_address
-from mufakat_server.services.launcher.access import SILENT, UNTRUSTED, Access, access, call
+from mufakat_server.services.launcher.access import NO_RESPONSE, UNTRUSTED, Access, access, call
 from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.errors import ClusterError, Conflict
 from mufakat_server.services.launcher.probe import NodeReport, ask_health, ask_status, of_cluster
 from mufakat_server.services.launcher.topology import Node
 
-#: Statuses after which another node may have a better answer.
-ELSEWHERE = frozenset({SILENT, UNTRUSTED, 429, 502, 503, 504})
+#: After these statuses, the request is retried on the next node.
+ELSEWHERE = frozenset({NO_RESPONSE, UNTRUSTED, 429, 502, 503, 504})
 
 
 class Calls:
-    """Questions to the nodes of one cluster that runs."""
+    """An HTTP client for the nodes of one running cluster."""
 
     def __init__(self, backend: Backend) -> None:
         self._backend = backend
         self.access = access(backend.cluster.settings)
 
     def address(self, node: Node) -> tuple[str, int]:
-        """The address at which the node serves its clients, seen from here."""
+        """Returns the node's client address as seen from this host."""
         return node.host or self._backend.host, node.client_port
 
-    def told(self, node: Node) -> NodeReport | str:
-        """What the node says about itself; else why it says nothing. Raises Conflict if a node of another cluster
-        answers there."""
+    def fetch_status(self, node: Node) -> NodeReport | str:
+        """Returns the node's status or an error text. Raises Conflict if a different node responds."""
         if self.access.token:
-            # A listener gets no token of ours before it has said that it is of this cluster.
-            known = ask_health(*self.address(node))
-            if isinstance(known, str):
-                return known
-            self._check(node, *known)
-        answer = ask_status(*self.address(node), self.access)
-        if isinstance(answer, str):
-            return answer
-        self._check(node, answer.id, answer.cluster)
-        if not self._backend.is_own(node, answer.data_dir):
+            # Do not send the token until the server has reported our cluster id.
+            health = ask_health(*self.address(node))
+            if isinstance(health, str):
+                return health
+            self._check(node, *health)
+        report = ask_status(*self.address(node), self.access)
+        if isinstance(report, str):
+            return report
+        self._check(node, report.id, report.cluster)
+        if not self._backend.is_own(node, report.data_dir):
             raise Conflict(
-                f"{join_address(*self.address(node))} is a copy of {node.id} that runs on {answer.data_dir}, and not "
+                f"{join_address(*self.address(node))} is a copy of {node.id} that runs on {report.data_dir}, and not "
                 "the node of this home. End it, or move one of the two with `--port-offset`."
             )
-        return answer
+        return report
 
-    def told_by_all(self, nodes: Sequence[Node]) -> dict[str, NodeReport | str]:
-        """What each node says, by its id; for a node of another cluster, a sentence. All are asked at once."""
+    def fetch_statuses(self, nodes: Sequence[Node]) -> dict[str, NodeReport | str]:
+        """Queries the nodes concurrently. Returns the status or an error text for each node id."""
 
         def ask(node: Node) -> NodeReport | str:
             try:
-                return self.told(node)
+                return self.fetch_status(node)
             except Conflict as error:
                 return str(error)
 
@@ -63,11 +62,11 @@ class Calls:
             return dict(zip((node.id for node in nodes), pool.map(ask, nodes), strict=True))
 
     def ask(self, node: Node, path: str, body: Any = None) -> dict[str, Any]:
-        """The answer of a node, which has to be one of ours."""
-        told = self.told(node)
-        if isinstance(told, str):
-            raise ClusterError(f"{node.id} {told}. `mufakat status` shows which nodes run.")
-        return first_answer([self.address(node)], path, body, access=self.access)
+        """Verifies the node's identity, sends the request and returns the response body."""
+        report = self.fetch_status(node)
+        if isinstance(report, str):
+            raise ClusterError(f"{node.id} {report}. `mufakat status` shows which nodes run.")
+        return first_response([self.address(node)], path, body, access=self.access)
 
     def _check(self, node: Node, id: str, cluster: str | None) -> None:
         ours = self._backend.cluster.id
@@ -80,16 +79,16 @@ class Calls:
             )
 
 
-def first_answer(addresses: Sequence[tuple[str, int]], path: str, body: Any, *, access: Access) -> dict[str, Any]:
-    """The answer of the first of these nodes that can give one; a refusal ends the command, in the node's words."""
-    status, answer = SILENT, dict[str, Any]()
+def first_response(addresses: Sequence[tuple[str, int]], path: str, body: Any, *, access: Access) -> dict[str, Any]:
+    """Tries the addresses in order and returns the first successful response. Raises ClusterError on failure."""
+    status, answer = NO_RESPONSE, dict[str, Any]()
     for address in addresses:
         status, answer = call(address, path, body, access=access)
         if status not in ELSEWHERE:
             break
     if status == 200 and answer.get("ok") is True:
         return answer
-    if status in (SILENT, UNTRUSTED):
+    if status in (NO_RESPONSE, UNTRUSTED):
         named = ", ".join(join_address(*address) for address in addresses)
         raise ClusterError(f"None of {named or 'its nodes'} answers. `mufakat status` shows which nodes run.")
     raise ClusterError(str(answer.get("detail") or f"A node answered {status}."))

@@ -1,8 +1,8 @@
-"""Docker mode: one container for each node.
+"""Implements Docker mode, which runs each node in a container.
 
-The compose files say what the containers are, so that `docker compose up` alone gives the same cluster. Compose
-brings the cluster up and down. To look at one node, or to start, stop or kill it, we call its container directly,
-because compose may also start or stop what depends on it. Only the engine records which container runs.
+The compose files define the containers, so a plain `docker compose up` gives the same cluster. Compose starts and
+stops the whole cluster. Commands for one node call `docker` directly, because compose might also start or stop
+dependent services. The state of the containers is always read from the Docker engine.
 """
 
 import json
@@ -23,7 +23,7 @@ from mufakat_server.services.launcher.engine import (
     Engine,
     ImageNotBuilt,
     call_docker,
-    check_finished,
+    ensure_image,
     follow_docker,
     revision,
     run_logged,
@@ -36,42 +36,41 @@ from mufakat_server.services.launcher.topology import REDIS_PORT, TOPOLOGIES, No
 from mufakat_server.services.launcher.wiping import holds_anything
 from mufakat_server.services.version import VERSION
 
-#: Compose's name for our containers, networks and volumes; docker/.env has it for people who call compose themselves.
+#: The compose project name. docker/.env sets the same name for running compose directly.
 PROJECT_DEFAULT = "mufakat"
 
-#: Settings that name files with certificates and keys, and where containers see the folder with these.
+#: The settings that name certificate and key files, and the mount point of their folder in a container.
 CERTIFICATE_VARIABLES = tuple(
     f"MUFAKAT_{port}TLS_{file}" for port in ("", "PEER_") for file in ("CERT", "KEY", "CA")
 )
-CERTIFICATES_SEEN_IN = "/certs"
+CERTIFICATES_MOUNT = "/certs"
 
-#: Tells the nodes at which port of their containers they serve Redis's clients; 0: at none.
+#: Sets the Redis port inside the containers. 0 disables the port.
 CONTAINER_REDIS_VARIABLE = "MUFAKAT_CONTAINER_REDIS_PORT"
 
-#: What the command shows while compose works.
-DOING = {
+#: Progress text for each compose command.
+PROGRESS_TEXTS = {
     "build": "Building the image",
-    "up": "Making the containers",
-    "down": "Ending the containers",
+    "up": "Creating the containers",
+    "down": "Stopping the containers",
 }
 
-#: What runs beside the nodes where `COMPOSE_PROFILES` names it. Compose ends it only if it is named then, too.
+#: The compose profile of the monitoring services. `compose down` stops them only if this profile is active.
 MONITORING = "monitoring"
 
-#: Volumes of a project that are no node's of a cluster here. `data` is that of docker-compose.host.yml, whose cluster
-#: is on several machines: a trial on this one must not take its data along.
+#: Project volumes that belong to no node of a local cluster. `data` is used by the multi-host deployment
+#: (docker-compose.host.yml), and wiping a local cluster must not delete it.
 OTHER_VOLUMES = frozenset({"certs", "prometheus", "data"})
 
-#: The label that every container of a project has, and the label that names its service.
 PROJECT_LABEL = "com.docker.compose.project"
 SERVICE_LABEL = "com.docker.compose.service"
 
-#: Exit codes of a process that ended on a request to stop: its own 0, and 128 + SIGTERM.
+#: Exit codes after a requested stop: 0, or 128 + SIGTERM.
 STOPPED_EXIT_CODES = (0, 143)
 
 
 class DockerBackend(Backend):
-    """The nodes of one topology as containers of one compose project."""
+    """Runs the nodes of one topology as the containers of one compose project."""
 
     mode = "docker"
 
@@ -83,7 +82,7 @@ class DockerBackend(Backend):
         self._port_offset = cluster.record.port_offset
         self._engine = engine
         self._project = environ.get("COMPOSE_PROJECT_NAME") or PROJECT_DEFAULT
-        #: The address of this machine on which the engine publishes client ports.
+        #: The host address on which Docker publishes the client ports.
         self.publish = environ.get("MUFAKAT_PUBLISH") or "127.0.0.1"
         self.host = "127.0.0.1" if self.publish == "0.0.0.0" else self.publish
 
@@ -93,13 +92,13 @@ class DockerBackend(Backend):
         command = (*self._engine.compose, "-p", self._project, *named, *arguments)
         return run_logged(
             command,
-            DOING[arguments[0]],
+            PROGRESS_TEXTS[arguments[0]],
             log_path=self._home.root / f"compose-{arguments[0]}.log",
             environ={**self.compose_environ(), **({"COMPOSE_PROFILES": profile} if profile else {})},
         )
 
     def compose_environ(self) -> dict[str, str]:
-        """The caller's environment, and the variables that the compose files need."""
+        """Returns the caller's environment plus the variables that the compose files need."""
         ports = {port_variable(node): str(node.client_port) for node in self.topology.nodes}
         redis_ports = {
             port_variable(node, REDIS_PORT_VARIABLE_PREFIX): redis_port(self.cluster, node)
@@ -110,7 +109,7 @@ class DockerBackend(Backend):
             **self.cluster.settings,
             **_mounted(self.cluster.settings),
             **ports,
-            # Compose must publish some port: 0 is any free one, and behind it nobody listens.
+            # Compose always publishes the Redis port. If Redis is disabled, 0 selects any free host port.
             **{variable: str(port) for variable, port in redis_ports.items()},
             CONTAINER_REDIS_VARIABLE: str(REDIS_PORT if any(redis_ports.values()) else 0),
             ID_VARIABLE: self.cluster.id,
@@ -121,7 +120,7 @@ class DockerBackend(Backend):
         }
 
     def _containers(self) -> dict[str, dict[str, Any]]:
-        """What the engine says about each node's container, by node id."""
+        """Returns the output of `docker inspect` for each container, by node id."""
         ids = call_docker(
             "ps", "--all", "--quiet", "--no-trunc", "--filter", f"label={PROJECT_LABEL}={self._project}"
         ).split()
@@ -135,13 +134,15 @@ class DockerBackend(Backend):
         if container is None:
             raise ClusterError(
                 f"The container of {node.id} is gone; it was removed by other means. "
-                "`mufakat down` and `mufakat up` make it anew; what it stored is kept."
+                "`mufakat down` and `mufakat up` recreate it and keep its data."
             )
         return str(container["Id"])
 
     def prepare(self) -> None:
-        """Check that nothing of ours or of others is in the way, then build the image, if no finished one is named.
-        Raises ImageNotBuilt if that fails."""
+        """Checks for conflicting containers, ports and volumes, and builds or pulls the image.
+
+        Raises ImageNotBuilt if the build fails.
+        """
         existing = self._containers()
         if existing:
             raise Conflict(
@@ -150,27 +151,29 @@ class DockerBackend(Backend):
                 f"with `{' '.join(self._engine.compose)} -p {self._project} down` in docker/ first."
             )
         check_ports(self.publish, [(node.client_port, node) for node in self.topology.nodes])
-        if finished := self._environ.get(IMAGE_VARIABLE):
-            check_finished(finished)
+        if prebuilt := self._environ.get(IMAGE_VARIABLE):
+            ensure_image(prebuilt)
         elif self._compose("build"):
             raise ImageNotBuilt(
                 "The image could not be built; the lines above say why. If the base image cannot be "
-                "fetched, name one that is here: MUFAKAT_BASE_IMAGE=NAME (Debian or alike, with "
+                "fetched, use a local one: MUFAKAT_BASE_IMAGE=NAME (Debian or alike, with "
                 "Python 3.11 and venv)."
             )
         self._check_volumes()
 
     def _check_volumes(self) -> None:
-        """Check that a new cluster does not begin on what another one has stored: its nodes would refuse that. What
-        says no cluster is of the release fc3f489, which kept no `cluster.json` while a cluster was down."""
-        if self._home.cluster() is None and (volumes := self._volumes()) and self._say_cluster(volumes):
+        """Raises Conflict if a new cluster would start on the volumes of another cluster, which its nodes reject.
+
+        Volumes without a cluster id pass: release fc3f489 wrote them, and it deleted `cluster.json` on `down`.
+        """
+        if self._home.cluster() is None and (volumes := self._volumes()) and self._have_cluster_id(volumes):
             raise Conflict(
-                f"Volumes of another cluster are here, and {self._home.root} describes none. Set MUFAKAT_HOME to the "
-                f"folder of that cluster; or delete what it stored: `docker volume rm {' '.join(volumes)}`."
+                f"Volumes of another cluster exist, but {self._home.root} has no cluster. Set MUFAKAT_HOME to the "
+                f"folder of that cluster, or delete its data: `docker volume rm {' '.join(volumes)}`."
             )
 
-    def _say_cluster(self, volumes: Sequence[str]) -> bool:
-        """Whether what is stored in one of them says of which cluster it is."""
+    def _have_cluster_id(self, volumes: Sequence[str]) -> bool:
+        """Returns True if one of the volumes contains a cluster id file."""
         mounts = [part for each in volumes for part in ("--volume", f"{each}:/stored/{each}:ro")]
         image = self._environ.get(IMAGE_VARIABLE) or IMAGE_DEFAULT
         find = ("find", "/stored", "-maxdepth", "2", "-name", CLUSTER_NAME)
@@ -180,14 +183,14 @@ class DockerBackend(Backend):
         if self._compose("up", "--detach", "--no-build"):
             raise ClusterError(
                 "The containers could not be started; the lines above say why. `mufakat down` removes "
-                "what was made."
+                "the containers that were created."
             )
 
     def is_running(self) -> bool:
         return bool(self._containers())
 
     def end_leftovers(self) -> list[str]:
-        # Containers that we did not start are in the way (`prepare`): we do not know whose they are.
+        # Containers that we did not start have an unknown owner. `prepare` reports them as a conflict.
         return []
 
     def end_all(self) -> None:
@@ -195,22 +198,22 @@ class DockerBackend(Backend):
 
     def wipe(self) -> None:
         self._down("--volumes")
-        # Compose knows nothing of nodes that were added and removed again.
-        if left := [name for name in self._volumes() if self._is_here(name)]:
+        # The compose files no longer list the volumes of nodes that were added and later removed.
+        if left := [name for name in self._volumes() if self._is_in_topology(name)]:
             call_docker("volume", "rm", *left)
 
-    def _is_here(self, volume: str) -> bool:
-        """Whether a node's volume is of this topology."""
+    def _is_in_topology(self, volume: str) -> bool:
+        """Returns True if the volume belongs to this topology."""
         name = volume.removeprefix(f"{self._project}_")
         others = [prefix for other in TOPOLOGIES if other != self.topology.name and (prefix := volume_prefix(other))]
         return name.startswith(volume_prefix(self.topology.name)) and not name.startswith(tuple(others))
 
     def has_data(self) -> bool:
-        # The data of local mode has the same cluster id.
+        # Data from local mode counts too, because it has the same cluster id.
         return bool(self._volumes()) or any(holds_anything(self._home.root / name) for name in TOPOLOGIES)
 
     def _volumes(self) -> list[str]:
-        """The volumes of the nodes of any topology."""
+        """Returns the node volumes of all topologies."""
         listed = call_docker("volume", "ls", "--quiet", "--filter", f"label={PROJECT_LABEL}={self._project}").split()
         return [name for name in listed if name.removeprefix(f"{self._project}_") not in OTHER_VOLUMES]
 
@@ -233,22 +236,22 @@ class DockerBackend(Backend):
             call_docker("start", self._container_id(node))
 
     def stop(self, *nodes: Node) -> set[str]:
-        # Its long name is --time, and since Docker 28 --timeout.
+        # Use -t, because Docker 28 renamed --time to --timeout.
         call_docker("stop", "-t", str(int(STOP_GRACE_SECONDS)), *map(self._container_id, nodes))
         containers = self._containers()
         return {node.id for node in nodes if container_process(containers.get(node.id)).state != "stopped"}
 
     def dismiss(self, node: Node) -> None:
-        # An interrupted command may not have come to make it, or has removed it already.
+        # The container may be missing after an interrupted command.
         if node.id in self._containers():
             self.stop(node)
             call_docker("rm", self._container_id(node))
 
-    def address_among_nodes(self, node: Node) -> str:
+    def member_address(self, node: Node) -> str:
         return address(node, self._port_offset)
 
     def is_own(self, node: Node, data_dir: str) -> bool:
-        # Every container has the same name for its volume.
+        # All containers use the same data path, so the path does not identify a node.
         return True
 
     def says_cluster(self, node: Node) -> bool:
@@ -262,30 +265,29 @@ class DockerBackend(Backend):
     def log_tail(self, node: Node, lines: int) -> list[str]:
         return call_docker("logs", "--tail", str(lines), self._container_id(node), with_errors=True).splitlines()
 
-    def followed(self, node: Node, lines: int) -> Generator[list[str], None, None]:
+    def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
         return follow_docker("logs", "--tail", str(lines), "--follow", self._container_id(node))
 
 
 def _mounted(settings: Mapping[str, str]) -> dict[str, str]:
-    """What the compose files need to show the nodes the certificates that lie on this machine."""
+    """Returns the compose variables that mount the host's certificate folder into the containers."""
     files = {variable: Path(settings[variable]) for variable in CERTIFICATE_VARIABLES if variable in settings}
     if not files:
         return {}
     folder, *others = sorted({str(file.parent) for file in files.values()})
     if others:
-        raise UsageError(f"Containers see one folder with certificates, not {folder} and {others[0]}: use one.")
-    seen = {variable: f"{CERTIFICATES_SEEN_IN}/{file.name}" for variable, file in files.items()}
+        raise UsageError(f"In Docker mode all TLS files must be in one folder, not in {folder} and {others[0]}.")
+    seen = {variable: f"{CERTIFICATES_MOUNT}/{file.name}" for variable, file in files.items()}
     return {"MUFAKAT_CERTS": folder, **seen}
 
 
 def container_process(container: dict[str, Any] | None) -> NodeProcess:
-    """The state of a node's process, from what `docker inspect` says about its container; None if it has no
-    container."""
+    """Converts the output of `docker inspect` to a process state. A missing container counts as stopped."""
     if container is None:
         return NodeProcess(None, "stopped")
     state = container["State"]
     if state["Running"]:
         return NodeProcess(int(state["Pid"]), "running")
-    # A container that was made but not started has not died.
+    # A container that was created but never started counts as stopped, not as dead.
     was_stopped = state["Status"] == "created" or state["ExitCode"] in STOPPED_EXIT_CODES
     return NodeProcess(None, "stopped" if was_stopped else "dead")

@@ -1,4 +1,4 @@
-"""Bringing a cluster up and taking it down, and finding the one that is up."""
+"""Implements `mufakat up` and `mufakat down`, and selects the backend of a cluster."""
 
 import contextlib
 import os
@@ -19,25 +19,25 @@ from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.redis_ports import with_free_redis_ports
 from mufakat_server.services.launcher.settings import TOKENS_VARIABLE, settle
 from mufakat_server.services.launcher.topology import TOPOLOGIES
-from mufakat_server.services.launcher.waiting import let_end, wait_ready
+from mufakat_server.services.launcher.waiting import wait_for_shutdown, wait_ready
 from mufakat_server.services.launcher.wiping import wipe_nodes
 
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """What the caller of `up` asked for. None: as the cluster ran last."""
+    """The options of `up`. None selects the value of the last run."""
 
-    #: If it never ran: the first of `TOPOLOGIES`.
+    #: For a new cluster, the default is the first of `TOPOLOGIES`.
     topology: str | None = None
-    #: "local" or "docker"; if it never ran: the one that is possible.
+    #: "local" or "docker". For a new cluster, the default is Docker if it is available.
     mode: str | None = None
     port_offset: int | None = None
 
     def record(self, last: Record | None, mode: str, *, stored: str = "") -> Record:
-        """How the cluster shall run, in that mode.
+        """Combines these options with the options of the last run.
 
         Args:
-            stored: the topology that has data, if it is exactly one.
+            stored: the only topology that has data, or "". Used if there is no last run.
         """
         topology = self.topology or (last.topology if last else stored or next(iter(TOPOLOGIES)))
         offset = self.port_offset if self.port_offset is not None else last.port_offset if last else 0
@@ -46,7 +46,7 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class Surroundings:
-    """What the commands use around them; tests bring their own."""
+    """The external dependencies of the commands. Tests replace them."""
 
     home: Home
     environ: Mapping[str, str]
@@ -59,11 +59,11 @@ class Surroundings:
         return cls(Home.from_environ(os.environ), os.environ)
 
     def backend(self, cluster: Cluster) -> Backend:
-        """The backend with which a cluster runs, or ran last."""
+        """Returns the backend for the mode of the cluster's current or last run."""
         record = cluster.record
         assert record is not None
         if not cluster.id and (tokens := self.environ.get(TOKENS_VARIABLE)):
-            # Its nodes have them from the environment, like the commands of their release.
+            # Release fc3f489 stored no settings. Its nodes and its CLI read the tokens from the environment.
             cluster = replace(cluster, settings={TOKENS_VARIABLE: tokens, **cluster.settings})
         if record.mode == "local":
             return LocalBackend(self.home, cluster, environ=self.environ, command=self.serve_command)
@@ -73,11 +73,14 @@ class Surroundings:
         return DockerBackend(self.home, cluster, engine, environ=self.environ)
 
     def require_backend(self) -> Backend:
-        """The cluster that is up."""
+        """Returns the backend of the running cluster. Raises NoCluster if no cluster is up."""
         return self.backend(self.home.require_cluster())
 
     def settled(self, cluster: Cluster) -> Cluster:
-        """The cluster as its nodes shall be started: with its settings. The environment must not differ from them."""
+        """Returns the cluster with the id and settings to start nodes with, and ensures that it has a secret.
+
+        Fails if a restore is unfinished, or if the environment contradicts the stored settings.
+        """
         unfinished = unfinished_restore(self.home.root)
         if unfinished is not None:
             raise ClusterError(unfinished)
@@ -89,25 +92,25 @@ class Surroundings:
         if cluster.state != DOWN and not self.home.kept_secret() and self.backend(cluster).is_running():
             raise ClusterError(
                 f"The secret of this cluster is gone from {self.home.root}, and nodes run that use it. "
-                "Bring `cluster_secret` back, or `mufakat down` and `mufakat up`: then another one is made."
+                "Restore `cluster_secret`, or run `mufakat down` and `mufakat up` to create a new secret."
             )
         self.home.cluster_secret(self.environ)
         return settled
 
 
-def choose_mode(surroundings: Surroundings, asked: str | None, last: str | None = None) -> str:
-    """Which mode to use; this also prints it, with the reason.
+def choose_mode(context: Surroundings, asked: str | None, last: str | None = None) -> str:
+    """Selects Docker or local mode, and prints the choice with its reason.
 
     Args:
-        asked: the mode that the caller asked for.
-        last: the mode in which the cluster ran before: its data is there.
+        asked: the value of `--mode`.
+        last: the mode of the last run, in which the cluster's data is stored.
     """
     wanted, why = asked or last, "as asked" if asked else "as before"
     if wanted == "local":
         check_processes_possible()
         echo(f"Mode: local, {why}.")
         return "local"
-    engine = surroundings.detect()
+    engine = context.detect()
     if not isinstance(engine, str):
         echo(f"Mode: docker, {why if wanted else 'because ' + engine.describe()}.")
         return "docker"
@@ -122,7 +125,7 @@ def choose_mode(surroundings: Surroundings, asked: str | None, last: str | None 
 
 
 def check_processes_possible() -> None:
-    """Check that a node can be a process of this system."""
+    """Raises ClusterError if this operating system cannot run a node as a process."""
     if not process_file.is_possible():
         raise ClusterError(
             "Nodes run as processes on Linux and macOS only. On Windows, use Docker (`cd docker`, then "
@@ -130,58 +133,59 @@ def check_processes_possible() -> None:
         )
 
 
-def up(surroundings: Surroundings, request: Request) -> Backend:
-    """Bring a cluster up and wait until all of it is ready."""
-    home = surroundings.home
+def up(context: Surroundings, request: Request) -> Backend:
+    """Starts the cluster and waits until all nodes are ready."""
+    home = context.home
     with home.exclusive():
-        cluster = surroundings.settled(home.cluster() or home.begin())
+        cluster = context.settled(home.cluster() or home.begin())
         if cluster.record is None or cluster.state == DOWN:
-            backend = _up_anew(surroundings, cluster, request)
+            backend = _up_stopped(context, cluster, request)
         else:
-            backend = _up_again(surroundings, cluster, request)
-        backend = surroundings.backend(replace(backend.cluster, state=UP))
+            backend = _up_running(context, cluster, request)
+        backend = context.backend(replace(backend.cluster, state=UP))
     nodes = [node for node in backend.topology.nodes if backend.process_of(node).is_running]
     seconds, found = wait_ready(backend, nodes)
     ids = {node.id for node in nodes}
-    removed = [seat.node.id for seat in found.seats if seat.is_removed and seat.node.id in ids]
+    removed = [member.node.id for member in found.seats if member.is_removed and member.node.id in ids]
     echo(f"All {len(nodes) - len(removed)} nodes are ready ({seconds:.1f} s).")
     if removed:
-        echo(f"{', '.join(removed)}: no member any more. `mufakat member add` takes it back, `mufakat stop` ends it.")
+        echo(f"{', '.join(removed)}: no longer a member. Use `mufakat member add` or `mufakat stop`.")
     return backend
 
 
-def _up_anew(surroundings: Surroundings, cluster: Cluster, request: Request) -> Backend:
-    mode = choose_mode(surroundings, request.mode, cluster.record.mode if cluster.record else None)
-    backend = _prepared(surroundings, cluster, request, mode)
-    _warn_of_other_data(surroundings.home, cluster, backend)
-    _start(surroundings.home, backend)
+def _up_stopped(context: Surroundings, cluster: Cluster, request: Request) -> Backend:
+    mode = choose_mode(context, request.mode, cluster.record.mode if cluster.record else None)
+    backend = _prepared(context, cluster, request, mode)
+    _warn_of_other_data(context.home, cluster, backend)
+    _start(context.home, backend)
     return backend
 
 
-def _prepared(surroundings: Surroundings, cluster: Cluster, request: Request, mode: str) -> Backend:
-    """The backend of the cluster as it shall run, after a check that nothing is in its way."""
-    record = request.record(cluster.record, mode, stored=surroundings.home.stored_topology())
+def _prepared(context: Surroundings, cluster: Cluster, request: Request, mode: str) -> Backend:
+    """Returns a backend that is ready to start. A new cluster falls back to local mode if the build fails."""
+    record = request.record(cluster.record, mode, stored=context.home.stored_topology())
     wanted = replace(cluster, record=record, state=STARTING)
-    backend = surroundings.backend(wanted)
+    backend = context.backend(wanted)
     for name in backend.end_leftovers():
-        echo(f"{name} ran still from before and was stopped.")
+        echo(f"{name} was still running and was stopped.")
     if mode != "local":
-        end_unknown(surroundings.home, surroundings.environ)
+        end_unknown(context.home, context.environ)
     try:
         backend.prepare()
     except ImageNotBuilt as error:
         if request.mode or cluster.record:
             raise
         echo(f"{error}\nMode: local after all, because the image could not be built.")
-        return _prepared(surroundings, cluster, replace(request, mode="local"), "local")
+        return _prepared(context, cluster, replace(request, mode="local"), "local")
     backend.cluster = with_free_redis_ports(backend.cluster, backend.host)
     return backend
 
 
 def _start(home: Home, backend: Backend) -> None:
-    """Start the nodes that do not run. Before the first one starts, write down that they are being started, and after
-    the last that they were started. So `down` finds what an interrupted `up` left behind, and the next `up`
-    continues."""
+    """Starts the nodes that are not running.
+
+    The state STARTING is saved first, so that `down` can clean up after an interruption and `up` can resume.
+    """
     home.keep(replace(backend.cluster, state=STARTING))
     echo(f"Starting {len(backend.topology.nodes)} nodes ({backend.topology.name} topology).")
     backend.start_all()
@@ -189,23 +193,23 @@ def _start(home: Home, backend: Backend) -> None:
 
 
 def _warn_of_other_data(home: Home, cluster: Cluster, backend: Backend) -> None:
-    """Warn if the cluster will not find what was stored before."""
+    """Warns if the cluster has data in the other mode, which it will not see in this mode."""
     folder = home.root / backend.topology.name
     if backend.mode == "docker" and any(folder.glob("*/data/*/")):
         echo(
-            f"Note: what local mode stored, in {folder}, is not in the containers. For that cluster: `mufakat down`, "
+            f"Note: the containers cannot see the data of local mode in {folder}. To use it: `mufakat down`, "
             f"then `mufakat up --mode local --topology {backend.topology.name}`."
         )
     last = cluster.record
     if backend.mode == "local" and last and last.mode == "docker" and last.topology == backend.topology.name:
         echo(
-            "Note: this cluster ran in containers before, and what it stored there is not here. For that cluster: "
+            "Note: this cluster ran in containers before, and local mode cannot see that data. To use it: "
             f"`mufakat down`, then `mufakat up --mode docker --topology {backend.topology.name}`."
         )
 
 
-def _up_again(surroundings: Surroundings, cluster: Cluster, request: Request) -> Backend:
-    """`up` if a cluster is recorded already: the same one is fine, anything else is in the way."""
+def _up_running(context: Surroundings, cluster: Cluster, request: Request) -> Backend:
+    """Handles `up` for a cluster that is already up. Raises Conflict if the requested options differ."""
     record = cluster.record
     assert record is not None
     wanted = request.record(record, request.mode or record.mode)
@@ -214,26 +218,26 @@ def _up_again(surroundings: Surroundings, cluster: Cluster, request: Request) ->
             f"A cluster is up already: {record}; you asked for {wanted}. Take it "
             "down first with `mufakat down` (`make down`)."
         )
-    backend = surroundings.backend(cluster)
-    let_end(backend, backend.topology.nodes)
+    backend = context.backend(cluster)
+    wait_for_shutdown(backend, backend.topology.nodes)
     processes = backend.processes()
     missing = [node_id for node_id, process in processes.items() if not process.is_running]
     if not missing:
         echo(f"The cluster is up already ({record}).")
         if cluster.state != UP:
-            surroundings.home.keep(replace(cluster, state=UP))
+            context.home.keep(replace(cluster, state=UP))
     elif cluster.state == STARTING or len(missing) == len(processes):
         if cluster.state == STARTING:
-            echo(f"The last `up` did not come to its end ({record}). Going on with it.")
+            echo(f"The last `up` did not finish ({record}). Resuming it.")
         else:
             echo(f"The cluster was up before ({record}) and no node runs. Starting them all.")
         if backend.mode == "local":
             backend.prepare()
         if len(missing) == len(processes):
             backend.cluster = with_free_redis_ports(backend.cluster, backend.host)
-        _start(surroundings.home, backend)
-    elif set(missing) <= (removed := {seat.node.id for seat in cluster_view_of(backend).seats if seat.is_removed}):
-        echo(f"The cluster is up already ({record}). {', '.join(sorted(removed))} is no member any more.")
+        _start(context.home, backend)
+    elif set(missing) <= (removed := {each.node.id for each in cluster_view_of(backend).seats if each.is_removed}):
+        echo(f"The cluster is up already ({record}). {', '.join(sorted(removed))} is no longer a member.")
     else:
         states = ", ".join(f"{node_id} ({processes[node_id].state})" for node_id in missing)
         raise Conflict(
@@ -243,51 +247,53 @@ def _up_again(surroundings: Surroundings, cluster: Cluster, request: Request) ->
     return backend
 
 
-def down(surroundings: Surroundings, *, wipe: bool) -> None:
-    """Stop every node that runs here; with `wipe`, delete what the cluster stored, even if it is down already."""
-    home = surroundings.home
+def down(context: Surroundings, *, wipe: bool) -> None:
+    """Stops all nodes. With `wipe`, also deletes the cluster's data, even if the cluster is already down."""
+    home = context.home
     if not home.root.is_dir():
         home.require_cluster()
     with home.exclusive():
         try:
             cluster = home.cluster()
         except ClusterError as error:
-            end_unknown(home, surroundings.environ)
+            end_unknown(home, context.environ)
             raise ClusterError(
-                f"No process of a node runs here now, but {home.cluster_path} cannot be read: it is damaged, or of "
-                "another version of mufakat. Delete it: the cluster's settings go with it, and what the nodes stored "
-                "stays."
+                f"No process of a node runs here now, but {home.cluster_path} cannot be read: it is damaged, or from "
+                "another version of mufakat. Delete it: the cluster's settings are lost, but the data is kept."
             ) from error
         if cluster is None or cluster.record is None:
-            _down_unrecorded(surroundings, wipe=wipe, is_known=cluster is not None)
+            _down_unrecorded(context, wipe=wipe, is_known=cluster is not None)
             return
-        backend = surroundings.backend(cluster)
+        backend = context.backend(cluster)
         was_down = cluster.state == DOWN and not backend.is_running()
         if was_down and not wipe:
             home.require_cluster()
         backend.end_all()
         if backend.mode != "local":
-            end_unknown(home, surroundings.environ)
+            end_unknown(home, context.environ)
         home.note_down()
         if not cluster.id:
-            # What fc3f489 wrote says "up" as long as it is there. On a full disk it stays, and the next `up` goes on.
+            # A cluster.json from release fc3f489 always means "up", so convert it. If the disk is full, the old
+            # file stays and the next `up` restarts the nodes.
             with contextlib.suppress(OSError):
                 home.keep(replace(cluster, state=DOWN))
         if wipe:
             backend.wipe()
             _forget(home, cluster, backend)
     state = "was down already" if was_down else "is down"
-    echo(f"The cluster {state} ({cluster.record}). What it stored is {'deleted' if wipe else 'kept'}.")
+    echo(f"The cluster {state} ({cluster.record}). Its data is {'deleted' if wipe else 'kept'}.")
     for node in cluster.added_here() if wipe else ():
         if node.data_dir and Path(node.data_dir).exists():
-            echo(f"What {node.id} stored in {node.data_dir} is left: it was not started by this command.")
+            echo(f"The data of {node.id} in {node.data_dir} is kept: the node was not started by this command.")
 
 
-def _down_unrecorded(surroundings: Surroundings, *, wipe: bool, is_known: bool) -> None:
-    """`down` if nothing says what ran: it finds the running nodes by their data. A cluster that never ran has
-    settings."""
-    home = surroundings.home
-    ended = end_unknown(home, surroundings.environ)
+def _down_unrecorded(context: Surroundings, *, wipe: bool, is_known: bool) -> None:
+    """Handles `down` when no run is recorded, by finding running nodes through their data directories.
+
+    `is_known` is True if cluster.json exists: a cluster that has never run can have settings to wipe.
+    """
+    home = context.home
+    ended = end_unknown(home, context.environ)
     stored = [name for name in TOPOLOGIES if (home.root / name).exists()]
     if not ended and not (wipe and (stored or is_known)):
         home.require_cluster()
@@ -296,11 +302,11 @@ def _down_unrecorded(surroundings: Surroundings, *, wipe: bool, is_known: bool) 
             wipe_nodes(home.root / name)
         remove_journal(home.root)
         home.forget()
-    echo(f"What it stored is {'deleted' if wipe else 'kept'}.")
+    echo(f"Its data is {'deleted' if wipe else 'kept'}.")
 
 
 def end_unknown(home: Home, environ: Mapping[str, str]) -> list[str]:
-    """End every node that runs on a data directory of this home; returns which."""
+    """Stops every node that runs on a data directory in this home, and returns their names."""
     cluster = replace(new_cluster(), record=Record("local", next(iter(TOPOLOGIES))))
     ended = LocalBackend(home, cluster, environ=environ).end_leftovers()
     for name in ended:
@@ -309,7 +315,7 @@ def end_unknown(home: Home, environ: Mapping[str, str]) -> list[str]:
 
 
 def _forget(home: Home, cluster: Cluster, backend: Backend) -> None:
-    """Forget a wiped cluster, unless there is data of its other topology."""
+    """Deletes the description of a wiped cluster, unless another topology still has data."""
     if restores_into(home.root, backend.topology.name):
         remove_journal(home.root)
     if backend.has_data():

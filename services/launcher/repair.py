@@ -1,9 +1,9 @@
-"""Healing a node whose data is damaged: its files are put aside, and the group admits it again.
+"""Implements `mufakat repair`, which replaces a node's damaged data with data from the other nodes.
 
-    refused ──removed and added──> expected with a new disk ──put aside──> empty ──started──> learner, voter, ready
+    remove and add the member -> move the damaged files aside -> restart the node -> learner -> voter
 
-The rule: touch only what the node itself refuses to use, move it and never delete it, and only if a majority of the
-group is sound without this node: that majority has all that was ever acknowledged.
+Only data that the node itself rejects is moved, and nothing is deleted. A majority of the group must be healthy
+without this node, because such a majority has every acknowledged write.
 """
 
 from mufakat_server.services.launcher.backend import Backend
@@ -15,35 +15,38 @@ from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.topology import Node
 from mufakat_server.services.launcher.waiting import (
     VOTES_SECONDS_MAX,
-    let_end,
-    look_while_electing,
+    find_during_election,
+    wait_for_shutdown,
     wait_live,
     wait_ready,
     wait_votes,
 )
 
 
-def repair_node(surroundings: Surroundings, node_id: str) -> None:
-    """Heal one node; returns once it votes again in each group. After an interruption, call it again: the change in
-    the group comes first, so that the node refuses its data until only its own start is left to do."""
-    surroundings.home.require_cluster()
-    with surroundings.home.exclusive():
-        backend = surroundings.backend(surroundings.settled(surroundings.home.require_cluster()))
+def repair_node(context: Surroundings, node_id: str) -> None:
+    """Repairs one node, and waits until it is a voter in each group again.
+
+    An interrupted repair can be repeated: the membership change comes first, so the node keeps reporting the damage
+    until only its restart remains.
+    """
+    context.home.require_cluster()
+    with context.home.exclusive():
+        backend = context.backend(context.settled(context.home.require_cluster()))
         node = backend.topology.node(node_id)
-        let_end(backend, [node])
+        wait_for_shutdown(backend, [node])
         if not backend.process_of(node).is_running:
             backend.start(node)
         wait_live(backend, node)
         calls = Calls(backend)
-        told = calls.told(node)
-        problems = {} if isinstance(told, str) else told.refused
+        report = calls.fetch_status(node)
+        problems = {} if isinstance(report, str) else report.refused
         if not problems:
-            raise ClusterError(f"Nothing is damaged on {node_id}: it refuses none of its data.")
+            raise ClusterError(f"Nothing is damaged on {node_id}: all of its data is usable.")
         for group, problem in problems.items():
             echo(f"{node_id}, group {group}: {problem}")
-        helpers = {group: _sound_member(backend, node, group) for group in problems}
+        helpers = {group: _healthy_voter(backend, node, group) for group in problems}
         for group, helper in helpers.items():
-            _admit_anew(calls, backend, node, group, helper)
+            _readd(calls, backend, node, group, helper)
         for group, aside in calls.ask(node, "/admin/repair", {})["put_aside"].items():
             echo(f"The damaged files of {group} are kept in {aside}.")
         backend.stop(node)
@@ -54,35 +57,37 @@ def repair_node(surroundings: Surroundings, node_id: str) -> None:
     echo(f"{node_id} has its data back from the others and votes again ({seconds:.1f} s).")
 
 
-def _sound_member(backend: Backend, damaged: Node, group: str) -> ClusterMember:
-    """A member of a majority of the group's voters that is sound without the damaged node. It waits if they run and
-    may be electing."""
+def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember:
+    """Returns a ready voter, after checking that a majority is ready without the damaged node.
 
-    def sound_ones(now: ClusterView) -> list[ClusterMember]:
-        others = [seat for seat in now.voters(group) if seat.node.id != damaged.id]
-        return [seat for seat in others if seat.answer and (told := seat.answer.groups.get(group)) and told.ready]
+    Waits if an election may be in progress.
+    """
 
-    def majority(now: ClusterView) -> int:
-        return len(now.voters(group)) // 2 + 1
+    def ready_voters(view: ClusterView) -> list[ClusterMember]:
+        others = [member for member in view.voters(group) if member.node.id != damaged.id]
+        return [each for each in others if each.answer and (state := each.answer.groups.get(group)) and state.ready]
 
-    sound, now = look_while_electing(sound_ones, backend, group, majority)
-    voters, needed = now.voters(group), majority(now)
-    if len(sound) < needed:
-        named = ", ".join(seat.node.id for seat in voters)
+    def majority(view: ClusterView) -> int:
+        return len(view.voters(group)) // 2 + 1
+
+    ready, view = find_during_election(ready_voters, backend, group, majority)
+    voters, needed = view.voters(group), majority(view)
+    if len(ready) < needed:
+        named = ", ".join(member.node.id for member in voters)
         raise ClusterError(
-            f"Only {len(sound)} of the {len(voters)} voters of {group} ({named}) are ready and {needed} are needed, "
+            f"Only {len(ready)} of the {len(voters)} voters of {group} ({named}) are ready and {needed} are needed, "
             f"without {damaged.id}, to be sure that they hold all that was acknowledged. Start or repair the others "
             "first. If a majority is lost for good: `mufakat recover` makes a group out of one disk, `mufakat "
-            "restore` begins anew from a backup."
+            "restore` starts again from a backup."
         )
-    return sound[0]
+    return ready[0]
 
 
-def _admit_anew(calls: Calls, backend: Backend, node: Node, group: str, helper: ClusterMember) -> None:
-    """Make the group forget the node's former disk and expect a new one."""
+def _readd(calls: Calls, backend: Backend, node: Node, group: str, helper: ClusterMember) -> None:
+    """Removes the node and adds it again, so that the group accepts a new data directory for it."""
     assert helper.answer is not None
     reached_at = helper.answer.addresses.get(node.id)
     calls.ask(helper.node, "/admin/members", {"remove": {"id": node.id, "group": group}})
     added = {"id": node.id, "address": reached_at or f"{backend.host}:{node.client_port}", "group": group}
     calls.ask(helper.node, "/admin/members", {"add": added})
-    echo(f"{group} takes {node.id} in anew.")
+    echo(f"{node.id} was added to {group} again.")

@@ -1,6 +1,6 @@
-"""What can be asked of the locks, and the commands that it becomes.
+"""Defines the request bodies of the lock operations, and converts them to commands.
 
-Times in requests are seconds; they become whole milliseconds, and a short time never becomes none.
+Requests give times in seconds, and commands in whole milliseconds. Invalid input raises `ApiError` with status 400.
 """
 
 from typing import Annotated, ClassVar, Literal
@@ -13,14 +13,14 @@ from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMan
 from mufakat_server.services.lock.replicated.limits import LOCKS_MAX
 from mufakat_server.services.node.context import NodeContext
 
-#: Longest ttl and longest wait, in seconds.
+#: Maximum ttl and maximum wait, in seconds.
 TTL_S_MAX = 30 * 24 * 3600
 WAIT_S_MAX = 3600
-#: Slots that a lock may have.
 SLOTS_MAX = 1000
-#: Rows that one list answers.
+#: Maximum number of locks in one page of a list.
 LIST_MAX = 1000
-#: Edges with which a page of the wait-for graph ends; its last lock may take it beyond.
+#: Maximum `limit` of edges in one page of the wait-for graph. The edges of the page's last lock may exceed the
+#: limit.
 EDGES_MAX = 1000
 
 Ttl = Annotated[float, Meta(gt=0, le=TTL_S_MAX)]
@@ -29,14 +29,14 @@ Token = Annotated[int, Meta(ge=1, le=(1 << 63) - 1)]
 
 
 class LockBody(Struct, forbid_unknown_fields=True, kw_only=True):
-    """A lock, by its name."""
+    """Identifies a lock by its key."""
 
     key: Name | None = None
     name: Name | None = None
 
 
 class OwnedBody(LockBody, forbid_unknown_fields=True, kw_only=True):
-    """A lock, and who holds it or wants to."""
+    """Identifies a lock and its owner."""
 
     client_id: Name | None = None
     owner: Name | None = None
@@ -46,17 +46,17 @@ class AcquireBody(OwnedBody, forbid_unknown_fields=True, kw_only=True):
     key: NewName | None = None
     name: NewName | None = None
     mode: Annotated[Mode, Meta(description="`X` or `exclusive`, the default; `S` or `shared`")] = "X"
-    ttl: Annotated[Ttl | None, Meta(description="none: until released")] = None
-    wait: Annotated[float, Meta(ge=0, le=WAIT_S_MAX, description=f"0: at once; up to {WAIT_S_MAX}")] = 0
+    ttl: Annotated[Ttl | None, Meta(description="seconds; default: until released")] = None
+    wait: Annotated[float, Meta(ge=0, le=WAIT_S_MAX, description=f"seconds, up to {WAIT_S_MAX}")] = 0
     period: Annotated[
-        NewName | None, Meta(description="a date, say: not if somebody has released it for that with `done`")
+        NewName | None, Meta(description="a label such as a date; fails if that period is already `done`")
     ] = None
-    slots: Annotated[Slots | None, Meta(description="so many may have it at one time; without `mode`")] = None
-    take: Annotated[Slots, Meta(description="so many of the `slots`")] = 1
+    slots: Annotated[Slots | None, Meta(description="capacity as a semaphore; not with `mode`")] = None
+    take: Annotated[Slots, Meta(description="number of `slots` to acquire")] = 1
 
 
 class WantedBody(LockBody, forbid_unknown_fields=True, kw_only=True):
-    """One of several locks."""
+    """One lock of a request for several locks."""
 
     key: NewName | None = None
     name: NewName | None = None
@@ -66,23 +66,23 @@ class WantedBody(LockBody, forbid_unknown_fields=True, kw_only=True):
 class AcquireManyBody(Struct, forbid_unknown_fields=True, kw_only=True):
     locks: Annotated[
         list[WantedBody],
-        Meta(min_length=1, max_length=LOCKS_MAX, description="each with its `key`, and `mode` if that is `S`"),
+        Meta(min_length=1, max_length=LOCKS_MAX, description="objects with `key` and an optional `mode`"),
     ]
     client_id: Name | None = None
     owner: Name | None = None
-    ttl: Annotated[Ttl | None, Meta(description="none: until released")] = None
-    wait: Annotated[float, Meta(ge=0, le=WAIT_S_MAX, description=f"0: at once; up to {WAIT_S_MAX}")] = 0
+    ttl: Annotated[Ttl | None, Meta(description="seconds; default: until released")] = None
+    wait: Annotated[float, Meta(ge=0, le=WAIT_S_MAX, description=f"seconds, up to {WAIT_S_MAX}")] = 0
 
 
 class HoldBody(OwnedBody, forbid_unknown_fields=True, kw_only=True):
-    """An owner's hold of a lock. It has one of a key, whatever its mode: that may be said along."""
+    """Identifies an owner's hold of a lock. `mode` is accepted and ignored: an owner has only one hold per key."""
 
-    token: Annotated[Token | None, Meta(description="only this very hold")] = None
+    token: Annotated[Token | None, Meta(description="only if the hold has this token")] = None
     mode: Raw = field(default_factory=Raw)
 
 
 class ReleaseBody(HoldBody, forbid_unknown_fields=True, kw_only=True):
-    done: Annotated[bool, Meta(description="true: nobody else gets it for the `period` of this hold")] = False
+    done: Annotated[bool, Meta(description="true: do not grant the lock again for this hold's `period`")] = False
 
 
 class RenewBody(HoldBody, forbid_unknown_fields=True, kw_only=True):
@@ -90,7 +90,7 @@ class RenewBody(HoldBody, forbid_unknown_fields=True, kw_only=True):
 
 
 class ForceReleaseBody(LockBody, forbid_unknown_fields=True, kw_only=True):
-    client_id: Annotated[Name | None, Meta(description="none: everybody's hold", extra={"optional": True})] = None
+    client_id: Annotated[Name | None, Meta(description="default: all holders", extra={"optional": True})] = None
     owner: Name | None = None
 
 
@@ -100,31 +100,30 @@ class ValidateBody(LockBody, forbid_unknown_fields=True, kw_only=True):
 
 class ListQuery(Struct, forbid_unknown_fields=True):
     prefix: str = ""
-    after: Annotated[str, Meta(description="`next` of the page before")] = ""
+    after: Annotated[str, Meta(description="`next` of the previous page")] = ""
     limit: Annotated[int, Meta(ge=1, le=LIST_MAX)] = 100
-    contains: Annotated[str, Meta(description="only with this in the key; case matters")] = ""
+    contains: Annotated[str, Meta(description="only keys that contain this text; case-sensitive")] = ""
     sort: Annotated[
         Literal["name", "waiting"],
-        Meta(description="by key, or only those that somebody waits for, the longest line first"),
+        Meta(description="`name`: by key; `waiting`: only locks with waiters, most waiters first"),
     ] = "name"
-    totals: Annotated[bool, Meta(description="also how many there are in all, whatever is asked for")] = False
+    totals: Annotated[bool, Meta(description="true: also return counts for all locks, ignoring filters")] = False
 
 
 class GraphQuery(Struct, forbid_unknown_fields=True, kw_only=True):
-    """All locks that somebody waits for, or what is around one lock or one owner."""
+    """Selects all locks that have waiters, or the part of the graph around one lock or one owner."""
 
     NOT_BOTH: ClassVar = (("key", "client_id"), ("after", "key"), ("after", "client_id"))
 
-    key: Annotated[Name | None, Meta(description="only what is around it", extra={"optional": True})] = None
+    key: Annotated[Name | None, Meta(description="centre on this lock", extra={"optional": True})] = None
     name: Name | None = None
-    client_id: Annotated[Name | None, Meta(description="only what is around it", extra={"optional": True})] = None
+    client_id: Annotated[Name | None, Meta(description="centre on this owner", extra={"optional": True})] = None
     owner: Name | None = None
     after: str = ""
     limit: Annotated[int, Meta(ge=1, le=EDGES_MAX, description="100 edges; up to 1000")] = 100
 
 
 def acquire_of(body: AcquireBody, context: NodeContext) -> Acquire:
-    """Raises: ApiError 400."""
     wait_ms = milliseconds(body.wait)
     key = key_of(body, context, is_new=True)
     check_spelling(key, "name" if body.key is None else "key")
@@ -145,7 +144,7 @@ def acquire_of(body: AcquireBody, context: NodeContext) -> Acquire:
 
 
 def acquire_many_of(body: AcquireManyBody, context: NodeContext) -> Acquire | AcquireMany:
-    """One lock is asked for as ever. Raises: ApiError 400."""
+    """Returns a plain `Acquire` if the request has only one lock."""
     wait_ms = milliseconds(body.wait)
     locks = tuple((key_of(each, context, is_new=True), is_exclusive(each.mode)) for each in body.locks)
     for (key, _), each in zip(locks, body.locks, strict=True):
@@ -162,16 +161,16 @@ def acquire_many_of(body: AcquireManyBody, context: NodeContext) -> Acquire | Ac
 
 
 def slots_of(body: AcquireBody) -> int:
-    """How many the lock has. Raises: ApiError 400."""
+    """Validates `slots` and `take`. Returns the number of slots, or 0 for a lock without slots."""
     if body.take > (body.slots or 1):
-        raise bad_request(f"The field `take` is {body.take}, and `slots` says that there are {body.slots or 1}.")
+        raise bad_request(f"The field `take` is {body.take}, but it must not exceed `slots` ({body.slots or 1}).")
     if body.slots and not is_exclusive(body.mode):
-        raise bad_request("The field `slots` says how many may have the lock at one time; leave out `mode`.")
+        raise bad_request("The field `slots` cannot be combined with the shared mode; leave out `mode`.")
     return body.slots or 0
 
 
 def period_of(body: AcquireBody, context: NodeContext) -> str:
-    """For what it is asked; "" where for nothing. Raises: ApiError 400."""
+    """Returns the validated period, or "" if the request has no period."""
     if body.period is None:
         return ""
     check_spelling(body.period, "period")
@@ -179,7 +178,7 @@ def period_of(body: AcquireBody, context: NodeContext) -> str:
 
 
 def force_release_of(body: ForceReleaseBody, context: NodeContext) -> ForceRelease:
-    """Without an owner, everybody's hold of the key is taken. Raises: ApiError 400."""
+    """If the body names no owner, the command removes all holders of the lock."""
     key = key_of(body, context)
     if body.owner is None and body.client_id is None:
         return ForceRelease(key)
@@ -187,33 +186,31 @@ def force_release_of(body: ForceReleaseBody, context: NodeContext) -> ForceRelea
 
 
 def centre_of(body: GraphQuery, context: NodeContext) -> tuple[str, str]:
-    """The lock or the owner that a graph is asked around, the other empty; both are where all is asked for.
-
-    Raises: ApiError 400."""
+    """Returns the `(key, owner)` at the centre of the graph. At most one is set; both are "" for the whole graph."""
     key = owner = ""
     if body.key is not None or body.name is not None:
         key = key_of(body, context)
     if body.client_id is not None or body.owner is not None:
         owner = owner_of(body, context)
     if key and owner:
-        raise bad_request("The parameters `key` and `client_id` exclude each other; ask around one of them.")
+        raise bad_request("The parameters `key` and `client_id` cannot be combined; use only one of them.")
     if body.after and (key or owner):
-        raise bad_request("The parameter `after` goes through all locks; give it without `key` and `client_id`.")
+        raise bad_request("The parameter `after` cannot be combined with `key` or `client_id`.")
     return key, owner
 
 
 def key_of(body: LockBody | GraphQuery, context: NodeContext, *, is_new: bool = False) -> str:
-    """The lock's name in either vocabulary. Raises: ApiError 400."""
+    """Returns the field `key` or its alias `name`."""
     return name_of(body, "key", context.settings.name_bytes_max, is_new=is_new)
 
 
 def owner_of(
     body: OwnedBody | AcquireManyBody | ForceReleaseBody | GraphQuery, context: NodeContext, *, is_new: bool = False
 ) -> str:
-    """The owner's name in either vocabulary. Raises: ApiError 400."""
+    """Returns the field `client_id` or its alias `owner`."""
     return name_of(body, "client_id", context.settings.name_bytes_max, is_new=is_new)
 
 
 def milliseconds(seconds: float) -> int:
-    """Whole milliseconds, none only for no seconds."""
+    """Rounds to whole milliseconds. A positive time becomes at least 1 ms."""
     return max(1, round(seconds * 1000)) if seconds else 0

@@ -1,4 +1,4 @@
-"""What a node says of its data directory: what a start found out of order, how much room is left, that it is gone."""
+"""Monitors a node's data directory: problems found at startup, free space, and deletion of the directory."""
 
 from pathlib import Path
 
@@ -16,13 +16,13 @@ logger = get_logger("services.node.data_watch")
 def tell_recovered(
     group: str, directory: Path, recovered: Recovered, metrics: Metrics, *, files: Files
 ) -> None:
-    """Log what a start found out of order and could do without."""
+    """Logs the damage that the storage layer tolerated at startup: a bad snapshot or a torn last write."""
     if recovered.damaged_snapshot:
         aside = directory / (recovered.damaged_snapshot + DAMAGED_SUFFIX)
         is_there = aside.name in files.names(directory)
         metrics.mufakat_data_put_aside_total.labels(group).add(int(is_there))
         logger.warning(
-            "the newest snapshot is damaged or gone; an older one and the log stand in for it",
+            "the newest snapshot is damaged or missing; using an older snapshot and the log instead",
             group=group,
             snapshot=str(directory / recovered.damaged_snapshot),
             put_aside=str(aside) if is_there else None,
@@ -32,10 +32,12 @@ def tell_recovered(
 
 
 async def watch_data(context: NodeContext) -> None:
-    """For ever: know the room on the disk, and let no group go on once a directory was deleted. What is acknowledged
-    from then on would be gone at the next start."""
+    """Background task that tracks the free disk space, and fails all groups if a data directory is deleted.
 
-    def tell(space: DiskSpace | None) -> None:
+    Writes that were acknowledged after the deletion would be lost at the next start.
+    """
+
+    def on_space(space: DiskSpace | None) -> None:
         context.disk_space = space
 
     def on_missing(error: OSError) -> None:
@@ -46,5 +48,5 @@ async def watch_data(context: NodeContext) -> None:
     directories = [data_dir, *(data_dir / group for group in context.nodes)]
     environment = context.environment
     await watch_disk(
-        directories, tell=tell, on_missing=on_missing, look=environment.look_at_disk, threads=environment.threads
+        directories, tell=on_space, on_missing=on_missing, look=environment.look_at_disk, threads=environment.threads
     )

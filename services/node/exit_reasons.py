@@ -1,7 +1,6 @@
-"""Why a node's process ended, in words for its last log line, and what to do about it.
+"""Describes the error that ended a node's process, and gives advice, for the last log line.
 
-The rule of the file: the words name the file, and the advice fits the error. That a disk may be broken is said where
-the system says that it is, and nowhere else.
+The description names the affected file. The advice suggests a broken disk only if the errno indicates one.
 """
 
 import errno
@@ -20,7 +19,7 @@ from mufakat_server.raft.storage import (
 from mufakat_server.raft.storage.files import DISK_FULL_ERRNOS
 from mufakat_server.services.replicated.versions import UnknownCommand
 
-#: What to do where a node cannot listen, by what the system says of the address.
+#: Advice by errno for a socket that cannot be bound.
 _ADDRESS_ADVICE = {
     errno.EADDRINUSE: "another program listens there: end it, or give the node another port",
     errno.EADDRNOTAVAIL: (
@@ -29,7 +28,7 @@ _ADDRESS_ADVICE = {
     errno.EACCES: "the user that the node runs as may not use this port: give the node a port above 1023",
 }
 
-#: The device, or what the file system keeps on it, is not sound. Not every system knows all of them.
+#: Errors that indicate a faulty device or a corrupt file system. Some do not exist on every platform.
 _BROKEN_DISK_ERRNOS = frozenset(
     getattr(errno, name)
     for name in ("EIO", "ENXIO", "ENODEV", "EREMOTEIO", "EUCLEAN", "EBADMSG", "EILSEQ")
@@ -39,21 +38,21 @@ _BROKEN_DISK_ERRNOS = frozenset(
 _NOTHING_LOST = "nothing acknowledged is lost"
 _ANOTHER_FOLDER = "name another folder with MUFAKAT_DATA_DIR"
 
-#: What to do about an error of the file system, by what the system calls it.
+#: Advice by errno for file system errors.
 _ADVICE = {
     errno.EACCES: (
         f"the user that the node runs as may not use it: give it to that user (chown, chmod), or {_ANOTHER_FOLDER}; "
         "then start the node again"
     ),
     errno.EROFS: (
-        f"{_NOTHING_LOST}. The file system is mounted read-only: mount it for writing, or {_ANOTHER_FOLDER}. After "
-        "an error of the disk a system does so by itself (dmesg tells)"
+        f"{_NOTHING_LOST}. The file system is mounted read-only: mount it for writing, or {_ANOTHER_FOLDER}. The "
+        "system may have remounted it after a disk error (check dmesg)"
     ),
-    errno.ENOTDIR: f"a file stands where a folder must be: move it away, or {_ANOTHER_FOLDER}",
-    errno.EISDIR: "a folder stands where a file must be: move it away, then start the node again",
+    errno.ENOTDIR: f"a file is where a folder must be: move it away, or {_ANOTHER_FOLDER}",
+    errno.EISDIR: "a folder is where a file must be: move it away, then start the node again",
     errno.ENOENT: (
         "it was deleted, or its disk is not mounted. Bring it back, then start the node again. If it is lost, "
-        "start the node with an empty folder: it says how the group takes it in again"
+        "start the node with an empty folder: it will report how to rejoin the group"
     ),
     errno.ENAMETOOLONG: f"the path is too long for the file system: {_ANOTHER_FOLDER} that has a shorter one",
     errno.ELOOP: f"symbolic links lead in a circle there: correct them, or {_ANOTHER_FOLDER}",
@@ -63,11 +62,11 @@ _ADVICE[errno.EEXIST] = _ADVICE[errno.ENOTDIR]
 
 
 class CannotListen(OSError):
-    """An address on which this node was to listen cannot be had; the text names it, `errno` says why."""
+    """The node cannot listen on an address. The message names the address, and `errno` gives the reason."""
 
 
 def describe(error: BaseException) -> str:
-    """An error in words, with its file where it is about one, and with its kind where it says nothing by itself."""
+    """Formats an error for an operator. Includes the file names of an OS error, and the type of an unknown error."""
     text = str(error)
     if isinstance(error, StorageError | SettingsError | UnknownCommand) and text:
         return text
@@ -78,15 +77,15 @@ def describe(error: BaseException) -> str:
 
 
 def advice_for(error: BaseException) -> str:
-    """What to do about an error that ended the process."""
+    """Returns advice for an error that ended the process."""
     if isinstance(error, WrongCluster):
         return error.advice
     if isinstance(error, CorruptStorage):
-        return "start the node again: it will say whether it can do without what is damaged"
+        return "start the node again: it will report whether it can run without the damaged data"
     if isinstance(error, DataDirectoryInUse):
         return "another process uses this data directory: end it, or name another directory"
     if isinstance(error, DataDirectoryGone):
-        return "start the node again: the group takes an empty one in, or says what to do"
+        return "start the node again: it will rejoin the group with an empty directory, or report what to do"
     if isinstance(error, RecoveryUnfinished):
         return "finish the recovery with that command, then start the node"
     if isinstance(error, DiskFull):
@@ -100,7 +99,7 @@ def advice_for(error: BaseException) -> str:
             f"{_NOTHING_LOST}. Start a release that knows it, such as that of the other nodes, or a newer one, on "
             "this node's data"
         )
-    return "a fault of this program: report it with the lines above, then start the node again"
+    return "this is a bug in mufakat: report it with the lines above, then start the node again"
 
 
 def _advice_for_system(error: OSError) -> str:
@@ -118,9 +117,9 @@ def _advice_for_system(error: OSError) -> str:
         return f"{_NOTHING_LOST}. Free some space, then start the node again"
     if number in _BROKEN_DISK_ERRNOS:
         return (
-            f"{_NOTHING_LOST}. See that the disk is sound (dmesg, SMART), then start the node again: "
-            "it reads and checks everything that it kept"
+            f"{_NOTHING_LOST}. Check the disk for errors (dmesg, SMART), then start the node again: "
+            "it reads and checks all of its data"
         )
     if number in _ADVICE:
         return _ADVICE[number]
-    return f"{_NOTHING_LOST}. Fix what the error names, then start the node again: it checks everything that it kept"
+    return f"{_NOTHING_LOST}. Fix what the error names, then start the node again: it checks all of its data"

@@ -1,7 +1,7 @@
-"""All connections of Redis's clients: how many there may be, and who of them goes on.
+"""Accepts Redis connections, enforces the connection limits, and disconnects slow clients.
 
-The rule of this file: one look a second finds who lets a command or a reply not end. Who is just quiet stays: clients
-of Redis keep their connections for hours.
+A check once per second finds clients that stall in the middle of a command or reply. Idle clients stay connected,
+because Redis clients keep their connections for hours.
 """
 
 import asyncio
@@ -26,14 +26,14 @@ from mufakat_server.services.redis.session import QueuedBytes, Session
 from mufakat_server.services.redis.tracking import Tracking
 from mufakat_server.services.redis.watches import Watches
 
-#: Maximum time for which a stopping node waits for commands that are under way.
+#: Maximum time that a stopping node waits for running commands.
 CLOSE_SECONDS_MAX = 0.5
 
 log = SparseLog(get_logger("services.redis"))
 
 
 class _Unencrypted(asyncio.Protocol):
-    """Says that the port speaks TLS."""
+    """Replies to a plaintext client that the port requires TLS, and closes the connection."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -42,7 +42,7 @@ class _Unencrypted(asyncio.Protocol):
 
 
 class RedisListener:
-    """See the module: `services.http.listeners.listen_to` serves a port by it."""
+    """The protocol factory for the Redis port. See `services.http.listeners.listen_to`."""
 
     def __init__(self, context: NodeContext, connections_max: int) -> None:
         settings = context.settings
@@ -60,7 +60,7 @@ class RedisListener:
         context.parts[QueuedBytes] = QueuedBytes()
         context.parts[Cursors] = Cursors(context.environment.random)
         self._sentinel = context.parts[Sentinel] = Sentinel(context, self._channels)
-        #: Open connections, by the address that each comes from.
+        #: Open connection -> client address.
         self._open: dict[RedisConnection, str] = {}
         self._by_address: Counter[str] = Counter()
         self._ids = count(1)
@@ -69,7 +69,7 @@ class RedisListener:
         context.metrics.redis_connections.watch(lambda: [((), len(self._open))])
 
     def __call__(self) -> RedisConnection:
-        return RedisConnection(self._welcome, self._farewell)
+        return RedisConnection(self._on_open, self._on_close)
 
     def unencrypted(self) -> asyncio.Protocol:
         return _Unencrypted()
@@ -78,7 +78,7 @@ class RedisListener:
         self.context.metrics.http_refused_total.labels("redis", reason).add()
 
     async def look(self) -> None:
-        """End what makes no progress, and find out who serves, for as long as the node runs."""
+        """Periodically disconnects stalled clients and refreshes the Sentinel state, until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(LOOK_SECONDS)
@@ -87,7 +87,7 @@ class RedisListener:
                 self._look_at(connection, loop.time())
 
     async def close(self) -> None:
-        """Close each connection after the reply to its present command, and wait until no task serves a client."""
+        """Closes each connection after the reply to its current command, and waits for all connection tasks."""
         self._is_closed = True
         for connection in tuple(self._open):
             connection.leave()
@@ -97,11 +97,11 @@ class RedisListener:
         await asyncio.wait(tasks, timeout=CLOSE_SECONDS_MAX)
         for task, connection in tasks.items():
             if task.cancel():
-                # The client does not read its replies.
+                # The client is not reading its replies.
                 connection.abort()
         await asyncio.wait(tasks)
 
-    def _welcome(self, connection: RedisConnection, transport: asyncio.Transport) -> Session:
+    def _on_open(self, connection: RedisConnection, transport: asyncio.Transport) -> Session:
         address = counted_address(transport.get_extra_info("peername"))
         self._open[connection] = address
         self._by_address[address] += 1
@@ -112,7 +112,7 @@ class RedisListener:
             raise RedisError("ERR max number of clients reached")
         if self._by_address[address] > self.limits.connections_per_address_max:
             self.count_refused("too_many_connections")
-            raise RedisError("ERR max number of clients reached, from your address")
+            raise RedisError("ERR max number of clients reached for your address")
         return Session(
             RedisCall(self.context, address),
             next(self._ids),
@@ -121,7 +121,7 @@ class RedisListener:
             reached=transport.get_extra_info("sockname")[:2],
         )
 
-    def _farewell(self, connection: RedisConnection) -> None:
+    def _on_close(self, connection: RedisConnection) -> None:
         if connection.session is not None:
             self._channels.leave(connection.session)
             forget(connection.session)
@@ -138,5 +138,5 @@ class RedisListener:
             self._progress[connection] = seen
         if is_too_slow:
             self.count_refused("too_slow")
-            log.warning("a client of Redis is too slow", address=self._open[connection])
+            log.warning("a Redis client is too slow", address=self._open[connection])
             connection.abort()

@@ -1,4 +1,4 @@
-"""The state of one client, and its commands: who may use them, and how each is answered."""
+"""Holds the state of one Redis client, checks its permissions and dispatches its commands."""
 
 from asyncio import Future
 from collections.abc import Callable, Mapping, Set
@@ -17,75 +17,70 @@ from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE
-from mufakat_server.services.redis.staging import StagedChanges, Unread, name_of
+from mufakat_server.services.redis.staging import RowNotRead, StagedChanges, name_of
 from mufakat_server.services.redis.table import Arguments, Command, find
 from mufakat_server.services.redis.tracking import TrackedClient, Tracking
 from mufakat_server.services.redis.watches import Watch, Watches
 
 #: Commands that `MULTI` does not queue.
 _NOT_QUEUED = frozenset({"exec", "discard", "multi", "watch", "reset", "quit"})
-#: Maximum number of keys of `MGET`.
+#: Maximum number of keys in one `MGET`.
 READ_KEYS_MAX = 10_000
-#: Commands for a client of RESP2 that has subscribed to messages.
-_WHILE_LISTENING = frozenset({"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"})
+#: The commands that a subscribed RESP2 client may send.
+_WHILE_SUBSCRIBED = frozenset({"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"})
 
 
 class PushTarget(Protocol):
-    """The client's connection, as the destination of messages that are not replies."""
+    """The part of a connection that sends push messages."""
 
-    def tell(self, message: Any) -> None: ...
+    def push(self, message: Any) -> None: ...
 
-    def tell_soon(self, saying: Callable[[], Any]) -> None: ...
+    def push_soon(self, build_message: Callable[[], Any]) -> None: ...
 
 
 @dataclass(slots=True)
 class QueuedBytes:
-    """Memory of the queued commands of all clients of a node. A client may keep a transaction open for hours."""
+    """Total memory of the commands that a node's clients have queued. A transaction may stay open for hours."""
 
     count: int = 0
 
 
 @dataclass(eq=False, slots=True)
 class Session:
-    """See the module."""
-
     call: RedisCall
     #: Number of this connection at this node.
     id: int
-    #: Whether clients need a token.
+    #: True if clients must authenticate with an access token.
     has_tokens: bool
     connection: PushTarget
     #: The address at which the client has reached this node.
     reached: Address
-    #: 2 or 3.
+    #: RESP version: 2 or 3.
     protocol: int = 2
     name: bytes = b""
     #: Name and version of the client's library.
     library: dict[str, bytes] = field(default_factory=dict)
-    #: Commands since `MULTI`; None outside of a transaction.
+    #: Commands queued since `MULTI`, or None outside a transaction.
     queue: list[tuple[Command, Arguments]] | None = None
-    #: Whether one of them was refused, so that `EXEC` is refused.
-    is_spoiled: bool = False
-    #: Memory of the queue.
+    #: True if a command was rejected after `MULTI`, so that `EXEC` must fail.
+    is_aborted: bool = False
     queued_bytes: int = 0
-    #: The keys of `WATCH`; None if there are none.
     watch: Watch | None = None
     #: Subscriptions (`services.redis.channels`).
     channels: set[bytes] = field(default_factory=set)
     patterns: set[bytes] = field(default_factory=set)
-    #: State of `CLIENT TRACKING`, if that is on.
     tracked: TrackedClient | None = None
-    #: Whether the connection closes after the present reply.
+    #: True if the connection closes after the current reply.
     is_ending: bool = False
 
     @property
-    def is_listening(self) -> bool:
-        """Whether the client takes only messages: in RESP2 they cannot be distinguished from replies."""
+    def is_subscribed(self) -> bool:
+        """True in the subscribed mode of RESP2, which cannot distinguish push messages from replies."""
         return self.protocol == 2 and bool(self.channels or self.patterns)
 
     @property
-    def reads_freely(self) -> bool:
-        """Whether a read needs no check of the session's state."""
+    def can_read_directly(self) -> bool:
+        """True if reads may skip the checks of the session state."""
         return (
             self.queue is None
             and self.tracked is None
@@ -95,15 +90,15 @@ class Session:
         )
 
     @property
-    def writes_freely(self) -> bool:
-        """Whether a write needs no check of the session's state."""
-        return self.reads_freely and (not self.has_tokens or self.call.token_role in ("client", "admin"))
+    def can_write_directly(self) -> bool:
+        """True if writes may skip the checks of the session state."""
+        return self.can_read_directly and (not self.has_tokens or self.call.token_role in ("client", "admin"))
 
     async def answer(self, arguments: Arguments) -> Any:
-        """The reply to one command.
+        """Runs one command and returns its reply.
 
         Raises:
-            RedisError: the command is refused.
+            RedisError: the command was rejected.
             ApiError, RaftError: see `Call.replicate`.
         """
         if self.tracked is not None and self.queue is None and arguments:
@@ -114,7 +109,7 @@ class Session:
                 raise RedisError(f"ERR the command is too large; at most {body_bytes_max} bytes are allowed")
             command = find(arguments)
             self.check_right(command.right)
-            if self.is_listening and command.name not in _WHILE_LISTENING:
+            if self.is_subscribed and command.name not in _WHILE_SUBSCRIBED:
                 raise RedisError(
                     f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / "
                     "RESET are allowed in this context"
@@ -122,16 +117,16 @@ class Session:
             if self.queue is not None and command.name not in _NOT_QUEUED:
                 return self._enqueue(self.queue, command, arguments)
         except RedisError:
-            self.is_spoiled = self.queue is not None
+            self.is_aborted = self.queue is not None
             raise
         if command.on_session is not None:
             reply = command.on_session(self, arguments)
             return await reply if isawaitable(reply) else reply
         if command.is_read and (len(keys := command.keys_of(arguments)) <= 1 or command.name == "mget"):
-            # MGET reads each key as it is now. All others promise the values of one moment, which only the log knows.
+            # MGET reads each key separately. Other multi-key reads promise an atomic snapshot, which needs the log.
             try:
                 return await self._read(command, arguments, keys)
-            except Unread:
+            except RowNotRead:
                 pass
         replies = [
             await self.run_alone(partial(run_one, self, command, part), is_read=command.right == "reader")
@@ -140,7 +135,8 @@ class Session:
         return replies[0] if len(replies) == 1 else sum(replies)
 
     async def run_alone(self, run: Run, *, is_read: bool) -> Any:
-        """The reply to a command or transaction; raises its error. `is_read`: the client may keep what it reads."""
+        """Runs one command or transaction, and returns its reply or raises its error. With `is_read`, the keys that
+        it reads are tracked for client-side caching."""
         on_done = None
         if self.tracked is not None:
             on_done = self._on_read if is_read else self._on_written
@@ -149,9 +145,9 @@ class Session:
             raise outcome
         return outcome
 
-    def run(self, together: list[tuple[Command, Arguments]]) -> Future[list[Any]]:
-        """The outcomes of the first of these commands, in order; see `Batches.run`."""
-        return self.batches.run(*[partial(run_one, self, command, arguments) for command, arguments in together])
+    def run(self, batch: list[tuple[Command, Arguments]]) -> Future[list[Any]]:
+        """Runs the commands in order and returns a future with their outcomes. See `Batches.run`."""
+        return self.batches.run(*[partial(run_one, self, command, arguments) for command, arguments in batch])
 
     @property
     def batches(self) -> Batches:
@@ -177,7 +173,7 @@ class Session:
             self.call.context.parts[Tracking].note(self.tracked, versions)
 
     def check_right(self, needed: Right) -> None:
-        """Raises: RedisError: the client has no right to this command."""
+        """Raises `RedisError` if the client's role does not permit the command."""
         if not self.has_tokens or needed == "public":
             return
         if self.call.token_role is None:
@@ -188,7 +184,6 @@ class Session:
             raise from_api(error) from None
 
     def reset(self) -> None:
-        """Return to the state of a new connection."""
         self.end_transaction()
         self.protocol, self.name = 2, b""
         self.call.token_role = None
@@ -196,7 +191,7 @@ class Session:
     def end_transaction(self) -> None:
         if self.queued_bytes:
             self.call.context.parts[QueuedBytes].count -= self.queued_bytes
-        self.queue, self.is_spoiled, self.queued_bytes = None, False, 0
+        self.queue, self.is_aborted, self.queued_bytes = None, False, 0
         self.unwatch()
 
     def unwatch(self) -> None:
@@ -206,12 +201,12 @@ class Session:
 
     def _enqueue(self, queue: list[tuple[Command, Arguments]], command: Command, arguments: Arguments) -> str:
         if not command.is_queued:
-            raise RedisError(f"ERR {command.name.upper()} is not taken in MULTI; send it by itself")
+            raise RedisError(f"ERR {command.name.upper()} is not allowed in MULTI; send it separately")
         size = ARGUMENT_OVERHEAD_BYTES * (1 + len(arguments)) + sum(map(len, arguments))
         context = self.call.context
         if self.queued_bytes + size > context.settings.body_bytes_max:
             bytes_max = context.settings.body_bytes_max
-            raise RedisError(f"ERR the commands in MULTI take over {bytes_max} bytes together; use several")
+            raise RedisError(f"ERR the commands in MULTI exceed {bytes_max} bytes; split the transaction")
         all_queued = context.parts[QueuedBytes]
         if all_queued.count + size > context.settings.proposals_bytes_max:
             raise RedisError("TRYAGAIN the transactions of all clients of this node take too much memory")
@@ -222,7 +217,7 @@ class Session:
 
 
 def _parts(command: Command, arguments: Arguments) -> list[Arguments]:
-    """The command itself, or several of them if it removes more keys than one entry can."""
+    """Splits a `DEL` or `UNLINK` that has too many keys for one log entry. Other commands stay whole."""
     if command.name not in ("del", "unlink") or len(arguments) <= 1 + KEYS_MAX:
         return [arguments]
     keys = arguments[1:]
@@ -230,8 +225,8 @@ def _parts(command: Command, arguments: Arguments) -> list[Arguments]:
 
 
 def run_one(session: Session, command: Command, arguments: Arguments, staged: StagedChanges) -> Any:
-    """The reply to a command that can run on a draft, or in a transaction."""
+    """Runs one command of a batch or transaction, and returns its reply."""
     if command.on_staged is not None:
         return command.on_staged(staged, arguments)
-    assert command.on_session is not None, "a command has one of the two"
+    assert command.on_session is not None, "a command has on_staged or on_session"
     return command.on_session(session, arguments)

@@ -1,4 +1,4 @@
-"""SQS's operation that takes messages, and what it tells of each."""
+"""The SQS operation ReceiveMessage."""
 
 import asyncio
 from collections.abc import Mapping, Sequence
@@ -19,45 +19,45 @@ from mufakat_server.services.sqs.batches import BATCH_MAX, check_range, visibili
 from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.checksums import md5_of_attributes, md5_of_text
 from mufakat_server.services.sqs.deliveries import handle_of
-from mufakat_server.services.sqs.queues import the_queue
+from mufakat_server.services.sqs.queues import find_queue
 from mufakat_server.services.sqs.sending import check_id, sequence_number, uuid_of
 
-#: A long poll that finds no leader asks again after so long.
-AGAIN_SECONDS = 0.5
+#: Retry interval of a long poll while there is no leader.
+RETRY_SECONDS = 0.5
 
 
-async def receive_message(call: SqsCall, asked: shapes.ReceiveMessage) -> shapes.ReceiveMessageResult:
-    queue = await the_queue(call, asked.queue_url)
-    count = 1 if asked.max_number_of_messages is None else asked.max_number_of_messages
+async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shapes.ReceiveMessageResult:
+    queue = await find_queue(call, params.queue_url)
+    count = 1 if params.max_number_of_messages is None else params.max_number_of_messages
     check_range("MaxNumberOfMessages", count, BATCH_MAX, lowest=1)
-    wait_s = asked.wait_time_seconds
+    wait_s = params.wait_time_seconds
     if wait_s is None:
         wait_s = number_of(queue, "ReceiveMessageWaitTimeSeconds")
     check_range("WaitTimeSeconds", wait_s, NUMBERS["ReceiveMessageWaitTimeSeconds"][1])
     keeps_order = queue.name.endswith(FIFO)
-    attempt = asked.receive_request_attempt_id if keeps_order else None
+    attempt = params.receive_request_attempt_id if keeps_order else None
     check_id("ReceiveRequestAttemptId", attempt)
-    # Without an id of its own, a request that is sent again wants what is there then. If the answer got lost, the
-    # messages come back when their visibility ends.
+    # Without an attempt id, a retry is a new request. If the first response was lost, its messages are redelivered
+    # after their visibility timeout.
     call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()
     command = Dequeue(
-        queue.name, count, visibility_ms_of(asked.visibility_timeout), waits=wait_s > 0, several=keeps_order,
+        queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=keeps_order,
         wall_ms=call.context.environment.wall_ms(), **named_in(call, None),
     )  # fmt: skip
-    result = await _outlast(call, command, wait_s)
+    result = await _consume_with_retries(call, command, wait_s)
     check(result)
     deliveries = result.get("messages", [])
     count_deliveries(call, queue.name, [each["delivery"] for each in deliveries])
     held = store_of(call.node()).messages
     return shapes.ReceiveMessageResult(
-        messages=[_received(call, asked, each, held.get(int(each["msg_id"]))) for each in deliveries] or None
+        messages=[_received(call, params, each, held.get(int(each["msg_id"]))) for each in deliveries] or None
     )
 
 
-async def _outlast(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, Any]:
-    """As `consume`. A long poll does not end with its leader: workers of Celery do at an answer that says so.
+async def _consume_with_retries(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, Any]:
+    """Like `consume`, but retries after a leader failure, because Celery workers exit on such an error.
 
-    What an entry of unknown outcome has taken comes back when its visibility ends.
+    If an attempt with an unknown outcome took messages, they are redelivered after their visibility timeout.
     """
     now = asyncio.get_running_loop().time
     give_up = now() + wait_s
@@ -65,19 +65,19 @@ async def _outlast(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, An
         try:
             return await consume(call, command, max(0.0, give_up - now()))
         except (NoLeader, NoQuorum, OutcomeUnknown):
-            if now() + AGAIN_SECONDS > give_up or call.has_gone():
+            if now() + RETRY_SECONDS > give_up or call.has_gone():
                 raise
-        await asyncio.sleep(AGAIN_SECONDS)
+        await asyncio.sleep(RETRY_SECONDS)
 
 
 def _received(
-    call: SqsCall, asked: shapes.ReceiveMessage, delivery: dict[str, Any], held: Message | None
+    call: SqsCall, params: shapes.ReceiveMessage, delivery: dict[str, Any], held: Message | None
 ) -> shapes.Message:
     body = headers.text_of(delivery["payload"])
     attributes, noted = headers.read_headers(delivery.get("headers", b""))
-    wanted = asked.message_attribute_names or ()
+    wanted = params.message_attribute_names or ()
     chosen = {name: value for name, value in attributes.items() if _is_chosen(name, wanted)}
-    names = {*(asked.attribute_names or ()), *(asked.message_system_attribute_names or ())}
+    names = {*(params.attribute_names or ()), *(params.message_system_attribute_names or ())}
     system = _system_attributes(call, delivery, held, noted) if names else {}
     return shapes.Message(
         message_id=uuid_of(call, delivery["msg_id"]),
@@ -91,7 +91,7 @@ def _received(
 
 
 def _is_chosen(name: str, wanted: Sequence[str]) -> bool:
-    """By its name, by a beginning such as `trace.*`, or with all others."""
+    """Returns True if `wanted` selects the attribute: by name, by a prefix such as `trace.*`, or by `All`."""
     return any(
         each in (name, "All", ".*") or (each.endswith(".*") and name.startswith(each.removesuffix("*")))
         for each in wanted
@@ -101,7 +101,7 @@ def _is_chosen(name: str, wanted: Sequence[str]) -> bool:
 def _system_attributes(
     call: SqsCall, delivery: dict[str, Any], held: Message | None, noted: Mapping[str, str]
 ) -> dict[str, str]:
-    """What the queue knows of a message. Where nobody noted when it was sent, its age tells."""
+    """Returns the system attributes of a message. A missing SentTimestamp is computed from the message's age."""
     now_ms = call.context.environment.wall_ms()
     age_ms = 0 if held is None else call.node().cluster_time_ms() - held.enqueued_ms
     details = None if held is None else held.details

@@ -1,11 +1,11 @@
-"""The locks by the rules of version 0 of the log, which `fc3f489` carried out; see `services.replicated.versions`.
+"""Implements the lock state machine with the rules of log version 0 (release `fc3f489`).
 
-What was different then:
+The differences from the current rules are:
 
-- Each request has a place of its own in a line, also where its owner waits there already. Once one is granted, the
-  others of its owner in that line are answered with it.
-- A hold that waited for belongs to its one request, until its owner asks for it again.
-- An entry ends all that is due, however much that is.
+- Each request is a separate waiter, even if its owner already waits for the key. When one request is granted, the
+  owner's other requests that the hold covers get the same result.
+- Cancelling the one request that waited for a hold ends the hold, unless the owner has requested it again.
+- One entry sweeps everything that has expired, without a bound.
 """
 
 from collections.abc import Iterator
@@ -15,39 +15,39 @@ from typing import Any
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, DropWaiters
 from mufakat_server.services.lock.replicated.graph import Search
-from mufakat_server.services.lock.replicated.machine import LockMachine, cancelled, whole
+from mufakat_server.services.lock.replicated.machine import LockMachine, cancelled, with_later_fields
 from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 from mufakat_server.services.lock.replicated.wait_lists import TOLD_TOPIC, Told, granted
-from mufakat_server.services.lock.replicated.waiters import new_place, refuse_deadlock
+from mufakat_server.services.lock.replicated.waiters import new_waiter, refuse_deadlock
 
-#: Layout of the snapshot records, and the fields of a hold and of a waiter in them.
+#: The format version of the snapshot records, and the number of fields of a hold and of a waiter in them.
 SNAPSHOT_VERSION, HOLD_FIELDS, WAITER_FIELDS = 1, 7, 9
-#: What `fc3f489` left out of its answers.
+#: Result fields that `fc3f489` does not have.
 LATER = frozenset({"cycle_length", "more"})
 
 
 class Version0Tables(LockTables):
-    """The same tables, but for owners who may have several places in one line."""
+    """Lock tables in which an owner can have several waiters for one key."""
 
     __slots__ = ()
 
-    def name_of(self, place: Waiter) -> str:
-        return place.id
+    def name_of(self, waiter: Waiter) -> str:
+        return waiter.id
 
     def place_of(self, key: str, owner: str) -> Waiter | None:
-        """The first of them."""
-        return next((place for place in self.waits.get(owner, {}).values() if place.key == key), None)
+        """Returns the owner's first waiter for the key, or None."""
+        return next((waiter for waiter in self.waits.get(owner, {}).values() if waiter.key == key), None)
 
     def snapshot(self) -> Iterator[list[Any]]:
-        return map(_as_then, super().snapshot())
+        return map(_in_version0_format, super().snapshot())
 
     def restore_waiter(self, waiter: Waiter) -> None:
         self.add_waiter(waiter)
 
 
-def _as_then(record: list[Any]) -> list[Any]:
+def _in_version0_format(record: list[Any]) -> list[Any]:
     table, *fields = record
     if table == "lock":
         return [table, SNAPSHOT_VERSION, fields[1]]
@@ -55,50 +55,49 @@ def _as_then(record: list[Any]) -> list[Any]:
 
 
 class Version0LockMachine(LockMachine):
-    """The locks by the earliest rules."""
-
     def __init__(self) -> None:
         super().__init__()
         self._tables = Version0Tables()
-        # That release had no such limit. A copy will do: no log of version 0 has an entry that sets limits.
+        # `fc3f489` has no `bytes_max`. Copying the limits is safe, because a version 0 log never changes them.
         self._limit = {**self._limit, "bytes_max": maxsize}
-        #: Requests that were sent again under their `Idempotency-Key`, by the one that waits: they are told as well.
-        #: Not replicated; who asked is here or nowhere.
+        #: Maps a waiter id to the ids of its retries with the same `Idempotency-Key`, which get the same result.
+        #: This is not replicated: it matters only on the node at which the client waits.
         self._again: dict[str, list[str]] = {}
 
     def _sweep(self, context: ApplyContext, swept_max: int) -> None:
         tables = self._tables
         moved: dict[str, Lock] = {}
-        late: list[Waiter] = []
-        # Waiters go first: one whose deadline passed before this entry is not granted by it.
+        timeouts: list[Waiter] = []
+        # Remove waiters first. This entry must not grant a waiter after its deadline.
         while (waiter := tables.first_late()) is not None:
-            late.append(waiter)
+            timeouts.append(waiter)
             moved[waiter.key] = tables.remove_waiter(waiter)
         while (hold := tables.first_expired()) is not None:
             moved[hold.key] = tables.remove_hold(hold)
             context.spend(1)
         for key, lock in moved.items():
             self._serve(context, key, lock)
-        for waiter in late:
-            self._tell_late(context, waiter, waiter.listeners)
+        for waiter in timeouts:
+            self._notify_timeout(context, waiter, waiter.listeners)
 
     def kept(self, answer: Answer) -> Answer:
-        """As `fc3f489` keeps it."""
+        """Returns the result in the form that `fc3f489` stores."""
         return {name: value for name, value in answer.items() if name not in LATER}
 
-    def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer:
-        """Who asks again while its request waits is told what becomes of that."""
-        waiter = kept.pop("waiter", None)
+    def repeat(self, context: ApplyContext, command: Any, stored: Answer) -> Answer:
+        """Returns the stored result. If the original request still waits, the retry gets its outcome, too."""
+        waiter = stored.pop("waiter", None)
         if waiter in self._tables.waiters:
             self._again.setdefault(waiter, []).append(command.waiter)
         elif waiter is not None:
-            context.events.append((TOLD_TOPIC, Told(command.waiter, command.key, command.owner, cancelled())))
-        return whole(kept)
+            event = Told(command.waiter, command.key, command.owner, cancelled())
+            context.events.append((TOLD_TOPIC, event))
+        return with_later_fields(stored)
 
     # Commands
 
     def _ask_again(self, context: ApplyContext, hold: Hold, command: Acquire | AcquireMany) -> Answer:
-        return granted(self._heard_of(context, hold, command.ttl_ms))
+        return granted(self._refresh(context, hold, command.ttl_ms))
 
     def _wait(self, context: ApplyContext, command: Acquire, lock: Lock) -> Answer:
         tables = self._tables
@@ -108,19 +107,20 @@ class Version0LockMachine(LockMachine):
             return self._full("quota", "waiters_per_key_max")
         if len(tables.waiters) >= self._limit["waiters_max"]:
             return self._full("overloaded", "waiters_max")
-        place = new_place(context, command)
-        if tables.is_engaged(place.owner) and not self._stands_before(place):
+        waiter = new_waiter(context, command)
+        if tables.holds_or_waits(waiter.owner) and not self._already_waits(waiter):
             search = Search(tables.locks, tables.waits, context.time_ms)
-            # That release looked at as much as there was.
+            # `fc3f489` has no step limit.
             search.steps_max = maxsize
-            cycle = search.find_cycle(place)
+            cycle = search.find_cycle(waiter)
             if cycle is not None:
                 return refuse_deadlock(context, cycle, len(cycle))
-        tables.add_waiter(place)
+        tables.add_waiter(waiter)
         return {"waiting": True}
 
-    def _stands_before(self, waiter: Waiter) -> bool:
-        """Whether the owner waits in this line already, for as much: then it waits for nobody new."""
+    def _already_waits(self, waiter: Waiter) -> bool:
+        """Returns True if the owner already waits for this key in the same or a stronger mode. The new waiter then
+        adds no edge to the wait-for graph."""
         earlier = self._tables.waits.get(waiter.owner, {}).values()
         return any(each.key == waiter.key and (each.exclusive or not waiter.exclusive) for each in earlier)
 
@@ -128,7 +128,7 @@ class Version0LockMachine(LockMachine):
         waiter = self._tables.waiters.get(command.waiter)
         if waiter is not None:
             self._serve(context, waiter.key, self._tables.remove_waiter(waiter))
-            self._tell(context, waiter, waiter.listeners, cancelled())
+            self._notify(context, waiter, waiter.listeners, cancelled())
             return {"ok": True, "cancelled": "waiting"}
         hold = self._hold_of(context, command.key, command.owner)
         if hold is None or hold.waiter != command.waiter:
@@ -147,37 +147,37 @@ class Version0LockMachine(LockMachine):
         for key, lock in moved.items():
             self._serve(context, key, lock)
         for waiter in dropped:
-            self._tell(context, waiter, waiter.listeners, cancelled())
+            self._notify(context, waiter, waiter.listeners, cancelled())
         return {"ok": True, "dropped": len(dropped), "more": False}
 
-    # Steps that commands share
+    # Steps that several commands use
 
     def _grant(self, context: ApplyContext, waiter: Waiter) -> Hold:
         hold = super()._grant(context, waiter)
-        # The same owner's other requests in this line are what a client that lost an answer sent again.
+        # Also grant the owner's other requests for this key. They are retries after a lost response.
         for again in list(self._tables.waits.get(waiter.owner, {}).values()):
             if again.key == waiter.key and (hold.exclusive or not again.exclusive):
                 self._tables.remove_waiter(again)
-                hold = self._heard_of(context, hold, again.ttl_ms)
-                self._tell(context, again, again.listeners, granted(hold))
+                hold = self._refresh(context, hold, again.ttl_ms)
+                self._notify(context, again, again.listeners, granted(hold))
         return hold
 
-    def _tell(self, context: ApplyContext, place: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
-        """A place has one request, and those that were sent again are told with it."""
-        for id in (place.id, *self._again.pop(place.id, ())):
-            context.events.append((TOLD_TOPIC, Told(id, place.key, place.owner, answer)))
-        context.decided.append((place.id, answer))
+    def _notify(self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
+        """Emits the result for the waiter's only request and for its retries."""
+        for id in (waiter.id, *self._again.pop(waiter.id, ())):
+            context.events.append((TOLD_TOPIC, Told(id, waiter.key, waiter.owner, answer)))
+        context.decided.append((waiter.id, answer))
 
     def is_waiting(self, key: str, owner: str, waiter: str) -> bool:
         return waiter in self._tables.waiters
 
     def hand_over(self, context: ApplyContext, to: LockMachine) -> None:
-        """Let `to` go on with all of it, by the rules of today. What is held stays, also beyond a limit of today."""
+        """Moves all state into `to`, which has the current rules. Holds stay even if they exceed a current limit."""
         waiting = list(self._tables.waiters.values())
         for waiter in waiting:
             self._tables.remove_waiter(waiter)
             for id in self._again.pop(waiter.id, ()):
-                # Who hears this asks anew, and joins the place.
+                # This event makes the node propose the retry again, so that it joins the waiter.
                 context.events.append((TOLD_TOPIC, Told(id, waiter.key, waiter.owner, cancelled())))
         tables = to.take_over(self._tables)
         for waiter in waiting:

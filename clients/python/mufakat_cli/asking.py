@@ -1,8 +1,7 @@
-"""Where a command finds its cluster, and how it asks.
+"""Finds the cluster for a command and sends requests to it.
 
-    --node, MUFAKAT_NODES ──else──> the cluster that runs on this machine ──else──> a sentence
-
-The rule of the file: a command asks through the library, which tries again and finds the nodes that serve.
+`--node` or MUFAKAT_NODES gives the addresses. Without them, the command uses the cluster on this host. Requests go
+through the client library, which retries them and finds the nodes that can serve them.
 """
 
 import functools
@@ -21,20 +20,19 @@ if TYPE_CHECKING:
 
     from mufakat import Client, MufakatError
 
-#: The entry points by which the server tells of this machine: `here` returns where its cluster is reached, a `Here`,
-#: or None where none runs; `examine` is for `mufakat doctor`.
+#: Entry point group of the server package. `here` returns a `Here` for the cluster on this host, or None if no
+#: cluster is running. `examine` checks a data directory for `mufakat doctor`.
 GROUP = "mufakat.clusters"
-#: How long a question may take beyond what it lets the cluster wait: enough for an election.
+#: Timeout of a request, in addition to its `wait`. It is long enough for an election.
 TIMEOUT_SECONDS = 5.0
-#: Rows that one question may ask for.
+#: Maximum number of rows in one request.
 PAGE_MAX = 1_000
 
 Found = TypeVar("Found")
 
 
 class Here(NamedTuple):
-    """A cluster on this machine: where it is reached, a token where it asks for one, and the file with the
-    authorities of its certificates where it names one."""
+    """The addresses of a cluster, with its access token and its CA file if it needs them."""
 
     addresses: tuple[str, ...]
     token: str | None
@@ -42,7 +40,7 @@ class Here(NamedTuple):
 
 
 def find_here() -> Here | None:
-    """The cluster on this machine, as far as somebody is installed who knows it."""
+    """Returns the cluster on this host, or None if no cluster is running or the server package is not installed."""
     from importlib.metadata import entry_points
 
     for each in entry_points(group=GROUP, name="here"):
@@ -52,8 +50,8 @@ def find_here() -> Here | None:
 
 
 @contextmanager
-def _given_by(option: str) -> Iterator[None]:
-    """Name the option whose value the library refuses."""
+def _as_bad_parameter(option: str) -> Iterator[None]:
+    """Reports a `ValueError` as an invalid value of `option`."""
     try:
         yield
     except ValueError as error:
@@ -61,17 +59,17 @@ def _given_by(option: str) -> Iterator[None]:
 
 
 class Cluster:
-    """A cluster, as one command asks it.
+    """The connection of one command to a cluster.
 
     Args:
-        nodes: addresses, each text perhaps several with commas between them; none: the cluster on this machine.
+        nodes: addresses; each item may be a comma-separated list. If empty, the cluster on this host is used.
     """
 
     def __init__(self, nodes: tuple[str, ...], token: str | None, ca: str | None = None) -> None:
-        #: Whether answers are printed as JSON.
+        #: True if responses are printed as JSON.
         self.is_json = False
-        #: Whether the user said which cluster is meant.
-        self.is_named = bool(nodes)
+        #: True if the user gave the addresses of the cluster.
+        self.has_addresses = bool(nodes)
         self._nodes = nodes
         self._token = token
         self._ca = ca
@@ -87,14 +85,14 @@ class Cluster:
             self._runner.close()
 
     @functools.cached_property
-    def where(self) -> Here:
-        """How the cluster is reached.
+    def connection_info(self) -> Here:
+        """The validated addresses, token and CA file.
 
         Raises:
-            NoCluster: nobody says it.
-            click.BadParameter: one is no address, the token is none, or nobody is trusted.
+            NoCluster: no address was given, and no cluster is running on this host.
+            click.BadParameter: an address, the token or the CA file is invalid.
         """
-        # Imported here: it takes a moment, and help needs none of it.
+        # Imported late, so that `--help` stays fast.
         from mufakat._arguments import addresses_of, ssl_context_for, token_of
 
         here = None if self._nodes else find_here()
@@ -104,30 +102,28 @@ class Cluster:
                 "or MUFAKAT_NODES in the environment."
             )
         ca = self._ca or (here.ca if here else None)
-        with _given_by("--node"):
+        with _as_bad_parameter("--node"):
             addresses = addresses_of(",".join(self._nodes if here is None else here.addresses))
-        with _given_by("--token"):
+        with _as_bad_parameter("--token"):
             token_of(self._token or None)
-        with _given_by("--ca"):
+        with _as_bad_parameter("--ca"):
             ssl_context_for(ca)
         return Here(tuple(addresses), self._token or (here.token if here else None), ca)
 
     @functools.cached_property
     def client(self) -> "Client":
-        """Of the library. Raises as `where`."""
+        """The library client. Raises the same errors as `connection_info`."""
         from mufakat import Client
 
-        where = self.where
-        return Client(
-            where.addresses, token=where.token, ca=where.ca, timeout=TIMEOUT_SECONDS, parse_float=Number
-        )
+        info = self.connection_info
+        return Client(info.addresses, token=info.token, ca=info.ca, timeout=TIMEOUT_SECONDS, parse_float=Number)
 
     def run(self, work: "Callable[[Client], Coroutine[Any, Any, Found]]") -> Found:
-        """What comes of work with the library.
+        """Calls `work` with the library client and returns its result.
 
         Raises:
-            CommandFailed: a `MufakatError`, in the words of commands.
-            click.UsageError: the library does not take what the user gave.
+            CommandFailed: the library raised a `MufakatError`.
+            click.UsageError: the library rejected an argument.
         """
         client = self.client
         from mufakat import MufakatError
@@ -135,14 +131,14 @@ class Cluster:
         try:
             return self.finish(work(client))
         except MufakatError as error:
-            raise ended_by(error) from error
+            raise to_command_error(error) from error
         except UnicodeEncodeError:
             raise
         except ValueError as error:
             raise click.UsageError(str(error)) from None
 
     def finish(self, work: "Coroutine[Any, Any, Found]") -> "Found":
-        """What comes of a coroutine. All of one command run in one event loop."""
+        """Runs a coroutine and returns its result. All calls of one command share an event loop."""
         from asyncio import Runner
 
         self._runner = self._runner or Runner()
@@ -157,51 +153,48 @@ class Cluster:
         idempotency_key: str | None = None,
         **fields: Any,
     ) -> dict[str, Any]:
-        """The answer to an operation, whose `ok` may be false. Fields that are None are left out.
-
-        Raises:
-            CommandFailed: there is none.
-        """
+        """Calls an operation and returns the response, in which `ok` may be false. Omits fields that are None.
+        Raises `CommandFailed` if the request fails."""
         body = {name: value for name, value in fields.items() if value is not None}
         if wait:
             body["wait"] = wait
-        answer = self.run(
+        response = self.run(
             lambda client: client.ask(operation, body, changes=changes, wait=wait, key=idempotency_key)
         )
-        # Nodes of an earlier release answer with a value or a message, or with none, and do not say `ok`.
-        return {"ok": bool(answer.get("hit") or answer.get("msg_id")), **answer}
+        # Older releases send no `ok`. Their response is a success if it contains a value or a message.
+        return {"ok": bool(response.get("hit") or response.get("msg_id")), **response}
 
     def read(self, operation: str, **fields: Any) -> dict[str, Any]:
-        """As `ask`, for what only looks."""
+        """Like `ask`, for a read-only operation."""
         return self.ask(operation, changes=False, **fields)
 
-    def listed(
+    def read_pages(
         self, operation: str, rows: str, limit: int, *, page_max: int | None = None, **fields: Any
     ) -> dict[str, Any]:
-        """An answer with up to so many rows, from as many pages as that takes; `next` is where more follow."""
+        """Reads pages until it has `limit` rows, and merges them into one response. `next` is the cursor for more."""
         found: list[Any] = []
         after = fields.pop("after", None)
         while True:
-            answer = self.read(operation, limit=min(limit - len(found), page_max or PAGE_MAX), after=after, **fields)
-            found += answer[rows]
-            # Nodes of an earlier release show some lists in one page, and say nothing of a next one.
-            after = answer.get("next")
+            count = min(limit - len(found), page_max or PAGE_MAX)
+            response = self.read(operation, limit=count, after=after, **fields)
+            found += response[rows]
+            # Older releases return some lists in a single page, without `next`.
+            after = response.get("next")
             if after is None or len(found) >= limit:
-                return {**answer, rows: found, "next": after}
+                return {**response, rows: found, "next": after}
 
-    def tell(self, answer: Mapping[str, Any], people: Callable[[], object]) -> None:
-        """Print the answer: as JSON where that is asked for, else as `people` prints it, and where a list goes on."""
+    def print_response(self, response: Mapping[str, Any], print_text: Callable[[], object]) -> None:
+        """With `--json`, prints the response. Otherwise calls `print_text` and mentions the next page, if any."""
         if self.is_json:
-            print_json(answer)
+            print_json(response)
             return
-        people()
-        if answer.get("next") is not None:
-            note(f"There are more: --after {answer['next']}")
+        print_text()
+        if response.get("next") is not None:
+            note(f"There are more: --after {response['next']}")
 
 
-def reaches(command: Callable[..., None]) -> Callable[..., None]:
-    """Give a command the options that say whom it asks, and the cluster as its first argument. What click passes by
-    place comes behind that."""
+def with_cluster(command: Callable[..., None]) -> Callable[..., None]:
+    """Decorator that adds the connection options and passes a `Cluster` as the first positional argument."""
 
     @click.option(
         "--node",
@@ -210,14 +203,14 @@ def reaches(command: Callable[..., None]) -> Callable[..., None]:
         metavar="URL",
         multiple=True,
         envvar="MUFAKAT_NODES",
-        help="Any node of the cluster; several with commas between them. Else MUFAKAT_NODES, else what runs here.",
+        help="Any node, or a comma-separated list. Default: MUFAKAT_NODES, then the cluster on this host.",
     )
-    @click.option("--token", "password", envvar="MUFAKAT_TOKEN", help="If the cluster wants one. Else MUFAKAT_TOKEN.")
+    @click.option("--token", "password", envvar="MUFAKAT_TOKEN", help="Access token. Default: MUFAKAT_TOKEN.")
     @click.option(
         "--ca",
         metavar="FILE",
         envvar="MUFAKAT_TLS_CA",
-        help="File with the authorities to trust at https:// addresses. Else MUFAKAT_TLS_CA, else the system's.",
+        help="CA certificates for https:// addresses. Default: MUFAKAT_TLS_CA, then those of the system.",
     )
     @functools.wraps(command)
     def call(*passed: Any, nodes: tuple[str, ...], password: str | None, ca: str | None, **given: Any) -> None:
@@ -227,11 +220,11 @@ def reaches(command: Callable[..., None]) -> Callable[..., None]:
     return call
 
 
-def asks(command: Callable[..., None]) -> Callable[..., None]:
-    """As `reaches`, for a command that can print its answer as JSON."""
+def with_cluster_and_json(command: Callable[..., None]) -> Callable[..., None]:
+    """Like `with_cluster`, but also adds `--json`."""
 
-    @click.option("--json", "is_json", is_flag=True, help="Print the whole answer as JSON.")
-    @reaches
+    @click.option("--json", "is_json", is_flag=True, help="Print the whole response as JSON.")
+    @with_cluster
     @functools.wraps(command)
     def call(cluster: Cluster, *passed: Any, is_json: bool, **given: Any) -> None:
         cluster.is_json = is_json
@@ -239,25 +232,25 @@ def asks(command: Callable[..., None]) -> Callable[..., None]:
             command(cluster, *passed, **given)
         except CommandFailed as ended:
             if is_json:
-                print_json(ended.answer)
+                print_json(ended.response)
             raise
 
     return call
 
 
-def ended_by(error: "MufakatError") -> CommandFailed:
-    """How a command ends for which the library raised this."""
+def to_command_error(error: "MufakatError") -> CommandFailed:
+    """Converts an error of the library to the command error that has the right exit code."""
     from mufakat import Deadlock, Fenced, OutcomeUnknown, Unavailable, VersionMismatch
 
-    answer = {"ok": False, "reason": error.reason, "detail": error.detail, **error.facts}
+    response = {"ok": False, "reason": error.reason, "detail": error.detail, **error.facts}
     kinds: tuple[tuple[tuple[type[MufakatError], ...], type[CommandFailed]], ...] = (
         ((Deadlock, Fenced, VersionMismatch), Conflict),
         ((Unavailable,), NoCluster),
         ((OutcomeUnknown,), UnknownOutcome),
     )
     if error.reason in ("bad_request", "too_large"):
-        return BadUsage(error.detail, answer)
+        return BadUsage(error.detail, response)
     for kind, ended in kinds:
         if isinstance(error, kind):
-            return ended(error.detail, answer)
-    return CommandFailed(TOKEN_WANTED if error.reason == "unauthenticated" else error.detail, answer)
+            return ended(error.detail, response)
+    return CommandFailed(TOKEN_WANTED if error.reason == "unauthenticated" else error.detail, response)

@@ -1,11 +1,11 @@
-"""`mufakat cache`: its names and arguments, and what it prints."""
+"""The `mufakat cache` commands."""
 
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from mufakat_cli.asking import Cluster, asks
-from mufakat_cli.commands import Verbs
+from mufakat_cli.asking import Cluster, with_cluster_and_json
+from mufakat_cli.commands import ServiceCommands
 from mufakat_cli.errors import NotFound
 from mufakat_cli.showing import NONE, in_bytes, print_json, print_table, print_value, seconds, visible
 from mufakat_cli.values import HELP, Seconds, value_of
@@ -13,38 +13,38 @@ from mufakat_cli.values import HELP, Seconds, value_of
 if TYPE_CHECKING:
     from mufakat import Client
 
-_TTL = click.option("--ttl", type=Seconds(above=True), help="Then it goes.")
-_IF_VERSION = click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Only that version.")
+_TTL = click.option("--ttl", type=Seconds(above=True), help="Time until the value expires.")
+_IF_VERSION = click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Required version.")
 
 
-@click.group("cache", cls=Verbs)
+@click.group("cache", cls=ServiceCommands)
 def command() -> None:
     """Read and write values, and watch them."""
 
 
 @command.command("get")
 @click.argument("key")
-@asks
+@with_cluster_and_json
 def get_command(cluster: Cluster, key: str) -> None:
-    """Print the value of KEY: text as it is, all else as JSON. Exit code 5 means that there is none."""
-    answer = cluster.ask("cache.get", changes=False, key=key)
-    if not answer["ok"]:
-        raise NotFound(f"There is no value for `{key}`.", answer)
-    cluster.tell(answer, lambda: print_value(answer["val"]))
+    """Print the value of KEY: a string as it is, other values as JSON. Exit code 5: the key does not exist."""
+    response = cluster.ask("cache.get", changes=False, key=key)
+    if not response["ok"]:
+        raise NotFound(f"There is no value for `{key}`.", response)
+    cluster.print_response(response, lambda: print_value(response["val"]))
 
 
 @command.command(
     "put",
-    help="Write VALUE under KEY, and print its version. The time and the tags of the value before go: say them again."
+    help="Write VALUE under KEY, and print its version. The TTL and the tags of the old value are not kept."
     f"\n\n{HELP}",
 )
 @click.argument("key")
 @click.argument("value")
-@click.option("--text", "is_text", is_flag=True, help="VALUE is text, also where it looks like JSON.")
+@click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
 @_TTL
-@click.option("--tag", "tags", multiple=True, help="A name for `invalidate`; several times.")
-@click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Only over that one; 0: if absent.")
-@asks
+@click.option("--tag", "tags", multiple=True, help="A tag for `invalidate`. Can be repeated.")
+@click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Required version; 0: key is absent.")
+@with_cluster_and_json
 def put_command(
     cluster: Cluster,
     key: str,
@@ -56,88 +56,89 @@ def put_command(
     is_text: bool,
 ) -> None:
     given = value_of(value, is_text=is_text)
-    answer = cluster.ask("cache.put", key=key, val=given, ttl=ttl, tags=tags or None, if_version=if_version)
-    cluster.tell(answer, lambda: click.echo(answer["version"]))
+    response = cluster.ask("cache.put", key=key, val=given, ttl=ttl, tags=tags or None, if_version=if_version)
+    cluster.print_response(response, lambda: click.echo(response["version"]))
 
 
 @command.command("delete")
 @click.argument("key")
 @_IF_VERSION
-@asks
+@with_cluster_and_json
 def delete_command(cluster: Cluster, key: str, if_version: int | None) -> None:
-    """Remove the value of KEY. Exit code 5 means that there was none."""
-    answer = cluster.ask("cache.delete", key=key, if_version=if_version)
-    if not answer["deleted"]:
-        raise NotFound(f"There is no value for `{key}`.", answer)
-    cluster.tell(answer, lambda: None)
+    """Delete KEY. Exit code 5: the key does not exist."""
+    response = cluster.ask("cache.delete", key=key, if_version=if_version)
+    if not response["deleted"]:
+        raise NotFound(f"There is no value for `{key}`.", response)
+    cluster.print_response(response, lambda: None)
 
 
 @command.command("invalidate")
 @click.argument("tag")
-@asks
+@with_cluster_and_json
 def invalidate_command(cluster: Cluster, tag: str) -> None:
-    """Remove all values that were put with --tag TAG, and print how many. Exit code 5 means that there was none."""
-    answer = cluster.ask("cache.invalidate", tag=tag)
-    if not answer["invalidated"]:
-        raise NotFound(f"No value has the tag `{tag}`.", answer)
-    cluster.tell(answer, lambda: click.echo(answer["invalidated"]))
+    """Delete all values that were put with --tag TAG, and print their number. Exit code 5: no value has the tag."""
+    response = cluster.ask("cache.invalidate", tag=tag)
+    if not response["invalidated"]:
+        raise NotFound(f"No value has the tag `{tag}`.", response)
+    cluster.print_response(response, lambda: click.echo(response["invalidated"]))
 
 
 @command.command("incr")
 @click.argument("key")
 @click.option("--by", type=int, default=1, show_default=True)
 @_TTL
-@asks
+@with_cluster_and_json
 def incr_command(cluster: Cluster, key: str, by: int, ttl: float | None) -> None:
-    """Add to the number under KEY, which begins at 0, and print the sum."""
-    answer = cluster.ask("cache.incr", key=key, by=by, ttl=ttl)
-    cluster.tell(answer, lambda: click.echo(answer["value"]))
+    """Add to the number under KEY and print the sum. A missing key counts as 0."""
+    response = cluster.ask("cache.incr", key=key, by=by, ttl=ttl)
+    cluster.print_response(response, lambda: click.echo(response["value"]))
 
 
 @command.command("line")
 @click.argument("key")
-@asks
+@with_cluster_and_json
 def line_command(cluster: Cluster, key: str) -> None:
-    """Show which nodes have KEY in their memory, and in which state.
+    """Show which nodes cache KEY, and in which MESI state.
 
-    M: it wrote the value last. E: only it has it. S: others may have it, too.
+    M: the node wrote the value last. E: only this node has a copy. S: other nodes may have a copy, too.
     """
-    answer = cluster.read("cache.line", key=key)
-    if not answer["ok"]:
-        raise NotFound(f"There is no value for `{key}`.", answer)
-    cluster.tell(answer, lambda: _print_lines([answer]))
+    response = cluster.read("cache.line", key=key)
+    if not response["ok"]:
+        raise NotFound(f"There is no value for `{key}`.", response)
+    cluster.print_response(response, lambda: _print_lines([response]))
 
 
 @command.command("lines")
-@click.option("--prefix", default="", help="Those whose keys begin so.")
-@click.option("--after", metavar="KEY", help="Those behind this key.")
-@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="So many at most.")
-@asks
+@click.option("--prefix", default="", help="Only keys with this prefix.")
+@click.option("--after", metavar="KEY", help="Start after this key.")
+@click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
+@with_cluster_and_json
 def lines_command(cluster: Cluster, prefix: str, after: str | None, limit: int) -> None:
-    """List keys, and which nodes have them in their memory (see `line`)."""
-    answer = cluster.listed("cache.lines", "lines", limit, prefix=prefix, after=after)
-    cluster.tell(answer, lambda: _print_lines(answer["lines"]))
+    """List keys and the nodes that cache them (see `line`)."""
+    response = cluster.read_pages("cache.lines", "lines", limit, prefix=prefix, after=after)
+    cluster.print_response(response, lambda: _print_lines(response["lines"]))
 
 
 @command.command("watch")
 @click.argument("key", required=False)
-@click.option("--prefix", default="", help="All keys that begin so.")
-@asks
+@click.option("--prefix", default="", help="Watch all keys with this prefix.")
+@with_cluster_and_json
 def watch_command(cluster: Cluster, key: str | None, prefix: str) -> None:
-    """Print what happens to KEY, or to all keys, until you press Ctrl-C. With --json, a document a line.
+    """Print the changes of KEY, or of all keys, until you press Ctrl-C. With --json, print one document per line.
 
-    `gap` says that changes may have been missed: read again what matters. It begins with one.
+    The event `gap` means that changes may have been missed, so read the values that you need again. The first event
+    is always `gap`.
     """
     if key is not None and prefix:
         raise click.UsageError("Give a KEY or a --prefix.")
 
     async def watch(client: "Client") -> None:
         async for change in client.cache(prefix=prefix).watch(key):
-            # The prefix belongs to the key for whoever reads this.
+            # The library strips the prefix, but the user expects the full key.
             name = prefix + change.key if change.cause != "gap" else ""
             if cluster.is_json:
-                told = {"event": change.cause, "key": name, "version": change.version, "id": change.position}
-                print_json(told, is_one_of_many=True)
+                event = {"event": change.cause, "key": name, "version": change.version, "id": change.position}
+                print_json(event, is_one_of_many=True)
             else:
                 click.echo(f"{change.cause:<10}  {visible(name)}".rstrip())
 

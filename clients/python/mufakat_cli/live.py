@@ -1,4 +1,4 @@
-"""Views that stay: what is drawn anew as long as somebody looks."""
+"""Views that refresh until the user stops them: `--watch`, `mufakat watch` and `mufakat top`."""
 
 import time
 from collections.abc import Callable, Mapping
@@ -15,89 +15,84 @@ if TYPE_CHECKING:
 
     from mufakat_cli.site import Site
 
-#: How often `--watch` looks.
+#: Refresh interval of `--watch`.
 WATCH_SECONDS = 2.0
 
-Seen = TypeVar("Seen")
+Sample = TypeVar("Sample")
 
-#: Gives a command the option.
+#: Decorator that adds `--watch` to a command.
 watches = click.option(
-    "--watch", is_flag=True, help=f"Show it anew every {WATCH_SECONDS:.0f} s until you press Ctrl-C."
+    "--watch", is_flag=True, help=f"Refresh every {WATCH_SECONDS:.0f} s until you press Ctrl-C."
 )
 
 
-def repeat(look: Callable[[], Seen], tell: Callable[[Seen], object], *, watch: bool) -> None:
-    """Look and tell: once, or with `watch` without end. On a terminal it stands still."""
+def repeat(poll: Callable[[], Sample], print_sample: Callable[[Sample], object], *, watch: bool) -> None:
+    """Fetches and prints once, or forever with `watch`. On a terminal, each output replaces the previous one."""
     while True:
-        seen = look()
+        sample = poll()
         if watch:
-            # Only now: what was told before can be read until there is more.
+            # Clear only after the fetch, so that the old output stays readable until then.
             click.clear()
-        tell(seen)
+        print_sample(sample)
         if not watch:
             return
         time.sleep(WATCH_SECONDS)
 
 
-class View(Protocol, Generic[Seen]):
-    """What can be looked at again and again."""
+class View(Protocol, Generic[Sample]):
+    """A view that is refreshed periodically."""
 
-    async def look(self) -> Seen:
-        """Ask the cluster. Raises: Ended."""
+    async def poll(self) -> Sample:
+        """Fetches the data from the cluster. Raises `CommandFailed` on failure."""
         ...
 
-    def document(self, seen: Seen) -> Mapping[str, Any]:
-        """For scripts."""
+    def document(self, sample: Sample) -> Mapping[str, Any]:
+        """Returns the data for `--json`."""
         ...
 
-    def picture(self, seen: Seen, height: int) -> "RenderableType":
-        """For people, on a screen of so many lines."""
+    def render(self, sample: Sample, height: int) -> "RenderableType":
+        """Renders the data for a screen with `height` lines."""
         ...
 
 
 def show(cluster: Cluster, view_of: "Callable[[Site], View[Any]]", every_s: float) -> None:
-    """Show a view of all nodes until somebody ends it.
-
-    Raises:
-        CommandFailed: the first look failed.
-    """
-    # Imported here: it takes a moment, and help needs none of it.
+    """Shows a view of all nodes until the user stops it. Raises `CommandFailed` if the first poll fails."""
+    # Imported late, so that `--help` stays fast.
     from mufakat_cli.site import Site
 
-    async def look() -> None:
-        async with Site(cluster.where) as site:
+    async def poll() -> None:
+        async with Site(cluster.connection_info) as site:
             await _show(view_of(site), every_s, is_json=cluster.is_json)
 
-    cluster.finish(look())
+    cluster.finish(poll())
 
 
 async def _show(view: View[Any], every_s: float, *, is_json: bool) -> None:
-    """Show a view until somebody ends it. Without a terminal there is one picture; with `is_json`, a document a line
-    until the reader has gone.
+    """Refreshes a view forever. Without a terminal, renders it once. With `is_json`, prints one document per line.
 
     Raises:
-        CommandFailed: the first look failed. Later ones say so in the picture, and are tried again.
+        CommandFailed: the first poll failed. On a terminal, a later `NoCluster` is displayed and polling continues.
     """
     import asyncio
 
     from rich.live import Live
     from rich.text import Text
 
-    seen = await view.look()
+    sample = await view.poll()
     if is_json:
         while True:
-            print_json(view.document(seen), is_one_of_many=True)
+            print_json(view.document(sample), is_one_of_many=True)
             await asyncio.sleep(every_s)
-            seen = await view.look()
+            sample = await view.poll()
     screen = console()
     if not screen.is_terminal:
-        draw(view.picture(seen, 1_000))
+        draw(view.render(sample, 1_000))
         return
-    with Live(view.picture(seen, screen.height), console=screen, screen=True, auto_refresh=False) as live:
+    with Live(view.render(sample, screen.height), console=screen, screen=True, auto_refresh=False) as live:
         live.refresh()
         while True:
             await asyncio.sleep(every_s)
             try:
-                live.update(view.picture(await view.look(), screen.height), refresh=True)
+                live.update(view.render(await view.poll(), screen.height), refresh=True)
             except NoCluster as error:
                 live.update(Text(visible(error.message), "red"), refresh=True)

@@ -1,29 +1,28 @@
-"""Every limit of the cache that its replicas share.
+"""Defines the replicated limits of the cache (see `services.replicated.limits`).
 
-The rule of the file: `LIMITS` are replicated (see `services.replicated.limits`): the log decides what is evicted,
-so all nodes must reckon with the same numbers. How many lines a node answers from memory is a setting of its own
-(`held.py`).
+Eviction is part of applying the log, so all replicas must use the same limits. The number of lines that a node
+serves from its own memory is a separate, local setting (`services.cache.local.held`).
 """
 
 from mufakat_server.services.replicated.limits import Limit
 
-#: Bytes that a line takes beside its texts and its value: record, deadline, and its places in the tables. Measured.
+#: Measured memory overhead per line, excluding key, value and tags: the object, its deadline and its table slots.
 LINE_OVERHEAD_BYTES = 350
-#: The same for each tag of a line, and for each different tag that lines carry.
+#: Overhead per tag on a line, and per distinct tag.
 LINE_TAG_OVERHEAD_BYTES = 64
 TAG_OVERHEAD_BYTES = 640
 
 LIMITS = (
     Limit(
         "lines_max", 1_000_000, 1, 100_000_000,
-        "Lines; one more evicts the least recently written or filled.",
+        "Cache lines. Adding more evicts the least recently written or filled line.",
     ),
     Limit(
         "bytes_max", 256 << 20, 1 << 20, 1 << 40,
-        "Bytes of lines: keys, values and tags, 350 for each line, 64 for each tag on it, 640 for each tag.",
+        "Bytes of keys, values and tags, plus 350 per line, 64 per tag on a line and 640 per distinct tag.",
     ),
     Limit(
         "fill_leases_max", 100_000, 0, 10_000_000,
-        "Leases to fill absent keys.",
+        "Fill leases of missing keys.",
     ),
 )  # fmt: skip

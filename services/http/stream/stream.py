@@ -1,12 +1,13 @@
-"""One client's stream: its requests under way, each a task, and what ends them.
+"""Runs the requests of one stream, each in its own task.
 
-    asked ──a task──> answered                  with the status and the body that HTTP would give
-      │                 100, 100, ... answered  where it goes on, as far as the client lets events come
-      ├──$cancel──────> 499
-      └──the client has gone──> withdrawn, as a closed HTTP request is
+A request ends in one of these ways:
 
-The rule of the file: it knows no operation. What a row of the table says is all that there is to be known, and a
-request costs what its operation does and little besides.
+    normal operation      one response, with the same status and body as over HTTP
+    streaming operation   events with status 100 while the client grants credit, then a final response
+    `$cancel`             a response with status 499
+    disconnect            the request is cancelled, as when an HTTP client disconnects
+
+This module knows no specific operations. It uses only the operation table, and adds little overhead per request.
 """
 
 import asyncio
@@ -34,31 +35,31 @@ from mufakat_server.services.http.stream.frames import (
     GOES_ON,
     ID_MAX,
     SOCKET_ID,
-    Asked,
-    answer_to,
-    refusal_to,
+    StreamRequest,
+    encode_error,
+    encode_response,
     requests_in,
 )
 from mufakat_server.services.http.stream.outbox import Credit, Outbox
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import Command
 
-#: Requests of one stream that may be under way.
+#: Maximum number of requests in progress on one stream.
 REQUESTS_MAX = 10_000
-#: How long a node that stops waits for the requests under way of all its streams.
+#: How long a stopping node waits for the requests in progress on its streams.
 LEAVE_SECONDS_MAX = 2.0
 
-#: How long a client may take to read its last answers and to say that it has heard of the end. One that is busy with
-#: thousands of answers, on a busy machine, needs a second.
+#: How long a client may take to read its last responses and acknowledge the close frame. On a busy host, a client
+#: with thousands of pending responses needs about a second.
 CLOSE_SECONDS_MAX = 2.0
 
-#: A client is sent a ping this often: proxies close a connection that is silent for a minute.
+#: Interval between pings. Proxies close a connection that is idle for a minute.
 PING_SECONDS = 20.0
-#: The kernel breaks a connection on which nothing was acknowledged for so long: the client's machine has gone. A
-#: client that is merely busy acknowledges, although it may not answer a ping for as long as it likes.
+#: TCP_USER_TIMEOUT, which detects a dead client host. Pongs are not required, because a busy client may delay them
+#: indefinitely while its kernel still acknowledges data.
 SILENCE_MS = 60_000
 
-#: What a client asks of the stream itself.
+#: Control operations, which the stream handles itself.
 CANCEL, CREDIT = "$cancel", "$credit"
 
 Find = Callable[[str, str | None], Operation]
@@ -66,32 +67,32 @@ Find = Callable[[str, str | None], Operation]
 log = SparseLog(get_logger("services.http.stream"))
 
 
-class Of(Struct, forbid_unknown_fields=True):
-    """What `$cancel` takes."""
+class CancelBody(Struct, forbid_unknown_fields=True):
+    """The body of `$cancel`. `of` is the id of the target request."""
 
     of: Annotated[int, Meta(ge=1, le=ID_MAX)]
 
 
-class More(Of, forbid_unknown_fields=True):
-    """What `$credit` takes."""
+class CreditBody(CancelBody, forbid_unknown_fields=True):
+    """The body of `$credit`."""
 
     count: Annotated[int, Meta(ge=1, le=CREDIT_MAX)]
 
 
 class StreamCall(Call):
-    """A request, as its operation sees it. Whose hand asks was looked at when the stream began."""
+    """The `Call` for a stream request. The origin of the client was already checked during the handshake."""
 
     __slots__ = ("_asked", "_stream", "credit", "is_over")
 
     stays_connected: ClassVar[bool] = True
 
-    def __init__(self, stream: "Stream", group: str, asked: Asked) -> None:
+    def __init__(self, stream: "Stream", group: str, asked: StreamRequest) -> None:
         super().__init__(stream.context, group)
         self._stream = stream
         self._asked = asked
-        #: Of an operation that goes on.
+        #: Set only for a streaming operation.
         self.credit: Credit | None = None
-        #: Its caller was told that it failed, or has withdrawn it.
+        #: The request has failed or was cancelled.
         self.is_over = False
 
     @property
@@ -113,19 +114,19 @@ class StreamCall(Call):
     def replicate_at(
         self, node: RaftNode, command: Command, asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, dict[str, Any]]:
-        return self._in_turn(lambda: super(StreamCall, self).replicate_at(node, command, asked, step=step))
+        return self._with_flow_control(lambda: super(StreamCall, self).replicate_at(node, command, asked, step=step))
 
     def replicate_anew(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
-        return self._in_turn(lambda: super(StreamCall, self).replicate_anew(command))
+        return self._with_flow_control(lambda: super(StreamCall, self).replicate_anew(command))
 
     def has_gone(self) -> bool:
         return self._stream.has_gone()
 
     def is_behind_others(self) -> bool:
-        return self._stream.share_of(self.group).has_waiting
+        return self._stream.quota_of(self.group).has_waiting
 
     async def wait_credit(self) -> int:
-        assert self.credit is not None, "one answer needs no credit"
+        assert self.credit is not None, "only streaming operations have credit"
         count = await self.credit.wait()
         if not count:
             raise refused("stopping")
@@ -138,30 +139,30 @@ class StreamCall(Call):
     def when_gone(self, do: Callable[[], None]) -> None:
         self._stream.when_gone(do)
 
-    async def _in_turn(self, propose: Callable[[], Coroutine[Any, Any, dict[str, Any]]]) -> dict[str, Any]:
-        """As every call does it, once this stream may put another command into the log."""
-        share = self._stream.share_of(self.group)
-        if not share.may_begin():
-            await share.wait_turn(memoryview(self._asked.body).nbytes)
+    async def _with_flow_control(self, propose: Callable[[], Coroutine[Any, Any, dict[str, Any]]]) -> dict[str, Any]:
+        """Runs `propose` once flow control allows this stream to propose another command."""
+        quota = self._stream.quota_of(self.group)
+        if not quota.may_begin():
+            await quota.wait_turn(memoryview(self._asked.body).nbytes)
         try:
             if self.is_over:
-                # Some operations go on without their callers, but this one has not begun.
+                # Some operations continue after a cancellation, but this command was not proposed yet, so drop it.
                 raise refused("cancelled")
             return await propose()
         except (NoLeader, NoQuorum) as error:
-            share.refuse_waiting(error)
+            quota.refuse_waiting(error)
             raise
         finally:
-            share.leave()
+            quota.leave()
 
 
 class Stream:
-    """See the module.
+    """One client's stream.
 
     Args:
-        socket: which has been prepared.
-        role: of the token that it was opened with.
-        find: the operation of that name, where that role may ask it here. Raises ApiError.
+        socket: a prepared WebSocket.
+        role: the role of the token from the handshake.
+        find: returns the operation for a name and a role, or raises `ApiError`.
         asked_from: the address of the client.
     """
 
@@ -175,18 +176,18 @@ class Stream:
         self._request = request
         self._socket = socket
         self._find = find
-        self._outbox = Outbox(socket, self.has_gone, self._let_go)
+        self._outbox = Outbox(socket, self.has_gone, self._on_overflow)
         self._asker = Asker()
-        #: Of the logs, by group.
-        self._shares: dict[str, Share] = {}
-        self._under_way: dict[int, asyncio.Task[None]] = {}
-        #: Of the requests that go on.
+        #: This stream's flow control quota for each Raft group.
+        self._quotas: dict[str, Share] = {}
+        self._tasks: dict[int, asyncio.Task[None]] = {}
+        #: The credit of each streaming request, by request id.
         self._credits: dict[int, Credit] = {}
-        #: See `Call.kept_for_caller`.
+        #: Per-connection state of operations.
         self.kept: dict[type, Any] = {}
-        #: What is to be done once the client has gone.
-        self._when_gone: list[Callable[[], None]] = []
-        #: While this node listens to the client: `leave` lets the time be over.
+        #: Callbacks to run after the client disconnects.
+        self._on_disconnect: list[Callable[[], None]] = []
+        #: Set while frames are being read. `leave` expires this timeout to stop the reading.
         self._listening: asyncio.Timeout | None = None
         self._pinging: asyncio.TimerHandle
 
@@ -194,17 +195,17 @@ class Stream:
         return has_hung_up(self._request, self.context.environment.is_hung_up)
 
     def when_gone(self, do: Callable[[], None]) -> None:
-        self._when_gone.append(do)
+        self._on_disconnect.append(do)
 
-    def share_of(self, group: str) -> Share:
-        share = self._shares.get(group)
-        if share is None:
-            share = self._shares[group] = Share(self.context.sharing, self._asker)
-        return share
+    def quota_of(self, group: str) -> Share:
+        quota = self._quotas.get(group)
+        if quota is None:
+            quota = self._quotas[group] = Share(self.context.sharing, self._asker)
+        return quota
 
     async def run(self, greeting: Any) -> None:
-        """Answer what comes, until the client goes or `leave` is called."""
-        self._outbox.tell(answer_to(SOCKET_ID, GOES_ON, greeting))
+        """Serves requests until the client disconnects or `leave` is called."""
+        self._outbox.send(encode_response(SOCKET_ID, GOES_ON, greeting))
         if (connection := self._socket.get_extra_info("socket")) is not None:
             set_tcp_options(connection, {"TCP_USER_TIMEOUT": SILENCE_MS})
         self._ping_later()
@@ -213,12 +214,12 @@ class Stream:
         except TimeoutError:
             await self._close(WSCloseCode.GOING_AWAY, b"this node stops; use another")
         except ApiError as error:
-            # Nothing more is read of who may mean something else than it says.
-            self._outbox.tell(refusal_to(SOCKET_ID, error))
+            # Stop reading after a protocol error, because later frames could be misinterpreted.
+            self._outbox.send(encode_error(SOCKET_ID, error))
             await self._close(WSCloseCode.POLICY_VIOLATION)
         finally:
             self._pinging.cancel()
-            # A task of its own: this one is cancelled when the connection is lost, in the middle of it, too.
+            # Clean up in a separate task, because a lost connection can cancel this task even during the cleanup.
             await asyncio.shield(self.context.background.start("end a stream", self._end()))
 
     def _ping_later(self) -> None:
@@ -229,7 +230,7 @@ class Stream:
         self._ping_later()
 
     async def _listen(self) -> None:
-        """Raises: ApiError, a frame is not in order; TimeoutError, `leave` was called."""
+        """Reads frames. Raises `ApiError` for an invalid frame, and TimeoutError after `leave` is called."""
         async with asyncio.timeout(None) as self._listening:
             try:
                 async for message in self._socket:
@@ -241,20 +242,20 @@ class Stream:
                 self._listening = None
 
     async def leave(self) -> None:
-        """The node stops and has told whoever waits: let `run` send the last answers, and close."""
+        """Makes `run` send the last responses and close the stream. Called at shutdown, after Raft has stopped."""
         for credit in self._credits.values():
             credit.end()
-        # The client has not gone: what it has it can end at another node.
-        self._when_gone.clear()
-        if self._under_way:
-            await asyncio.wait(tuple(self._under_way.values()), timeout=LEAVE_SECONDS_MAX)
-        # If this task closed the socket, aiohttp would hang up without the client's last word: it waits for that only
-        # where nobody else listens. A client that still asks would then lose the last answers.
+        # Skip the disconnect callbacks. The client is still alive and can finish its work on another node.
+        self._on_disconnect.clear()
+        if self._tasks:
+            await asyncio.wait(tuple(self._tasks.values()), timeout=LEAVE_SECONDS_MAX)
+        # Let the reading task close the socket. If another task closes it, aiohttp does not wait for the client's
+        # close frame, and a client that is still sending would lose the last responses.
         if self._listening is not None:
             self._listening.reschedule(0)
 
     async def _close(self, code: WSCloseCode, why: bytes = b"") -> None:
-        """Say what is left to be said, to a client that listens, and why it is the last."""
+        """Flushes the remaining responses and sends a close frame. Aborts the connection on a timeout."""
         try:
             async with asyncio.timeout(CLOSE_SECONDS_MAX):
                 await self._outbox.flush()
@@ -263,18 +264,18 @@ class Stream:
             self._abort()
 
     async def _end(self) -> None:
-        """The client has gone: end what is under way, each in its own way, and then what it leaves behind."""
-        tasks = tuple(self._under_way.values())
+        """Cleans up a closed stream. Cancels its requests, then runs the undo hooks and the disconnect callbacks."""
+        tasks = tuple(self._tasks.values())
         async for task in in_turns(tasks):
             task.cancel()
         if left := [task for task in tasks if not task.done()]:
             await asyncio.wait(left)
         self._outbox.drop()
-        for do in self._when_gone:
+        for do in self._on_disconnect:
             do()
 
-    def _let_go(self) -> None:
-        log.warning("a client takes no answers", "let go", address=self.asked_from)
+    def _on_overflow(self) -> None:
+        log.warning("a client does not read its responses", "disconnected", address=self.asked_from)
         self._abort()
 
     def _abort(self) -> None:
@@ -283,105 +284,105 @@ class Stream:
 
     # Requests
 
-    async def _begin_all(self, requests: list[Asked]) -> None:
-        """Raises: ApiError, one of them cannot be told from another. None has begun then."""
+    async def _begin_all(self, requests: list[StreamRequest]) -> None:
+        """Starts the requests of a frame. Raises `ApiError` before it starts any if a request id is not unique."""
         ids = {asked.id for asked in requests}
-        if len(ids) < len(requests) or not self._under_way.keys().isdisjoint(ids):
-            ((twice, _),) = Counter([*self._under_way, *(asked.id for asked in requests)]).most_common(1)
-            raise bad_request(f"The id {twice} is under way already; number the requests of a stream.")
+        if len(ids) < len(requests) or not self._tasks.keys().isdisjoint(ids):
+            ((twice, _),) = Counter([*self._tasks, *(asked.id for asked in requests)]).most_common(1)
+            raise bad_request(f"The id {twice} is already in use; give each request a unique id.")
         async for asked in in_turns(requests):
             self._begin(asked)
 
-    def _begin(self, asked: Asked) -> None:
+    def _begin(self, asked: StreamRequest) -> None:
         try:
             if asked.operation.startswith("$"):
-                self._steer(asked)
+                self._handle_control(asked)
                 return
-            if len(self._under_way) >= REQUESTS_MAX:
-                raise refused("overloaded", f"{REQUESTS_MAX} requests of this stream are under way. Not done.")
+            if len(self._tasks) >= REQUESTS_MAX:
+                raise refused("overloaded", f"{REQUESTS_MAX} requests of this stream are in progress. Not done.")
             operation = self._find(asked.operation, self.role)
         except ApiError as error:
-            self._outbox.tell(refusal_to(asked.id, error))
+            self._outbox.send(encode_error(asked.id, error))
             return
-        work = self._go_on if operation.kind is Kind.EVENTS else self._carry_out
-        self._under_way[asked.id] = asyncio.create_task(self._answer(asked, operation, work), name=operation.name)
+        work = self._stream_events if operation.kind is Kind.EVENTS else self._execute
+        self._tasks[asked.id] = asyncio.create_task(self._answer(asked, operation, work), name=operation.name)
 
-    def _steer(self, asked: Asked) -> None:
-        """What concerns another request. Raises: ApiError."""
+    def _handle_control(self, asked: StreamRequest) -> None:
+        """Handles `$cancel` and `$credit`. Raises `ApiError` for an invalid request."""
         if asked.operation == CANCEL:
-            of = decode_body(bytes(asked.body), Of).of
-            # One that was asked in this very turn begins first: it is to tell that it was withdrawn.
+            of = decode_body(bytes(asked.body), CancelBody).of
+            # Defer the cancellation. A task created in this loop iteration must start first, or it sends no 499.
             asyncio.get_running_loop().call_soon(self._cancel, of)
-            is_there = of in self._under_way
+            exists = of in self._tasks
         elif asked.operation == CREDIT:
-            more = decode_body(bytes(asked.body), More)
-            credit = self._credits.get(more.of)
-            is_there = credit is not None
+            grant = decode_body(bytes(asked.body), CreditBody)
+            credit = self._credits.get(grant.of)
+            exists = credit is not None
             if credit is not None:
-                credit.add(more.count)
+                credit.add(grant.count)
         else:
-            raise refused("no_such_route", f"A stream knows `{CANCEL}` and `{CREDIT}`, and the names of operations.")
-        answer = {"ok": True} if is_there else {"ok": False, "reason": "not_under_way"}
-        self._outbox.tell(answer_to(asked.id, 200, answer))
+            raise refused("no_such_route", f"A stream accepts only `{CANCEL}`, `{CREDIT}` and operation names.")
+        answer = {"ok": True} if exists else {"ok": False, "reason": "not_under_way"}
+        self._outbox.send(encode_response(asked.id, 200, answer))
 
     def _cancel(self, of: int) -> None:
-        task = self._under_way.get(of)
+        task = self._tasks.get(of)
         if task is not None:
             task.cancel()
 
     async def _answer(
-        self, asked: Asked, operation: Operation, work: Callable[[StreamCall, Operation, Asked], Any]
+        self, asked: StreamRequest, operation: Operation, work: Callable[[StreamCall, Operation, StreamRequest], Any]
     ) -> None:
-        """Carry a request out, whatever comes of it."""
+        """Runs a request and queues its response or its error."""
         began = perf_counter()
         call = StreamCall(self, operation.group, asked)
         status = 200
         try:
             answer = await work(call, operation, asked)
-            told = answer_to(asked.id, status, answer)
+            encoded = encode_response(asked.id, status, answer)
             if not getattr(answer, "ok", True):
                 self.context.metrics.declined[operation.name] += 1
         except (Exception, asyncio.CancelledError) as error:
             call.is_over = True
-            # Whatever went wrong behind the decision: its caller does not hear of it.
+            # The command may have been applied, but the client receives an error, so undo the command.
             if call.undo is not None:
                 call.undo()
                 call.undo = None
-            refusal = self._refusal(error, operation)
-            status, told = refusal.status, refusal_to(asked.id, refusal)
+            refusal = self._to_api_error(error, operation)
+            status, encoded = refusal.status, encode_error(asked.id, refusal)
         finally:
-            del self._under_way[asked.id]
-        self._outbox.tell(told, call.undo)
+            del self._tasks[asked.id]
+        self._outbox.send(encoded, call.undo)
         seconds = self.context.metrics.mufakat_stream_request_seconds.labels(operation.name, str(status))
         seconds.observe(perf_counter() - began)
 
-    async def _carry_out(self, call: StreamCall, operation: Operation, asked: Asked) -> Any:
+    async def _execute(self, call: StreamCall, operation: Operation, asked: StreamRequest) -> Any:
         body = decode_body(bytes(asked.body), operation.body)
         if self.context.starting:
             await self.context.wait_started(operation.group)
         answer = await operation.carry_out(call, body)
         return answer.body.decode() if type(answer) is Text else answer
 
-    async def _go_on(self, call: StreamCall, operation: Operation, asked: Asked) -> Any:
-        """Tell events as far as the client lets them come."""
+    async def _stream_events(self, call: StreamCall, operation: Operation, asked: StreamRequest) -> Any:
+        """Sends the events of a streaming operation while the client grants credit."""
         body = decode_body(bytes(asked.body), operation.body)
         credit = call.credit = self._credits[asked.id] = Credit(asked.options.credit)
         try:
             await self.context.wait_started(operation.group)
             async with aclosing(operation.carry_out(call, body)) as events:
-                async for told in events:
-                    for event in told:
+                async for batch in events:
+                    for event in batch:
                         if not await credit.take():
                             raise refused("stopping")
-                        told_as = {"event": event.name, "position": event.position, "data": event.data}
-                        self._outbox.tell(answer_to(asked.id, GOES_ON, told_as))
-                    await self._outbox.wait_room()
+                        payload = {"event": event.name, "position": event.position, "data": event.data}
+                        self._outbox.send(encode_response(asked.id, GOES_ON, payload))
+                    await self._outbox.wait_capacity()
             return {"ok": True}
         finally:
             del self._credits[asked.id]
 
-    def _refusal(self, error: BaseException, operation: Operation) -> ApiError:
-        """What the client is told of this error."""
+    def _to_api_error(self, error: BaseException, operation: Operation) -> ApiError:
+        """Converts an exception to the error response for the client."""
         if isinstance(error, ApiError):
             return error
         if isinstance(error, asyncio.CancelledError):

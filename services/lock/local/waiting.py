@@ -1,12 +1,15 @@
-"""Requests that wait for a lock at this node.
+"""Tracks the requests that wait for a lock at this node.
 
-    asked ──in line──> waiting ──told──> answered
-      │ ^───told that it is cancelled, or its outcome unknown, as in a snapshot: as long as there is time──┘
-      └──the client has gone, its time is over, the node stops──> withdrawn
+A request that cannot be granted at once joins the lock's wait list. Then one of these things happens:
 
-The rule of the file: a request is told under its own id, by its own node's apply. Whatever ends it without an answer
-to its client is withdrawn until that is known (`services.replicated.cancellations`), and a lock that is granted to a
-request that is not here any more is given back. To ask again is safe: the machine knows the id.
+- An entry decides the request. When this node applies the entry, an event with the request's id delivers the
+  result.
+- The request is dropped from the wait list, or its outcome is unknown (for example after a snapshot). If there is
+  time left, the node proposes the request again. This is safe, because the state machine recognizes the id.
+- The client disconnects, no decision arrives in time, or the node stops. The node cancels the request, and retries
+  until the cancellation is confirmed (`services.replicated.cancellations`).
+
+If a lock is granted to a request that no longer waits at this node, the node releases the lock again.
 """
 
 import asyncio
@@ -31,34 +34,34 @@ from mufakat_server.services.replicated.envelope import propose
 from mufakat_server.services.replicated.idempotency import CANCELLED
 from mufakat_server.services.replicated.machine import machine_of
 
-#: Pause before a request whose outcome is unknown is asked again.
+#: Pause before the node retries a request after an unknown outcome.
 RETRY_S = 0.1
-#: A wait is ended by the replicated machine; this node gives it so much longer before it speaks up.
+#: The state machine times out a wait. If it has not done so this long after the deadline, the outcome is unknown.
 WAIT_GRACE_S = 2.0
 
 CANCELLED_ANSWER = {"ok": False, "reason": CANCELLED}
 
 
-class Withdrawn(NamedTuple):
-    """A request to withdraw. All its keys go into one entry, so a retry never finds a part of its holds."""
+class CancelledRequest(NamedTuple):
+    """A request to cancel. All its keys go into one entry, so a retry never finds only some of its holds."""
 
     keys: tuple[str, ...]
     owner: str
     waiter: str
 
 
-def _cancel_all(requests: tuple[Withdrawn, ...]) -> CancelWaits:
-    """Names every key: one hold may have ended already, and before version 8 of the log only named holds end."""
+def _cancel_all(requests: tuple[CancelledRequest, ...]) -> CancelWaits:
+    """Lists every key: one hold may have ended already, and before log version 8 only the listed holds end."""
     return CancelWaits(tuple((key, each.owner, each.waiter) for each in requests for key in each.keys))
 
 
-def _cancel_one(request: Withdrawn) -> CancelWait:
-    """For a log of version 0, in which each request has one key."""
+def _cancel_one(request: CancelledRequest) -> CancelWait:
+    """Builds the command for log version 0, in which each request has one key."""
     return CancelWait(request.keys[0], request.owner, request.waiter)
 
 
 class Wait:
-    """One request: known here for as long as its client may still be answered, between two tries as well."""
+    """One waiting request. The object exists until the client gets a response, also between two attempts."""
 
     __slots__ = ("command", "outcome")
 
@@ -66,31 +69,32 @@ class Wait:
         self.begin(command)
 
     def begin(self, command: Acquire | AcquireMany) -> None:
-        """Another try: what the one before was told does not count."""
+        """Starts a new attempt, and discards the outcome of the previous attempt."""
         self.command = command
         self.outcome: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
 
-    def tell(self, answer: dict[str, Any]) -> None:
+    def resolve(self, answer: dict[str, Any]) -> None:
         if not self.outcome.done():
             self.outcome.set_result(answer)
 
     def fail(self, error: RaftError) -> bool:
-        """False where it has been told already, and its client will be."""
+        """Fails the request. Returns False if the request already has an outcome, which its client will receive."""
         if self.outcome.done():
             return False
         self.outcome.set_exception(error)
-        # A request that is not in line yet may hear of an error from its proposal, and nobody asks here.
+        # Mark the exception as retrieved. If the proposal itself fails, no task awaits this future.
         self.outcome.exception()
         return True
 
     def check_not_failed(self) -> None:
-        """Raises: RaftError, with which it was failed."""
+        """Raises the `RaftError` that was passed to `fail`, if there is one."""
         if self.outcome.done():
             self.outcome.result()
 
     @property
-    def told(self) -> dict[str, Any]:
-        """What was told beside a try that found no answer: that it is granted, or else nothing that counts."""
+    def grant_or_cancelled(self) -> dict[str, Any]:
+        """Returns the grant if its event arrived although the proposal failed. Otherwise returns
+        `CANCELLED_ANSWER`."""
         outcome = self.outcome
         if outcome.done() and not outcome.cancelled() and not outcome.exception() and outcome.result()["ok"]:
             return outcome.result()
@@ -101,8 +105,8 @@ class LockWaits:
     """All requests that wait for locks at one node.
 
     Args:
-        prefix: begins the ids of this node's requests in this boot.
-        background: where tasks that outlive a request are kept.
+        prefix: the prefix of the ids of the requests that this node receives during this boot.
+        background: runs the tasks that outlive a request.
     """
 
     def __init__(self, node: RaftNode, prefix: str, background: Background) -> None:
@@ -110,7 +114,7 @@ class LockWaits:
         self._prefix = prefix
         self._background = background
         self._waits: dict[str, Wait] = {}
-        self._withdrawals: Cancellations[Withdrawn] = Cancellations(
+        self._cancellations: Cancellations[CancelledRequest] = Cancellations(
             node, _cancel_all, _cancel_one, background, size_of=lambda request: len(request.keys)
         )
         node.subscribe(TOLD_TOPIC, self._on_told)
@@ -120,43 +124,42 @@ class LockWaits:
 
     @property
     def machine(self) -> LockMachine:
-        """The locks; another object after a snapshot was installed."""
+        """The lock state machine. Installing a snapshot replaces this object."""
         machine: LockMachine = self._node.machine.inner
         return machine
 
     @property
     def waiting(self) -> int:
-        """Requests whose clients wait for an answer."""
+        """The number of requests that wait for a response."""
         return len(self._waits)
 
     @property
     def withdrawing(self) -> int:
-        """Requests whose clients have gone and which are not known to be withdrawn yet."""
-        return len(self._withdrawals)
+        """The number of cancellations that are not confirmed yet."""
+        return len(self._cancellations)
 
     async def acquire(self, call: Call, command: Acquire | AcquireMany) -> dict[str, Any]:
-        """The decision about a request that may wait.
+        """Proposes a request that may wait, and returns its final result.
 
         Raises:
-            RaftError: see `RaftNode.propose`. It is withdrawn then, unless it was certainly not done.
+            RaftError: see `RaftNode.propose`. The request is then cancelled, unless it was certainly not applied.
         """
         try:
             answer = await self._acquire(call, command)
         except (asyncio.CancelledError, OutcomeUnknown):
-            self._withdraw(command)
+            self._cancel(command)
             raise
-        call.undo = partial(self._withdraw, command)
+        call.undo = partial(self._cancel, command)
         return answer
 
     async def _acquire(self, call: Call, asked: Acquire | AcquireMany) -> dict[str, Any]:
-        """Ask until there is a decision or the client's time is over."""
         wait = self._waits[asked.waiter] = Wait(asked)
         try:
-            return await self._ask_until_decided(call, wait, asked)
+            return await self._retry_until_decided(call, wait, asked)
         finally:
             del self._waits[asked.waiter]
 
-    async def _ask_until_decided(
+    async def _retry_until_decided(
         self, call: Call, wait: Wait, asked: Acquire | AcquireMany
     ) -> dict[str, Any]:
         loop = asyncio.get_running_loop()
@@ -164,18 +167,18 @@ class LockWaits:
         unknown: OutcomeUnknown | None = None
         while True:
             try:
-                answer = await self._ask(call, wait, asked)
+                answer = await self._attempt(call, wait, asked)
             except OutcomeUnknown as error:
-                unknown, answer = error, wait.told
+                unknown, answer = error, wait.grant_or_cancelled
             except NotDone:
                 if unknown is None:
                     raise
-                # This try was not carried out, but one before it may have been, or may be in this pause.
-                if not wait.told["ok"]:
+                # This attempt was not applied, but an earlier one may have been, or may be during the pause.
+                if not wait.grant_or_cancelled["ok"]:
                     if self._node.closed is not None:
                         raise unknown from None
                     await asyncio.sleep(RETRY_S)
-                answer = wait.told
+                answer = wait.grant_or_cancelled
             else:
                 unknown = None
             if answer.get("reason") != CANCELLED:
@@ -189,21 +192,22 @@ class LockWaits:
                 return self.machine.refusal("timeout", asked.key)
             wait.begin(replace(asked, wait_ms=left_ms))
 
-    async def _ask(self, call: Call, wait: Wait, asked: Acquire | AcquireMany) -> dict[str, Any]:
-        """One try: what the client `asked`, with what is left of its time."""
+    async def _attempt(self, call: Call, wait: Wait, asked: Acquire | AcquireMany) -> dict[str, Any]:
+        """Makes one attempt. `asked` is the client's original command; `wait.command` has the remaining wait time."""
         answer: dict[str, Any] = await call.replicate_at(self._node, wait.command, asked)
-        if answer.get("replayed") and self._was_withdrawn(wait.command, answer):
+        if answer.get("replayed") and self._was_cancelled(wait.command, answer):
             answer = await propose(self._node, wait.command)
         if answer.get("waiting"):
             return await self._decision(wait)
-        # Where this node has closed meanwhile, the request is withdrawn: what it was granted is on its way back.
+        # If this node has closed in the meantime, it is cancelling the request and any grant. Do not report
+        # success.
         wait.check_not_failed()
         answer.pop("waiter", None)
         return answer
 
-    def _was_withdrawn(self, command: Acquire | AcquireMany, answer: dict[str, Any]) -> bool:
-        """By the rules of version 0, a request is told again that it was granted the lock, also if an earlier try has
-        given that back."""
+    def _was_cancelled(self, command: Acquire | AcquireMany, answer: dict[str, Any]) -> bool:
+        """Returns True if a replayed result reports a grant that has ended. Log version 0 replays a grant even
+        after an earlier attempt was cancelled and released the lock."""
         if machine_of(self._node).version > VERSION_0 or "token" not in answer:
             return False
         return not self.machine.validate(command.key, answer["token"])["ok"]
@@ -213,23 +217,24 @@ class LockWaits:
             async with asyncio.timeout(wait.command.wait_ms / 1000 + WAIT_GRACE_S):
                 return await wait.outcome
         except TimeoutError:
-            raise OutcomeUnknown("the wait was not decided in time; ask again with the same key") from None
+            raise OutcomeUnknown("the wait was not decided in time; retry with the same idempotency key") from None
 
-    def _withdraw(self, command: Acquire | AcquireMany) -> None:
-        self._withdrawals.add(command.waiter, Withdrawn(command.keys, command.owner, command.waiter))
+    def _cancel(self, command: Acquire | AcquireMany) -> None:
+        self._cancellations.add(command.waiter, CancelledRequest(command.keys, command.owner, command.waiter))
 
-    def _on_told(self, told: Told) -> None:
-        wait = self._waits.get(told.waiter)
+    def _on_told(self, event: Told) -> None:
+        wait = self._waits.get(event.waiter)
         if wait is not None:
-            wait.tell(told.answer)
-        elif told.answer["ok"] and told.waiter.startswith(self._prefix):
-            # Its client had gone before it came into line, or was granted the lock at once.
-            keys = tuple(each["key"] for each in told.answer.get("locks", ())) or (told.key,)
-            self._withdrawals.add(told.waiter, Withdrawn(keys, told.owner, told.waiter))
+            wait.resolve(event.answer)
+        elif event.answer["ok"] and event.waiter.startswith(self._prefix):
+            # The client disconnected before its request joined the wait list or was granted at once. Undo the
+            # grant.
+            keys = tuple(each["key"] for each in event.answer.get("locks", ())) or (event.key,)
+            self._cancellations.add(event.waiter, CancelledRequest(keys, event.owner, event.waiter))
 
     def _on_restored(self, _: Any) -> None:
-        """A snapshot stands for the entries that decided some waits: nobody tells of these any more. One of them may
-        have been granted."""
+        """Fails the requests that a snapshot removed from the wait lists. The snapshot replaces the entries that
+        decided them, so no event will arrive. The outcome is unknown: such a request may have been granted."""
         machine = self.machine
         for wait in self._waits.values():
             command = wait.command
@@ -237,18 +242,18 @@ class LockWaits:
                 wait.fail(OutcomeUnknown("the outcome is in a snapshot"))
 
     def _refuse_all(self, error: RaftError) -> None:
-        """This node takes no part: withdraw everything as soon as it can be said, and tell the clients. One that was
-        told of its grant in this very turn keeps it."""
+        """Fails and cancels all waiting requests, because this node no longer takes part in the group. A request
+        that was already granted keeps its lock."""
         for wait in self._waits.values():
             self._refuse(wait, error)
 
     def _refuse(self, wait: Wait, error: RaftError) -> None:
         if wait.fail(error):
-            self._withdraw(wait.command)
+            self._cancel(wait.command)
 
     def _on_leaderless(self, error: RaftError) -> None:
-        """The same, a few at a time: this node may be about to take part in an election."""
-        self._background.start("refuse waits", self._refuse_in_turns(error))
+        """Fails and cancels all waiting requests, a few at a time, so that the work does not delay an election."""
+        self._background.start("reject waits", self._refuse_in_turns(error))
 
     async def _refuse_in_turns(self, error: RaftError) -> None:
         async for wait in in_turns(tuple(self._waits.values())):

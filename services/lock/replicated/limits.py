@@ -1,54 +1,54 @@
-"""Every limit of the lock machine, in one place.
+"""Defines the limits of the lock state machine.
 
-The rule of the file: what decides answers is the same on every node of the group. `LIMITS` are replicated (see
-`services.replicated.limits`) and can be changed; a constant cannot.
+A number that affects results must be equal on all nodes of the group. The values in `LIMITS` are replicated and can
+be changed at run time (see `services.replicated.limits`). The constants must never change.
 """
 
 from mufakat_server.services.lock.replicated.records import Hold, Waiter
 from mufakat_server.services.replicated.limits import Limit, text_bytes
 
-#: Bytes that a hold with a ttl takes beside its texts: record, lock, expiry and their places in the tables. Measured.
+#: Measured memory use of a hold with a ttl, without its strings: the record, lock, expiry and index entries.
 HOLD_OVERHEAD_BYTES = 512
-#: The same of a place in line, of each request in it, and of each that a hold still knows.
+#: The same overhead for a waiter, and for each request that a waiter or a hold records.
 WAITER_OVERHEAD_BYTES = 640
 LISTENER_OVERHEAD_BYTES = 240
 
 LIMITS = (
     Limit(
         "holds_max", 1_000_000, 1, 100_000_000,
-        "Holds; shared ones count each.",
+        "Holds of all locks. Each shared holder counts separately.",
     ),
     Limit(
         "holders_per_key_max", 10_000, 1, 1_000_000,
-        "Shared holders of one key that are admitted without waiting.",
+        "Shared holders of one key. Applies only to requests that are granted without waiting.",
     ),
     Limit(
         "waiters_per_key_max", 10_000, 0, 1_000_000,
-        "Owners in line for one key.",
+        "Waiters for one key.",
     ),
     Limit(
         "waiters_max", 100_000, 0, 10_000_000,
-        "Owners in all lines together.",
+        "Waiters for all keys together.",
     ),
     Limit(
         "listeners_max", 16, 1, 1_000,
-        "Requests of one owner that wait in one place.",
+        "Waiting requests of one owner for one key.",
     ),
     Limit(
         "bytes_max", 512 << 20, 1 << 20, 1 << 40,
-        "Bytes of holds and requests in line: names, 512 for a hold, 640 for a place, 240 for a request, "
-        "320 for a period that is done.",
+        "Bytes of all lock state: the names, plus 512 per hold, 640 per waiter, 240 per request and 320 per "
+        "done period.",
     ),
 )  # fmt: skip
-#: Locks that one request may ask for together.
+#: Maximum number of locks in one `AcquireMany`.
 LOCKS_MAX = 32
-#: The share of `bytes_max` that periods may take which are known to be done: names that are used once must not keep
-#: others from taking locks. Beyond it, no lock of a new name is given for a period.
+#: The fraction of `bytes_max` that done periods may use, so that keys that are used only once cannot crowd out
+#: locks. Above this quota, a request with a period is rejected unless its key already has a done period.
 PERIODS_SHARE = 1 / 4
 
 
 def hold_bytes(hold: Hold) -> int:
-    """What a hold counts for against `bytes_max`."""
+    """Returns the bytes that a hold counts against `bytes_max`."""
     key, owner = hold.key, hold.owner
     if key.isascii() and owner.isascii():
         size = HOLD_OVERHEAD_BYTES + len(key) + len(owner)
@@ -62,7 +62,7 @@ def hold_bytes(hold: Hold) -> int:
 
 
 def waiter_bytes(waiter: Waiter) -> int:
-    """What a place in line counts for against `bytes_max`."""
+    """Returns the bytes that a waiter counts against `bytes_max`."""
     size = WAITER_OVERHEAD_BYTES + text_bytes(waiter.key) + text_bytes(waiter.owner) + text_bytes(waiter.period)
     if waiter.also:
         size += sum(WAITER_OVERHEAD_BYTES + text_bytes(key) for key, _ in waiter.also)

@@ -1,7 +1,7 @@
-"""How the lines of the locks move: what ends by time, who is granted what, and who is told.
+"""Advances the wait lists: removes expired holds and requests, grants locks, and reports the outcomes as events.
 
-The rule: what has ended counts for nobody, swept or not. One entry sweeps a bounded number; a command looks at a key
-through `_lock`, `_hold_of` and `_place`, which take out of its way what has ended and was not swept.
+One log entry sweeps only a bounded number of expired items, but an expired item must never affect a result.
+Commands therefore read a key through `_lock`, `_hold_of` and `_live_waiter`, which first remove the expired items.
 """
 
 from itertools import takewhile
@@ -18,33 +18,32 @@ from mufakat_server.services.lock.replicated.records import MODES, Hold, Listene
 from mufakat_server.services.lock.replicated.tables import NEVER_MS, LockTables
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: Holds and requests whose end by time, or whose grant by it, one entry sees to, plus the line of the last of them.
+#: Maximum number of expiries and resulting grants in one sweep. The sweep still finishes its last wait list.
 SWEPT_PER_ENTRY_MAX = 1000
-#: The same of an entry with a command: more than it can leave behind, and little enough that all who wait for their
-#: answers behind the end of a million holds get them in time.
+#: The same maximum for an entry that has a command. It is more than one command can add, but small enough that
+#: clients get their responses in time while a million holds expire.
 SWEPT_PER_COMMAND_MAX = 32
 
-#: What one entry does of work that later ones can go on with, from version `BOUNDED_SINCE` of the log on: so many
-#: owners are granted a lock or leave a line. Who does so for several locks counts once for each. Frozen: what is left
-#: to later entries follows from it.
+#: Maximum number of waiters that one entry grants or removes, from log version `BOUNDED_SINCE` on. A waiter for
+#: several locks counts once per lock. Later entries do the rest. This number affects results and must not change.
 STEPS_PER_ENTRY_MAX = 500
 
-#: Places in a line that are passed by in the time of one thing (`ApplyContext.spend`).
-PLACES_PER_WORK = 100
-#: The same of holds of one lock that end at one time.
+#: The number of scanned waiters that count as one unit of work (`ApplyContext.spend`).
+WAITERS_PER_WORK = 100
+#: The number of holds that count as one unit of work when they are removed from one lock together.
 HOLDS_PER_WORK = 8
 
-#: What listeners hear of requests that may wait: a `Told` for each that waited or was granted a new hold.
+#: Topic of the `WaitOutcome` events. A request with an id gets one when its wait ends or it is granted a new hold.
 TOLD_TOPIC = "lock.told"
 
-#: A place as it was, and the requests that left it because their time is over.
-Late = tuple[Waiter, tuple[Listener, ...]]
+#: A waiter as it was before a timeout, and its requests that timed out.
+TimedOut = tuple[Waiter, tuple[Listener, ...]]
 
 
 class Told(NamedTuple):
-    """What a request that may wait is answered."""
+    """The event that reports the final result of a request that may wait."""
 
-    #: Its id.
+    #: The request id.
     waiter: str
     key: str
     owner: str
@@ -52,14 +51,14 @@ class Told(NamedTuple):
 
 
 class WaitLists:
-    """The tables, and the steps that commands share."""
+    """The base class of `LockMachine`. It has the tables and the steps that all commands use."""
 
     def __init__(self) -> None:
         self._tables = LockTables()
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
-        """End what fell due by `context.time_ms`, as much as an entry may that has a command or none, and serve the
-        lines that this sets moving. What is left is due at once."""
+        """Sweeps a bounded number of the holds and requests that have expired by `context.time_ms`, and advances
+        their wait lists. The bound is lower if the entry has a `command`. Any remaining work is due immediately."""
         tables = self._tables
         tables.time_ms = context.time_ms
         if tables.periods.bytes:
@@ -71,39 +70,39 @@ class WaitLists:
 
     def _sweep(self, context: ApplyContext, swept_max: int) -> None:
         tables = self._tables
-        late: list[Late] = []
+        timeouts: list[TimedOut] = []
         ended = 0
-        # Waiters go first: one whose deadline passed before this entry is not granted by it, even if the hold
-        # that it waited for ended earlier still.
-        while ended + len(context.events) < swept_max and not _is_spent(context):
+        # Remove waiters first. This entry must not grant a waiter after its deadline, even if the blocking hold
+        # expired before that deadline.
+        while ended + len(context.events) < swept_max and not _is_out_of_steps(context):
             if tables.unmoved:
                 key = next(iter(tables.unmoved))
                 del tables.unmoved[key]
-                late += self._move_line(context, key, tables.locks[key])
+                timeouts += self._advance_wait_list(context, key, tables.locks[key])
                 continue
-            gone = tables.first_late() or tables.first_expired()
-            if gone is None:
+            expired = tables.first_late() or tables.first_expired()
+            if expired is None:
                 break
             ended += 1
-            if isinstance(gone, Waiter):
-                late.append(self._end_late(context, gone))
+            if isinstance(expired, Waiter):
+                timeouts.append(self._time_out(context, expired))
             else:
-                tables.remove_hold(gone)
-            late += self._move_line(context, gone.key, tables.locks[gone.key])
-        for place, requests in sorted(late, key=lambda each: (each[0].deadline_ms, each[0].id)):
-            self._tell_late(context, place, requests)
+                tables.remove_hold(expired)
+            timeouts += self._advance_wait_list(context, expired.key, tables.locks[expired.key])
+        for waiter, requests in sorted(timeouts, key=lambda each: (each[0].deadline_ms, each[0].id)):
+            self._notify_timeout(context, waiter, requests)
         context.spend(ended)
 
-    # What a command meets
+    # Lookups for commands
 
     def _lock(self, context: ApplyContext, key: str) -> Lock | None:
-        """The lock of `key`; what stands first in it, as its holder and in its line, has not ended."""
+        """Returns the lock of `key`, after removing expired items from the front of its holders and its wait list."""
         tables = self._tables
         lock = tables.locks.parts[hash(key) & PART_MASK].get(key)
-        if lock is None or not tables.is_behind:
+        if lock is None or not tables.has_unswept:
             return lock
         if lock.first is not None and lock.first.slots:
-            # Wherever it stands, it would keep its slots from others.
+            # An expired hold occupies slots at any position, so check all holds.
             ended = [hold for hold in lock.holds() if hold.has_ended(tables.time_ms)]
             tables.remove_holds(lock, ended)
             context.spend(len(ended) // HOLDS_PER_WORK)
@@ -111,14 +110,15 @@ class WaitLists:
         return tables.locks.get(key)
 
     def _is_waited_for(self, context: ApplyContext, lock: Lock, asked: Acquire | Waiter) -> bool:
-        """Whether somebody in line goes first. Where the line is still to be moved, those do not count whose time is
-        over or whose period is done, nor readers before another one: they only have to be told."""
+        """Returns True if a waiter has priority over the request. If advancing the wait list was deferred, this
+        ignores waiters that only await their result: they timed out, their period is done, or both sides are
+        shared."""
         if not lock.queue or asked.key not in self._tables.unmoved:
             return bool(lock.queue)
-        done, alone = self._tables.done.get(asked.key, ()), asked.exclusive or asked.slots > 0
-        for place in lock.queue.values():
-            is_alone = alone or place.exclusive or place.slots > 0 or bool(place.also)
-            if is_alone and place.period not in done and place.at(context.time_ms) is not None:
+        done, conflicts_with_all = self._tables.done.get(asked.key, ()), asked.exclusive or asked.slots > 0
+        for waiter in lock.queue.values():
+            conflicts = conflicts_with_all or waiter.exclusive or waiter.slots > 0 or bool(waiter.also)
+            if conflicts and waiter.period not in done and waiter.at(context.time_ms) is not None:
                 return True
         return False
 
@@ -128,8 +128,8 @@ class WaitLists:
         return None if hold is None or token not in (None, hold.token) else hold
 
     def _hold_in(self, lock: Lock, owner: str) -> Hold | None:
-        """The hold of `owner`, unless it has ended: then it goes now. As a lock of `_lock` has a holder besides,
-        nobody can be waiting for that."""
+        """Returns the owner's hold, or None. Removes the hold if it has expired. That cannot unblock a waiter,
+        because a lock from `_lock` then has another holder."""
         hold = lock.hold_of(owner)
         if hold is None or not self._tables.has_expired(hold):
             return hold
@@ -137,55 +137,62 @@ class WaitLists:
         return None
 
     def _place(self, context: ApplyContext, key: str, owner: str) -> Waiter | None:
-        """Where the owner stands in the line of the key; requests in it whose time is over go now."""
-        place = self._tables.place_of(key, owner)
-        if place is None or place.deadline_ms > context.time_ms:
-            return place
-        place, requests = self._end_late(context, place)
+        """Returns the owner's waiter for `key`, or None. First removes its requests that have timed out."""
+        waiter = self._tables.place_of(key, owner)
+        if waiter is None or waiter.deadline_ms > context.time_ms:
+            return waiter
+        waiter, requests = self._time_out(context, waiter)
         self._serve(context, key, self._tables.locks[key])
-        self._tell_late(context, place, requests)
+        self._notify_timeout(context, waiter, requests)
         return self._tables.place_of(key, owner)
 
-    def _heard_of(self, context: ApplyContext, hold: Hold, ttl_ms: int | None, unheard: tuple[str, ...] = ()) -> Hold:
-        """The owner asks about its hold: the ttl, if given, starts anew. It knows of the hold from now on, whatever
-        became of the requests that won it: a late `CancelWait` of these must not take it away. With `unheard`, only
-        these requests know of it, and all of them can still be withdrawn."""
+    def _refresh(self, context: ApplyContext, hold: Hold, ttl_ms: int | None, unheard: tuple[str, ...] = ()) -> Hold:
+        """Updates a hold that its owner has renewed or requested again. A given ttl starts again.
+
+        The owner now knows about the hold, so a late `CancelWait` must not end it. The exception is a non-empty
+        `unheard`: only those requests know about the hold, and cancelling all of them still ends it.
+        """
         if ttl_ms is None and not hold.unheard:
             return hold
         expires_ms = hold.expires_ms if ttl_ms is None else context.time_ms + ttl_ms
         return self._tables.change_hold(hold, expires_ms=expires_ms, unheard=unheard)
 
-    def _leave(self, waiter: Waiter, gone: tuple[Listener, ...]) -> Lock:
-        """These requests of a place end, and the place with the last. The caller serves the lock that is returned."""
+    def _leave(self, waiter: Waiter, removed: tuple[Listener, ...]) -> Lock:
+        """Removes requests from a waiter, and the waiter itself if none remain. The caller serves the returned
+        lock."""
         tables = self._tables
-        left = tuple(listener for listener in waiter.listeners if listener not in gone)
-        if left:
-            tables.change_waiter(tables.waiters[waiter.id], left)
+        remaining = tuple(listener for listener in waiter.listeners if listener not in removed)
+        if remaining:
+            tables.change_waiter(tables.waiters[waiter.id], remaining)
         else:
             tables.remove_waiter(tables.waiters[waiter.id])
         return tables.locks[waiter.key]
 
-    def _end_late(self, context: ApplyContext, place: Waiter) -> Late:
-        """Take the requests out of a place whose time is over; they are to be told."""
-        gone = tuple(each for each in place.listeners if each.deadline_ms <= context.time_ms)
-        wanted = self._tables.waiters[place.id].wanted
-        self._leave(place, gone)
+    def _time_out(self, context: ApplyContext, waiter: Waiter) -> TimedOut:
+        """Removes the timed-out requests from a waiter and returns them. The caller must notify them."""
+        removed = tuple(each for each in waiter.listeners if each.deadline_ms <= context.time_ms)
+        wanted = self._tables.waiters[waiter.id].wanted
+        self._leave(waiter, removed)
         context.steps += len(wanted)
         context.spend(len(wanted))
-        # Found before the lines move: others get at once what was kept for it.
-        return replace(place, key=self._in_the_way(wanted)) if place.also else place, gone
+        # Find the blocking key now. When the wait lists advance, other owners get the locks reserved for this
+        # waiter.
+        return replace(waiter, key=self._blocking_key(wanted)) if waiter.also else waiter, removed
 
     def _serve(self, context: ApplyContext, key: str, lock: Lock) -> None:
-        """Move the line, and tell those who are met in it after their time."""
-        for place, requests in self._move_line(context, key, lock):
-            self._tell_late(context, place, requests)
+        """Advances the wait list, and notifies the timed-out requests that it finds there."""
+        for waiter, requests in self._advance_wait_list(context, key, lock):
+            self._notify_timeout(context, waiter, requests)
 
-    def _move_line(self, context: ApplyContext, key: str, lock: Lock) -> list[Late]:
-        """Grant to the head of the line for as long as it conflicts with nobody; forget the lock if it is free. What
-        has ended and stands first goes on the way; returns the requests among that. Then the lines move that somebody
-        has left on the way who stood in several. Later entries go on where this one has no steps left."""
+    def _advance_wait_list(self, context: ApplyContext, key: str, lock: Lock) -> list[TimedOut]:
+        """Grants the lock to the first waiters until one conflicts with a holder. Removes the lock if it is unused.
+
+        Expired holds and requests at the front are removed, and the removed requests are returned. The method then
+        does the same for the keys in `tables.to_advance`. If the entry reaches its step limit, later entries
+        continue.
+        """
         tables = self._tables
-        late: list[Late] = []
+        timeouts: list[TimedOut] = []
         while True:
             if lock.first is not None and lock.first.has_ended(tables.time_ms):
                 ended = list(takewhile(tables.has_expired, lock.holds()))
@@ -194,93 +201,96 @@ class WaitLists:
             if key in tables.done:
                 self._tell_done(context, key, lock)
             while lock.queue and key not in tables.done:
-                place = next(iter(lock.queue.values()))
-                is_late = place.deadline_ms <= context.time_ms
-                if not is_late and not lock.admits(place):
+                waiter = next(iter(lock.queue.values()))
+                timed_out = waiter.deadline_ms <= context.time_ms
+                if not timed_out and not lock.admits(waiter):
                     break
-                if _is_spent(context):
-                    tables.put_off(key)
+                if _is_out_of_steps(context):
+                    tables.defer(key)
                     break
-                if is_late:
-                    late.append(self._end_late(context, place))
-                elif not place.also:
-                    self._grant(context, place)
-                elif not self._grant_all(context, place):
+                if timed_out:
+                    timeouts.append(self._time_out(context, waiter))
+                elif not waiter.also:
+                    self._grant(context, waiter)
+                elif not self._grant_all(context, waiter):
                     break
             if lock.first is None and not lock.queue:
                 tables.remove_lock(key)
-            if _is_spent(context):
-                while tables.left:
-                    tables.put_off(tables.left.pop())
-            while tables.left and tables.left[-1] not in tables.locks:
-                tables.left.pop()
-            if not tables.left:
-                return late
-            key = tables.left.pop()
+            if _is_out_of_steps(context):
+                while tables.to_advance:
+                    tables.defer(tables.to_advance.pop())
+            while tables.to_advance and tables.to_advance[-1] not in tables.locks:
+                tables.to_advance.pop()
+            if not tables.to_advance:
+                return timeouts
+            key = tables.to_advance.pop()
             lock = tables.locks[key]
 
-    def _grant_all(self, context: ApplyContext, place: Waiter) -> bool:
-        """Grant all its locks to a place, if it is the first in each line and conflicts with nobody."""
-        waiter = self._tables.waiters[place.id]
+    def _grant_all(self, context: ApplyContext, head: Waiter) -> bool:
+        """Grants all locks of a waiter if it is first in each wait list and no holder blocks it. Returns True if
+        so."""
+        waiter = self._tables.waiters[head.id]
         context.spend(1)
         context.steps += 1
         for key in waiter.keys:
             lock = self._tables.locks[key]
             first = next(iter((lock.queue or {}).values()))
-            if first.id != place.id or not lock.admits(first):
+            if first.id != head.id or not lock.admits(first):
                 return False
         self._tables.remove_waiter(waiter)
         answer = self._hold_all(context, waiter, tuple(listener.id for listener in waiter.listeners))
-        self._tell(context, waiter, waiter.listeners, answer)
+        self._notify(context, waiter, waiter.listeners, answer)
         return True
 
-    def _hold_all(self, context: ApplyContext, place: Waiter, unheard: tuple[str, ...]) -> Answer:
-        context.steps += len(place.wanted)
-        context.spend(len(place.wanted))
-        return granted_all([self._tables.add_hold(each, place.id, unheard) for each in place.places()])
+    def _hold_all(self, context: ApplyContext, waiter: Waiter, unheard: tuple[str, ...]) -> Answer:
+        context.steps += len(waiter.wanted)
+        context.spend(len(waiter.wanted))
+        return granted_all([self._tables.add_hold(each, waiter.id, unheard) for each in waiter.per_key()])
 
     def _grant(self, context: ApplyContext, waiter: Waiter) -> Hold:
         self._tables.remove_waiter(waiter)
         unheard = tuple(listener.id for listener in waiter.listeners)
         hold = self._tables.add_hold(waiter, waiter.id, unheard)
         context.steps += 1
-        self._tell(context, waiter, waiter.listeners, granted(hold))
+        self._notify(context, waiter, waiter.listeners, granted(hold))
         return hold
 
     def _tell_done(self, context: ApplyContext, key: str, lock: Lock) -> None:
-        """Tell those who wait for a period that is done, as many as the entry has steps for. Nobody else is granted
-        the lock before all of them have been told."""
+        """Removes and notifies the waiters for a done period, up to the step limit of the entry. The lock is not
+        granted to other waiters until all of these are notified."""
         tables = self._tables
         periods = tables.done[key]
-        needless = [place for place in (lock.queue or {}).values() if place.period in periods]
-        context.spend(lock.queue_length // PLACES_PER_WORK)
-        for place in needless:
-            if _is_spent(context):
-                return tables.put_off(key)
-            tables.remove_waiter(place)
+        obsolete = [waiter for waiter in (lock.queue or {}).values() if waiter.period in periods]
+        context.spend(lock.queue_length // WAITERS_PER_WORK)
+        for waiter in obsolete:
+            if _is_out_of_steps(context):
+                return tables.defer(key)
+            tables.remove_waiter(waiter)
             context.steps += 1
-            self._tell(context, place, place.listeners, done())
+            self._notify(context, waiter, waiter.listeners, done())
         del tables.done[key]
 
-    def _tell(self, context: ApplyContext, place: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
-        """Announce to these requests of a place what became of them; if these were all, to whoever keeps answers."""
+    def _notify(self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
+        """Emits the result for the given requests of a waiter. If they are all of its requests, the result also
+        becomes the stored response of their idempotency keys."""
         for listener in listeners:
-            context.events.append((TOLD_TOPIC, Told(listener.id, place.key, place.owner, answer)))
-        if len(listeners) == len(place.listeners):
-            context.decided.append((place.id, answer))
+            context.events.append((TOLD_TOPIC, Told(listener.id, waiter.key, waiter.owner, answer)))
+        if len(listeners) == len(waiter.listeners):
+            context.decided.append((waiter.id, answer))
 
-    def _tell_late(self, context: ApplyContext, place: Waiter, requests: tuple[Listener, ...]) -> None:
-        answer = self.refusal("timeout", place.key, place.slots)
-        self._tell(context, place, requests, {**answer, "key": place.key} if place.also else answer)
+    def _notify_timeout(self, context: ApplyContext, waiter: Waiter, requests: tuple[Listener, ...]) -> None:
+        answer = self.refusal("timeout", waiter.key, waiter.slots)
+        self._notify(context, waiter, requests, {**answer, "key": waiter.key} if waiter.also else answer)
 
     def refusal_of_all(self, reason: str, wanted: tuple[tuple[str, bool], ...]) -> Answer:
-        """Why several locks were not granted, `(key, exclusive)` each: `key` is the one that was in the way."""
-        key = self._in_the_way(wanted)
+        """Returns the rejection of a request for the `(key, exclusive)` pairs. Its `key` is the blocking lock."""
+        key = self._blocking_key(wanted)
         return {**self.refusal(reason, key), "key": key}
 
-    def _in_the_way(self, wanted: tuple[tuple[str, bool], ...]) -> str:
-        """The first of the locks that somebody holds, or else waits for: who waits is held up by others in turn."""
-        lined = ""
+    def _blocking_key(self, wanted: tuple[tuple[str, bool], ...]) -> str:
+        """Returns the first key with a conflicting holder, or else the first key with waiters. A holder is the more
+        useful cause to report, because waiters are blocked by other owners themselves."""
+        first_contended = ""
         for key, exclusive in wanted:
             lock = self._tables.locks.get(key)
             if lock is None:
@@ -288,23 +298,23 @@ class WaitLists:
             first = lock.first
             if first is not None and (exclusive or first.exclusive or first.slots):
                 return key
-            if lock.queue and not lined:
-                lined = key
-        return lined or wanted[0][0]
+            if lock.queue and not first_contended:
+                first_contended = key
+        return first_contended or wanted[0][0]
 
     def refusal(self, reason: str, key: str, slots: int = 0) -> Answer:
-        """Why an acquire, with so many slots, was not granted; see `queries.refusal`."""
+        """Returns the result of an acquire that was not granted. See `queries.refusal`."""
         lock = self._tables.locks.get(key)
         if lock is not None and (first := lock.first) is not None and self._tables.has_expired(first):
             lock = self._seen(key)
-        return queries.refusal(reason, lock, self._tables.time_ms, queries.on_slots(lock, slots))
+        return queries.refusal(reason, lock, self._tables.time_ms, queries.slots_advice(lock, slots))
 
     def _seen(self, key: str) -> Lock | None:
         return self._tables.seen(self._tables.locks.get(key))
 
 
-def _is_spent(context: ApplyContext) -> bool:
-    """Whether the rest is left to later entries."""
+def _is_out_of_steps(context: ApplyContext) -> bool:
+    """Returns True if the entry has reached its step limit and must leave the remaining work to later entries."""
     return context.steps >= STEPS_PER_ENTRY_MAX and context.version >= BOUNDED_SINCE
 
 

@@ -1,10 +1,11 @@
-"""Consumers that wait at this node for a message. They are not replicated: a node that dies takes none with it that
-its client would not notice.
+"""Wait lists of the consumers that wait at this node for a message.
 
-The rule: a consumer joins its queue's line before it first asks, so nothing that becomes ready after that goes
-unnoticed; one ready message wakes one consumer, the first in line that is not awake yet; whoever leaves while
-awake wakes the next, so a wake-up is never lost with a client that went away. A wake-up is a hint: a consumer that
-then finds nothing (another node's was faster) keeps its place.
+The lists are not replicated: if the node dies, its clients notice and retry.
+
+- A consumer joins the list before its first dequeue, so it cannot miss a message that becomes ready later.
+- Each ready message wakes the first consumer that is still asleep.
+- A consumer that leaves with an unused wake-up passes it to the next consumer.
+- A wake-up is only a hint. If another consumer takes the message first, the woken consumer keeps its position.
 """
 
 import asyncio
@@ -17,40 +18,40 @@ from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 
-#: Consumers that may wait at one node, all queues together.
+#: Maximum number of waiting consumers per node, over all queues.
 WAITING_MAX = 20_000
 
 
-class Ticket:
-    """One consumer's place in a line."""
+class Waiter:
+    """One consumer in a wait list."""
 
-    __slots__ = ("_future", "_line", "number")
+    __slots__ = ("_future", "_wait_list", "number")
 
-    def __init__(self, line: "ConsumerLine", number: int) -> None:
-        self._line = line
-        #: Rises along the line.
+    def __init__(self, wait_list: "ConsumerLine", number: int) -> None:
+        self._wait_list = wait_list
+        #: Sequence number. A lower number is woken first.
         self.number = number
         self._future: asyncio.Future[None] | None = None
 
     @property
     def awake(self) -> bool:
-        """A message may be there for this consumer; it has not looked yet."""
-        return self.number not in self._line.asleep
+        """True if the consumer was woken and has not checked the queue yet."""
+        return self.number not in self._wait_list.asleep
 
     @awake.setter
     def awake(self, awake: bool) -> None:
         if awake:
-            self._line.asleep.discard(self.number)
+            self._wait_list.asleep.discard(self.number)
         elif self.awake:
-            self._line.asleep.add(self.number)
+            self._wait_list.asleep.add(self.number)
 
     def wake(self) -> None:
         self.awake = True
         if self._future is not None:
-            self._line.waking.wake(self._future)
+            self._wait_list.waking.wake(self._future)
 
     async def wait_woken(self, timeout_s: float) -> bool:
-        """Wait for a wake-up, at most so long; uses it up."""
+        """Waits for a wake-up and consumes it. Returns False on timeout."""
         if not self.awake:
             self._future = asyncio.get_running_loop().create_future()
             try:
@@ -65,35 +66,34 @@ class Ticket:
 
 
 class ConsumerLine:
-    """The consumers that wait for one queue, first come, first woken."""
+    """The consumers that wait for one queue. They are woken in order of arrival."""
 
     def __init__(self, node: RaftNode, queue: str, waking: Turns) -> None:
         self.waking = waking
-        self.tickets: dict[int, Ticket] = {}
-        #: Numbers of those that are not awake, in their order.
+        self.tickets: dict[int, Waiter] = {}
+        #: Sequence numbers of the sleeping consumers.
         self.asleep: SortedSet[int] = SortedSet()
         self._last_number = 0
         self._unsubscribe = node.subscribe("queue:" + queue, self.wake)
 
     def wake(self, count: int) -> None:
-        """So many messages became ready."""
+        """Wakes one consumer for each of `count` ready messages."""
         for _ in range(count):
             number = self.asleep.first()
             if number is None:
                 return
             self.tickets[number].wake()
 
-    def join(self) -> Ticket:
-        """A place at the end."""
+    def join(self) -> Waiter:
         number = self._last_number = self._last_number + 1
-        ticket = self.tickets[number] = Ticket(self, number)
+        waiter = self.tickets[number] = Waiter(self, number)
         self.asleep.add(number)
-        return ticket
+        return waiter
 
-    def leave(self, ticket: Ticket) -> None:
-        was_awake = ticket.awake
-        del self.tickets[ticket.number]
-        self.asleep.discard(ticket.number)
+    def leave(self, waiter: Waiter) -> None:
+        was_awake = waiter.awake
+        del self.tickets[waiter.number]
+        self.asleep.discard(waiter.number)
         if was_awake:
             self.wake(1)
 
@@ -102,50 +102,45 @@ class ConsumerLine:
 
 
 class WaitingRoom:
-    """All lines of one node."""
+    """The wait lists of all queues on one node."""
 
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         node.subscribe(CLOSED_TOPIC, self._wake_all)
         node.subscribe(LEADERLESS_TOPIC, self._wake_all)
-        #: A thousand messages may come in one entry, and each consumer that wakes asks the group for one.
+        #: Spreads wake-ups over event loop iterations: one entry can trigger 1,000 dequeue proposals.
         self._waking = Turns(WOKEN_PER_TURN_MAX)
         self._lines: dict[str, ConsumerLine] = {}
-        #: Consumers in all lines.
+        #: Number of consumers in all wait lists.
         self.waiting = 0
 
     @contextmanager
-    def place(self, queue: str) -> Iterator[Ticket]:
-        """A place in the line of `queue` for as long as the block lasts.
-
-        Raises:
-            ApiError: 429, too many wait at this node.
-        """
+    def place(self, queue: str) -> Iterator[Waiter]:
+        """Keeps a waiter in the wait list of `queue` during the block. Raises ApiError 429 if too many wait."""
         if self.waiting >= WAITING_MAX:
-            raise refused("quota", f"{WAITING_MAX} consumers wait at this node already; ask another node.")
-        line = self._lines.get(queue)
-        if line is None:
-            line = self._lines[queue] = ConsumerLine(self._node, queue, self._waking)
-        ticket = line.join()
+            raise refused("quota", f"{WAITING_MAX} consumers already wait at this node; try another node.")
+        wait_list = self._lines.get(queue)
+        if wait_list is None:
+            wait_list = self._lines[queue] = ConsumerLine(self._node, queue, self._waking)
+        waiter = wait_list.join()
         if self._node.closed is not None:
-            # Who comes too late asks once more, too.
-            ticket.wake()
+            # This consumer missed `_wake_all`. Wake it, so that it also retries and gets the error.
+            waiter.wake()
         self.waiting += 1
         try:
-            yield ticket
+            yield waiter
         finally:
             self.waiting -= 1
-            line.leave(ticket)
-            if not line.tickets:
-                line.close()
+            wait_list.leave(waiter)
+            if not wait_list.tickets:
+                wait_list.close()
                 del self._lines[queue]
 
     def waiting_for(self, queue: str) -> int:
-        """Consumers in the line of `queue`."""
-        line = self._lines.get(queue)
-        return 0 if line is None else len(line.tickets)
+        wait_list = self._lines.get(queue)
+        return 0 if wait_list is None else len(wait_list.tickets)
 
     def _wake_all(self, _: object) -> None:
-        """The node takes no requests: whoever waits asks once more, and is told so."""
-        for line in self._lines.values():
-            line.wake(len(line.tickets))
+        """Wakes all consumers when the node closes or has no leader, so that they retry and get the error."""
+        for wait_list in self._lines.values():
+            wait_list.wake(len(wait_list.tickets))

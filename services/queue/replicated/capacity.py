@@ -1,7 +1,8 @@
-"""Whether there is room for what is put in, and what a refusal says.
+"""Checks the capacity limits for new messages, queues and labels.
 
-The rule: a refusal changes nothing, and names what helps. Dead letters have bounds of their own (`aging`) and are no
-reason to refuse: a queue whose consumers fail would otherwise take nothing in until somebody cleared it away.
+A check changes nothing. It returns None, or an error result that says how to free space. Dead letters have separate
+limits (see `aging`) and do not count towards the limits of their queue. Otherwise, a queue with failing consumers
+would reject all messages until an operator purged it.
 """
 
 from collections.abc import Iterable, Mapping
@@ -18,46 +19,46 @@ from mufakat_server.services.queue.replicated.state import Labels, Queue, labels
 from mufakat_server.services.queue.replicated.store import QueueStore
 
 
-class Room:
-    """The bounds of the group, and of each queue, over what the store holds."""
+class Capacity:
+    """Checks changes to the store against the limits of the Raft group and of each queue."""
 
     def __init__(self, store: QueueStore, limit: Mapping[str, int]) -> None:
         self._store = store
-        #: The group's limits in force.
+        #: The current limits of the Raft group.
         self._limit = limit
 
     @property
     def dead_bytes_max(self) -> int:
-        """Dead letters never leave less than half of the room to the living."""
+        """The size limit for all dead letters. They never take more than half of `bytes_max`."""
         return min(self._limit["dead_bytes_max"], self._limit["bytes_max"] // 2)
 
-    def refusal(self, wanted: Mapping[str, tuple[int, int]]) -> dict[str, Any] | None:
-        """The refusal where the messages do not all fit in; None where they do. `wanted` says how many, and how many
-        bytes of payload, by queue; less than none where more leave it."""
+    def check(self, wanted: Mapping[str, tuple[int, int]]) -> dict[str, Any] | None:
+        """Checks the space for `wanted`, the change per queue as `(messages, payload bytes)`. Both can be negative.
+        """
         store = self._store
-        refusal = self.refusal_of_queues(wanted)
-        if refusal is not None:
-            return refusal
+        error = self.check_queues(wanted)
+        if error is not None:
+            return error
         sizes = wanted.values()
-        refusal = self._all_full(sum(count for count, _ in sizes), sum(size for _, size in sizes))
+        error = self._check_total(sum(count for count, _ in sizes), sum(size for _, size in sizes))
         for name, (count, size) in wanted.items():
             queue = store.queues.get(name)
-            if refusal is None and count >= 0 and queue is not None and (lacks := queue.lacks(count, size)):
-                refusal = self._full(queue, lacks)
-        return refusal
+            if error is None and count >= 0 and queue is not None and (limit := queue.exceeded_limit(count, size)):
+                error = self._full_error(queue, limit)
+        return error
 
-    def refusal_of_one(self, name: str, size: int) -> dict[str, Any] | None:
-        """The same for one message with `size` bytes of payload."""
+    def check_one(self, name: str, size: int) -> dict[str, Any] | None:
+        """Checks the space for one message with `size` bytes of payload."""
         queue = self._store.queues.get(name)
         if queue is None:
-            return self.refusal({name: (1, size)})
-        refusal = self._all_full(1, size)
-        if refusal is None and (lacks := queue.lacks(1, size)):
-            refusal = self._full(queue, lacks)
-        return refusal
+            return self.check({name: (1, size)})
+        error = self._check_total(1, size)
+        if error is None and (limit := queue.exceeded_limit(1, size)):
+            error = self._full_error(queue, limit)
+        return error
 
-    def refusal_of_ids(self, size: int) -> dict[str, Any] | None:
-        """The same for ids that are to be taken for a window, with so many bytes."""
+    def check_dedup_ids(self, size: int) -> dict[str, Any] | None:
+        """Checks the space for `size` bytes of `dedup_id`s that are reserved for a window."""
         if not size or self._store.dedup_bytes + size <= DEDUP_BYTES_MAX:
             return None
         return quota(
@@ -65,8 +66,8 @@ class Room:
             "`dedup_window` of their queues with /queue/config, or take ids until the messages are done"
         )
 
-    def refusal_of_labels(self, before: Labels, after: Labels) -> dict[str, Any] | None:
-        """The same for the labels of a queue."""
+    def check_labels(self, before: Labels, after: Labels) -> dict[str, Any] | None:
+        """Checks the space for the changed labels of a queue."""
         size = labels_bytes(after)
         grown = size - labels_bytes(before)
         if grown > 0 and size > LABEL_BYTES_PER_QUEUE_MAX:
@@ -81,8 +82,8 @@ class Room:
             )
         return None
 
-    def _all_full(self, count: int, size: int) -> dict[str, Any] | None:
-        """The refusal where the group has no room for so many messages with so many bytes of payload."""
+    def _check_total(self, count: int, size: int) -> dict[str, Any] | None:
+        """Checks `bytes_max` of the Raft group for `count` more messages with `size` bytes of payload."""
         if self._store.bytes + count * MESSAGE_OVERHEAD_BYTES + size <= self._limit["bytes_max"]:
             return None
         return quota(
@@ -90,9 +91,9 @@ class Room:
             "are dead letters now; consume or purge some, or raise `bytes_max` with /admin/limits"
         )
 
-    def _full(self, queue: Queue, lacks: str) -> dict[str, Any]:
-        """The refusal by that setting of a queue (`Queue.lacks`)."""
-        if lacks == "max_messages":
+    def _full_error(self, queue: Queue, limit: str) -> dict[str, Any]:
+        """Returns the error result for the queue setting that `Queue.exceeded_limit` reported."""
+        if limit == "max_messages":
             return quota(
                 f"this queue holds at most {queue.settings.max_messages} messages beside its dead letters; consume "
                 "or purge some, or raise `max_messages` with /queue/config"
@@ -103,8 +104,8 @@ class Room:
             "with /queue/config"
         )
 
-    def refusal_of_queues(self, names: Iterable[str]) -> dict[str, Any] | None:
-        """The same for queues that come into being if need be."""
+    def check_queues(self, names: Iterable[str]) -> dict[str, Any] | None:
+        """Checks that the missing queues among `names` can be created."""
         queues = self._store.queues
         new = [name for name in names if name not in queues]
         if not new or len(queues) + len(new) <= self._limit["queues_max"]:
@@ -114,8 +115,8 @@ class Room:
             "/queue/delete, or raise `queues_max` with /admin/limits"
         )
 
-    def for_deliveries(self, queue: Queue) -> int:
-        """How many more messages of a queue may be with consumers."""
+    def free_in_flight(self, queue: Queue) -> int:
+        """Returns how many more messages of the queue may be in flight."""
         return self._limit["in_flight_per_queue_max"] - len(queue.in_flight)
 
 

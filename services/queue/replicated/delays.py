@@ -1,7 +1,9 @@
-"""Commands that end or change the initial delay of messages. Each handles a bounded number of messages.
+"""Applies the commands that end or change the initial delay of messages, for a limited number of messages per
+entry.
 
-A delay counts in cluster time, which stands still during an outage. A date must not move with it, and the machine has
-no wall clock. So a message with a date stays delayed until the leader reports that date (`node/dates.py`).
+A delay counts in cluster time, which stops during an outage. A date must not shift like that, but the state machine
+has no wall clock. So a message with a date stays delayed until the leader reports that date
+(`services.queue.local.dates`).
 """
 
 from collections.abc import Callable
@@ -9,7 +11,7 @@ from itertools import islice, takewhile
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated.capacity import Room
+from mufakat_server.services.queue.replicated.capacity import Capacity
 from mufakat_server.services.queue.replicated.commands import ChangeDelay, NewFields, ReachDate
 from mufakat_server.services.queue.replicated.limits import DUE_ALONE_MAX
 from mufakat_server.services.queue.replicated.messages import DATED_MS, DELAYED
@@ -24,7 +26,7 @@ DATES_TOPIC = "queue.dates"
 def with_dates(
     context: ApplyContext, messages: tuple[NewFields, ...], dates_ms: tuple[int, ...]
 ) -> tuple[NewFields, ...]:
-    """New messages with their dates in place of their delays. Also announces the dates."""
+    """Returns the new messages with their dates encoded as delays (see `DATED_MS`). Also emits `DATES_TOPIC`."""
     context.events.append((DATES_TOPIC, None))
     return tuple([
         (queue, payload, priority, DATED_MS + date_ms - context.time_ms if date_ms else delay_ms, ttl_ms)
@@ -32,8 +34,8 @@ def with_dates(
     ])  # fmt: skip
 
 
-def reach_date(store: QueueStore, room: Room, context: ApplyContext, command: ReachDate) -> Answer:
-    """End the delay of the messages whose date has come, by date and then by id."""
+def reach_date(store: QueueStore, capacity: Capacity, context: ApplyContext, command: ReachDate) -> Answer:
+    """Ends the delay of the messages that have reached their date, ordered by date and then by id."""
     due = [*islice(takewhile(lambda each: each[0] <= command.wall_ms, store.dates), DUE_ALONE_MAX)]
     for _, message_id in due:
         message = store.messages.get(message_id)
@@ -44,8 +46,8 @@ def reach_date(store: QueueStore, room: Room, context: ApplyContext, command: Re
     return {"ok": True}
 
 
-def change_delay(store: QueueStore, room: Room, context: ApplyContext, command: ChangeDelay) -> Answer:
-    """One step of a sweep, with an answer like those of `sweeps`."""
+def change_delay(store: QueueStore, capacity: Capacity, context: ApplyContext, command: ChangeDelay) -> Answer:
+    """Runs one step of a `ChangeDelay`. The result reports the progress, as in `sweeps`."""
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
     if queue is None:
@@ -68,8 +70,7 @@ def change_delay(store: QueueStore, room: Room, context: ApplyContext, command: 
     return {"ok": True, "changed": changed, "more": more, "before_id": before_id, "after_id": ids[-1] if ids else 0}
 
 
-#: What each command does.
-HANDLERS: dict[type, Callable[[QueueStore, Room, ApplyContext, Any], Answer]] = {
+HANDLERS: dict[type, Callable[[QueueStore, Capacity, ApplyContext, Any], Answer]] = {
     ChangeDelay: change_delay,
     ReachDate: reach_date,
 }

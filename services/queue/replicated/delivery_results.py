@@ -1,4 +1,4 @@
-"""What consumers are told of the messages that they take."""
+"""Builds the results of `Dequeue` and `Pop`."""
 
 from typing import Any
 
@@ -9,25 +9,24 @@ Answer = dict[str, Any]
 
 
 def with_content(delivery: Answer, message: Message) -> Answer:
-    """What is told of a delivery, with what the message holds."""
-    told = {**delivery, "payload": message.payload}
+    """Returns the delivery with the payload, the headers and the `suspect` flag of the message."""
+    result = {**delivery, "payload": message.payload}
     if message.details is not None and message.details.headers:
-        told["headers"] = message.details.headers
+        result["headers"] = message.details.headers
     if message.details is not None and message.details.unanswered == SUSPECT_UNANSWERED:
-        told["suspect"] = True
-    return told
+        result["suspect"] = True
+    return result
 
 
-def without_content(told: Answer) -> Answer:
-    """A delivery as `with_content` takes it."""
-    kept = {**told, "payload": b""}
+def without_content(result: Answer) -> Answer:
+    """Returns the delivery without the fields that `with_content` adds."""
+    kept = {**result, "payload": b""}
     kept.pop("headers", None)
     kept.pop("suspect", None)
     return kept
 
 
 def nothing_for(command: commands.Dequeue | commands.Pop) -> Answer:
-    """The answer where there is no message."""
     if command.waits:
         return {"waiting": True}
     return {"messages": []} if isinstance(command, commands.Dequeue) else {"ok": False, "reason": "empty"}

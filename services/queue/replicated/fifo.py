@@ -1,8 +1,8 @@
-"""A first-in first-out order of message ids, made for point-in-time copies and for removal by neglect.
+"""A FIFO of message ids with cheap point-in-time copies and lazy deletion.
 
-The rule: chunks only ever grow at their end, so a copy is the list of chunks and two numbers. An id whose message
-went away from the middle (it expired, it was purged) stays behind as a *stale* id that whoever pops must skip. At
-most half of each chunk is stale, so nobody skips more than the ids of one chunk.
+The ids are stored in append-only chunks, so a copy needs only the list of chunks and two indexes. If a message in
+the middle expires or is purged, its id remains as a *stale* id, which the caller of `pop` must skip. A chunk is
+compacted when more than half of it is stale, so a caller skips at most one chunk's worth of ids.
 """
 
 from bisect import bisect_left
@@ -13,20 +13,19 @@ from msgspec import Struct
 
 from mufakat_server.common.large_dict import NumberDict
 
-#: Ids in one chunk.
 CHUNK_IDS = 1024
 
 
 class FrozenFifo:
-    """What a `Fifo` held when it was copied."""
+    """A point-in-time copy of a `Fifo`."""
 
     __slots__ = ("_chunks", "_head", "_tail")
 
     def __init__(self, chunks: list[list[int]], head: int, tail: int) -> None:
         self._chunks = chunks
-        #: Position of the first id in the first chunk.
+        #: Index of the first id in the first chunk.
         self._head = head
-        #: Length of the last chunk at the time of the copy; the live order may have appended since.
+        #: Length of the last chunk at the time of the copy. The `Fifo` may have appended to it since.
         self._tail = tail
 
     def __iter__(self) -> Iterator[int]:
@@ -37,17 +36,17 @@ class FrozenFifo:
             yield from chunk[begin:end]
 
     def after(self, message_id: int) -> Iterator[int]:
-        """What lies behind an id. Everything where that is not in here: it was popped, and all before it."""
+        """Iterates over the ids after `message_id`. If that id was already popped, iterates over all ids."""
         chunks = self._chunks
-        # Most ids rise, so the chunk is among the first that this looks into.
+        # Ids are mostly ascending, so start with the chunks that span this id.
         likely = sorted(range(len(chunks)), key=lambda each: not _spans(chunks[each], message_id))
         for number in likely:
             try:
-                # The first chunk still holds what was popped, and that may have been put in again since.
-                place = chunks[number].index(message_id, 0 if number else self._head)
+                # Skip the popped part of the first chunk: a popped id may have been appended again.
+                index = chunks[number].index(message_id, 0 if number else self._head)
             except ValueError:
                 continue
-            return iter(FrozenFifo(chunks[number:], place + 1, self._tail))
+            return iter(FrozenFifo(chunks[number:], index + 1, self._tail))
         return iter(self)
 
 
@@ -56,32 +55,28 @@ def _spans(chunk: list[int], message_id: int) -> bool:
 
 
 class Chunk(Struct, eq=False, gc=False):
-    """Ids that follow one another."""
-
-    #: The greatest id that came into the order before these.
+    #: The greatest id that was appended before this chunk.
     after_id: int
     ids: list[int]
-    #: How many of them are stale at most.
+    #: Upper bound for the number of stale ids.
     stale: int = 0
 
 
 class Fifo:
-    """Ids in order of arrival, stale ones among them."""
+    """Message ids in order of arrival, including stale ids."""
 
-    __slots__ = ("_chunks", "_greatest", "_head", "_strays")
+    __slots__ = ("_chunks", "_greatest", "_head", "_out_of_order")
 
     def __init__(self) -> None:
-        #: Never empty. Only the last may hold nothing; the first may be used up.
+        #: Never empty. Only the last chunk may have no ids. The first chunk may be fully popped.
         self._chunks: list[Chunk] = [Chunk(0, [])]
-        #: Position of the next id in the first chunk.
+        #: Index of the next id in the first chunk.
         self._head = 0
-        #: The greatest id that ever came.
         self._greatest = 0
-        #: The chunks of the ids that came after a greater one. Those of the others can be told from their ids.
-        self._strays: NumberDict[Chunk] = NumberDict()
+        #: Maps each out-of-order id to its chunk. The chunk of any other id is found by binary search.
+        self._out_of_order: NumberDict[Chunk] = NumberDict()
 
     def __len__(self) -> int:
-        """Ids that are in the order, stale ones included."""
         return sum([len(chunk.ids) for chunk in self._chunks]) - self._head
 
     def append(self, message_id: int) -> None:
@@ -93,35 +88,34 @@ class Fifo:
         if message_id > self._greatest:
             self._greatest = message_id
         else:
-            self._strays[message_id] = chunk
+            self._out_of_order[message_id] = chunk
 
     def extend(self, ids: Sequence[int]) -> None:
-        """The same for many."""
         if not ids or ids[0] <= self._greatest or sorted(ids) != ids:
             for message_id in ids:
                 self.append(message_id)
             return
         tail = self._chunks[-1].ids
-        room = CHUNK_IDS - len(tail)
-        tail += ids[:room]
-        for start in range(room, len(ids), CHUNK_IDS):
+        space = CHUNK_IDS - len(tail)
+        tail += ids[:space]
+        for start in range(space, len(ids), CHUNK_IDS):
             before = ids[start - 1] if start else self._greatest
             self._chunks.append(Chunk(before, ids[start : start + CHUNK_IDS]))
         self._greatest = ids[-1]
 
     def pop(self) -> int | None:
-        """Take the first id off; None where there is none."""
+        """Removes and returns the first id, or None if the FIFO is empty."""
         chunk = self._first()
         if chunk is None:
             return None
         message_id = chunk.ids[self._head]
         self._head += 1
-        if self._strays.parts:
-            self._forget_stray(message_id)
+        if self._out_of_order.parts:
+            self._pop_out_of_order(message_id)
         return message_id
 
     def head(self, is_live: Callable[[int], bool]) -> int | None:
-        """The first id that is not stale, left in its place; None where there is none."""
+        """Returns the first live id without removing it, or None. Pops the stale ids before it."""
         while (chunk := self._first()) is not None:
             message_id = chunk.ids[self._head]
             if is_live(message_id):
@@ -133,14 +127,14 @@ class Fifo:
         return FrozenFifo([chunk.ids for chunk in self._chunks], self._head, len(self._chunks[-1].ids))
 
     def note_removed(self, message_id: int, is_live: Callable[[int], bool]) -> None:
-        """This id in here has just become stale: rid its chunk of stale ids if they are half of it."""
-        chunk = self._forget_stray(message_id) or self._chunk_of(message_id)
+        """Records that an id has become stale. Compacts its chunk if more than half of the chunk is stale."""
+        chunk = self._pop_out_of_order(message_id) or self._chunk_of(message_id)
         chunk.stale += 1
         is_first = chunk is self._chunks[0]
         head = self._head if is_first else 0
         if 2 * chunk.stale <= len(chunk.ids) - head:
             return
-        # A new list: copies may hold the old one.
+        # Build a new list, because copies may share the old list.
         chunk.ids = [each for each in chunk.ids[head:] if is_live(each)]
         chunk.stale = 0
         if is_first:
@@ -149,7 +143,7 @@ class Fifo:
             self._chunks.remove(chunk)
 
     def _first(self) -> Chunk | None:
-        """The chunk that holds the next id; None where there is none."""
+        """Returns the chunk with the next id, or None if the FIFO is empty."""
         chunk = self._chunks[0]
         if self._head < len(chunk.ids):
             return chunk
@@ -161,14 +155,14 @@ class Fifo:
         return chunk if chunk.ids else None
 
     def _chunk_of(self, message_id: int) -> Chunk:
-        """The chunk of an id that came after lesser ones only."""
+        """Returns the chunk of an id that was appended in ascending order."""
         return self._chunks[bisect_left(self._chunks, message_id, key=_after_id) - 1]
 
-    def _forget_stray(self, message_id: int) -> Chunk | None:
-        """The chunk of an id that came after a greater one; None for the others."""
-        chunk = self._strays.get(message_id)
+    def _pop_out_of_order(self, message_id: int) -> Chunk | None:
+        """Removes an out-of-order id from `_out_of_order` and returns its chunk. Returns None for any other id."""
+        chunk = self._out_of_order.get(message_id)
         if chunk is not None:
-            del self._strays[message_id]
+            del self._out_of_order[message_id]
         return chunk
 
 

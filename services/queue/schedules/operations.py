@@ -1,4 +1,4 @@
-"""What can be asked about schedules: messages that are put in again and again."""
+"""API operations for schedules, which enqueue a message repeatedly."""
 
 from msgspec import Raw
 
@@ -14,17 +14,17 @@ from mufakat_server.services.queue.schedules import bodies
 from mufakat_server.services.queue.schedules.answers import Schedule, Scheduled, Schedules, Unscheduled
 from mufakat_server.services.queue.schedules.commands import Unschedule
 from mufakat_server.services.queue.schedules.due_times import BadZone, moment_of
-from mufakat_server.services.queue.schedules.state import Scheduled as Known
+from mufakat_server.services.queue.schedules.state import Scheduled as ScheduleState
 
 _WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}
 
 
 @queue.answers("queue.schedule", post("/queue/schedule"), refuses=(*WRITE, *LATER), example=_WEEKLY)
 async def schedule(call: Call, body: bodies.ScheduleBody) -> Scheduled | NotKept:
-    """Put a message in again and again.
+    """Enqueue a message on a schedule.
 
-    It takes the place of the schedule of that name. Where that is due at the same times, they go on; to say the same
-    again changes nothing.
+    This replaces the schedule with the same name. If the timing is the same, the due times continue unchanged. An
+    identical request changes nothing.
     """
     settings = call.context.settings
     command = bodies.schedule_of(
@@ -43,9 +43,9 @@ async def schedule(call: Call, body: bodies.ScheduleBody) -> Scheduled | NotKept
     "queue.unschedule", post("/queue/unschedule"), refuses=(*WRITE, *LATER), example={"name": "report"}
 )
 async def unschedule(call: Call, body: bodies.UnscheduleBody) -> Unscheduled | NotKept:
-    """End a schedule.
+    """Delete a schedule.
 
-    Messages that it has put in stay.
+    Messages that it has already enqueued remain.
     """
     check_name(body.name, "name", call.context.settings.name_bytes_max, is_new=False)
     return done_of(await call.replicate(Unschedule(body.name)), Unscheduled)
@@ -65,21 +65,21 @@ async def schedules(call: Call, body: bodies.SchedulesQuery) -> Schedules:
     return Schedules(schedules=shown, next=None)
 
 
-def _shown(known: Known) -> Schedule:
-    said = known.said
+def _shown(known: ScheduleState) -> Schedule:
+    spec = known.said
     return Schedule(
-        name=said.name,
-        queue=said.queue,
-        payload=Raw(said.payload),
-        priority=said.priority,
-        delay=said.delay_ms / 1000,
-        ttl=said.ttl_ms / 1000 or None,
-        cron=said.cron or None,
-        zone=said.zone,
-        every=said.every_ms / 1000 or None,
-        missed=said.missed,
-        next_due=_moment(known.next_ms, said.zone),
-        last_due=_moment(known.last_ms, said.zone),
+        name=spec.name,
+        queue=spec.queue,
+        payload=Raw(spec.payload),
+        priority=spec.priority,
+        delay=spec.delay_ms / 1000,
+        ttl=spec.ttl_ms / 1000 or None,
+        cron=spec.cron or None,
+        zone=spec.zone,
+        every=spec.every_ms / 1000 or None,
+        missed=spec.missed,
+        next_due=_moment(known.next_ms, spec.zone),
+        last_due=_moment(known.last_ms, spec.zone),
         last_outcome=known.outcome,
         fired_total=known.fired,
         refused_total=known.refused,
@@ -87,11 +87,11 @@ def _shown(known: Known) -> Schedule:
 
 
 def _moment(time_ms: int, zone: str) -> Moment | None:
-    """None for 0, which is no time."""
+    """Converts a time to a datetime in `zone`. Returns None for 0."""
     if not time_ms:
         return None
     try:
         return moment_of(time_ms, zone)
     except BadZone:
-        # This node's zones are older than those of who was asked for the schedule.
+        # This node has an older time zone database than the node that accepted the schedule.
         return moment_of(time_ms, "UTC")

@@ -1,32 +1,28 @@
-"""`redis.call`: runs a command of the table for a script."""
+"""Implements `redis.call`, which runs a Redis command for a script."""
 
 from typing import Any
 
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import COMMANDS
-from mufakat_server.services.redis.unsupported import sentence_for
+from mufakat_server.services.redis.unsupported import unsupported_message
 
-#: A script cannot call another one.
+#: A script cannot call another script.
 SCRIPTING = frozenset({b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"SCRIPT"})
-#: Maximum bytes of the values that `MGET` reads and `MSET` writes for a script. They take up to 7 ms for text, and
-#: nothing can end them. Other commands use one value.
+#: Maximum bytes that `MGET` reads or `MSET` writes in a script. These calls cannot be interrupted, and take up to 7
+#: ms for text. Other commands use only one value.
 VALUES_BYTES_MAX = 1 << 20
 
 
 def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bool = False) -> Any:
-    """The reply to a command.
-
-    Raises:
-        RedisError: it failed, and has changed nothing.
-    """
+    """Runs a command and returns its reply. A failed command raises `RedisError` and changes nothing."""
     name = name.upper()
     if name == b"PING":
         return arguments[0] if arguments else "PONG"
     command = COMMANDS.get(name)
     if command is None:
-        told = sentence_for(name.decode("utf-8", "replace"))
-        raise RedisError(f"ERR {told or 'Unknown Redis command called from script'}")
+        message = unsupported_message(name.decode("utf-8", "replace"))
+        raise RedisError(f"ERR {message or 'Unknown Redis command called from script'}")
     if command.on_staged is None or name in SCRIPTING:
         raise RedisError("ERR This Redis command is not allowed from script")
     words = [name, *arguments]
