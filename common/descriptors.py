@@ -29,7 +29,7 @@ DESCRIPTORS_FALLBACK = 10_240
 
 
 @dataclass(frozen=True, slots=True)
-class Shares:
+class ConnectionQuotas:
     """Connection quotas. Together with `OWN_DESCRIPTORS`, they fit in the limit of open files."""
 
     #: Connections per client port.
@@ -59,7 +59,7 @@ def raise_limit() -> int:
     return DESCRIPTORS_MAX if soft == resource.RLIM_INFINITY else soft
 
 
-def share(limit: int, clients_wanted: int, ports: int = 1) -> Shares:
+def divide_limit(limit: int, clients_wanted: int, ports: int = 1) -> ConnectionQuotas:
     """Divides `limit` descriptors for a node with `ports` client ports. Clients get at least one connection."""
     peers = min(PEER_CONNECTIONS_MAX, limit // 8)
     spare = min(SPARE_CONNECTIONS, max(1, limit // 16))
@@ -67,4 +67,4 @@ def share(limit: int, clients_wanted: int, ports: int = 1) -> Shares:
     backlog = min(BACKLOG_MAX, max(1, limit // 4))
     left = limit - OWN_DESCRIPTORS - peers - spare - relays - ports * backlog
     clients = max(1, min(clients_wanted, left // ports))
-    return Shares(clients=clients, spare=spare, peers=peers, relays=relays, backlog=backlog)
+    return ConnectionQuotas(clients=clients, spare=spare, peers=peers, relays=relays, backlog=backlog)

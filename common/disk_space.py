@@ -43,7 +43,7 @@ def look(directories: Sequence[Path]) -> DiskSpace:
 async def watch_disk(
     directories: Sequence[Path],
     *,
-    tell: Callable[[DiskSpace | None], None],
+    report: Callable[[DiskSpace | None], None],
     on_missing: Callable[[OSError], None],
     interval_seconds: float = CHECK_SECONDS,
     look: Callable[[Sequence[Path]], DiskSpace] = look,
@@ -58,12 +58,12 @@ async def watch_disk(
     """
     while True:
         try:
-            tell(await _on_thread(lambda: look(directories), threads))
+            report(await _on_thread(lambda: look(directories), threads))
         except FileNotFoundError as error:
-            tell(None)
+            report(None)
             on_missing(error)
         except OSError:
-            tell(None)
+            report(None)
         await asyncio.sleep(interval_seconds)
 
 

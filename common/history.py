@@ -43,7 +43,7 @@ class History:
         self._measures.append((names, measure))
         self._columns.update((name, deque(maxlen=SAMPLES_MAX)) for name in names)
 
-    def look(self, now_ms: int) -> None:
+    def take_sample(self, now_ms: int) -> None:
         """Takes a sample at about the end of the current interval. Records a gap if several intervals have passed."""
         passed = round((now_ms - self.ended_ms) / _INTERVAL_MS)
         if passed < 1:

@@ -30,7 +30,7 @@ from mufakat_server.common.parse_errors import describe_http_error
 from mufakat_server.common.web import error_response
 
 #: Interval between checks of all connections. It is reduced if the body timeout is short.
-LOOK_SECONDS = 1.0
+CHECK_SECONDS = 1.0
 #: Connections to check per iteration of the event loop.
 CONNECTIONS_PER_ITERATION = 500
 #: Maximum length of a header value that is quoted in an error response.
@@ -118,11 +118,11 @@ class Listener(web.Server):
         self._by_address: dict[str, int] = {}
         #: Connections above the limits, oldest first.
         self._spare: dict[HttpConnection, None] = {}
-        self._check_seconds = min(LOOK_SECONDS, limits.body_timeout_s / 4)
+        self._check_seconds = min(CHECK_SECONDS, limits.body_timeout_s / 4)
         #: Loop time of the last check, and the total time that the listener has run, without stalls.
         self._checked_at = self._loop.time()
         self._watched_s = 0.0
-        self._timer: asyncio.Handle = self._loop.call_later(self._check_seconds, self._look_at_all)
+        self._timer: asyncio.Handle = self._loop.call_later(self._check_seconds, self._check_all)
 
     @property
     def connection_count(self) -> int:
@@ -204,7 +204,7 @@ class Listener(web.Server):
             connection.stop_reading()
         await super().shutdown(timeout)
 
-    def _look_at_all(self) -> None:
+    def _check_all(self) -> None:
         now = self._loop.time()
         # Do not count a stall of this node against its clients.
         self._watched_s += min(now - self._checked_at, 2 * self._check_seconds)
@@ -218,7 +218,7 @@ class Listener(web.Server):
         if len(some) == CONNECTIONS_PER_ITERATION:
             self._timer = self._loop.call_soon(self._check_batch, rest)
         else:
-            self._timer = self._loop.call_later(self._check_seconds, self._look_at_all)
+            self._timer = self._loop.call_later(self._check_seconds, self._check_all)
 
 
 class HttpConnection(DirectHandler):
@@ -266,7 +266,7 @@ class HttpConnection(DirectHandler):
         self.leave_to_aiohttp()
         limits = self._listener.limits
         transfer = self._current_transfer()
-        self._progress, is_too_slow = follow(self._progress, transfer, now, limits)
+        self._progress, is_too_slow = check_rate(self._progress, transfer, now, limits)
         if transfer is None or not is_too_slow:
             return
         subject, _ = transfer
@@ -280,7 +280,7 @@ class HttpConnection(DirectHandler):
 
     def stop_reading(self) -> None:
         """Fails a request with an incomplete body, because aiohttp discards all input during shutdown."""
-        detail = "This node is shutting down; not done, send it again or to another node."
+        detail = "This node is shutting down, so the request was not executed. Retry on another node."
         error = ApiError(503, "stopping", detail, headers=_CLOSE)
         request = self._current_request
         if request is not None and not request.content.is_eof() and request.content.exception() is None:
@@ -358,7 +358,7 @@ class HttpConnection(DirectHandler):
             log.error("connection failed", repr(type(error)), problem=str(args[0] if args else ""), exc_info=error)
 
 
-def follow(
+def check_rate(
     checkpoint: Progress | None, transfer: tuple[object, int] | None, now: float, limits: Limits
 ) -> tuple[Progress | None, bool]:
     """Checks the rate of a transfer. Returns the checkpoint for the next call, and whether the client is too slow.

@@ -5,12 +5,12 @@ from collections import deque
 
 #: Larger request bodies wait for a budget that limits the bytes decoded per loop iteration. Otherwise a burst of
 #: large bodies would delay the node's heartbeats, and the node would lose leadership.
-SHORT_BODY_BYTES_MAX, BODY_BYTES_PER_TURN = 4 << 10, 128 << 10
+SHORT_BODY_BYTES_MAX, BODY_BUDGET_BYTES = 4 << 10, 128 << 10
 #: Maximum number of tasks to wake per loop iteration.
-WOKEN_PER_TURN_MAX = 64
+WAKEUP_BUDGET = 64
 
 
-class Turns:
+class LoopBudget:
     """Admits work in FIFO order, up to a total of about `size_max` per iteration of the event loop."""
 
     def __init__(self, size_max: int) -> None:

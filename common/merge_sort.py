@@ -14,7 +14,7 @@ Item = TypeVar("Item")
 RUN_MAX = 8192
 
 
-def in_order(items: Sequence[Item], *, key: Callable[[Item], Any]) -> Iterator[Item]:
+def sorted_in_runs(items: Sequence[Item], *, key: Callable[[Item], Any]) -> Iterator[Item]:
     """Returns an iterator over the items, sorted by `key`."""
     runs = [sorted(items[start : start + RUN_MAX], key=key) for start in range(0, len(items), RUN_MAX)]
     return heapq.merge(*runs, key=key)

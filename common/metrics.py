@@ -17,9 +17,9 @@ from mufakat_server.common.metric_families import CounterFamily, Family, GaugeFa
 RPC_OPERATIONS = ("request_vote", "append_entries", "install_snapshot")
 
 #: A sample: the metric, the label values and the number.
-Found = tuple[GaugeFamily | CounterFamily, tuple[str, ...], float]
+Sample = tuple[GaugeFamily | CounterFamily, tuple[str, ...], float]
 #: A scrape callback. It receives the names of the queues that the scrape requested.
-Read = Callable[[Collection[str]], Iterable[Found]]
+Read = Callable[[Collection[str]], Iterable[Sample]]
 
 
 @dataclass(slots=True)

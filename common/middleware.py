@@ -104,10 +104,10 @@ def _error_response(request: web.Request, error: Exception, translate: Translate
         raise ConnectionResetError("the response was cut short") from error
     if known is None and isinstance(error, web.RequestPayloadError):
         known = bad_request("The body ended early or does not match its headers; send it again.")
-    return error_response(known or unforeseen(error, _template(request)))
+    return error_response(known or unexpected_error(error, _template(request)))
 
 
-def unforeseen(error: Exception, route: str) -> ApiError:
+def unexpected_error(error: Exception, route: str) -> ApiError:
     """Logs an unexpected exception and returns the 500 error for the client."""
     log.error("request failed", f"{route} {type(error).__name__}", route=route, exc_info=error)
     return internal_error()

@@ -76,7 +76,7 @@ def is_exclusive(mode: Mode) -> bool:
     return mode in _EXCLUSIVE_MODES
 
 
-def are_one(kind: type[Struct], word: str) -> bool:
+def has_alias(kind: type[Struct], word: str) -> bool:
     """Returns whether the struct has both the field `word` and its alias."""
     fields = kind.__struct_fields__
     return word in ALIASES and word in fields and ALIASES[word] in fields

@@ -65,7 +65,7 @@ _HTTP_ERRORS = (
 )
 
 
-def refusal_of(
+def describe_decode_error(
     error: Exception, kind: type[msgspec.Struct], *, noun: str = "field", whole: str = "body", text: bytes = b""
 ) -> str:
     """Returns the message for an error that msgspec raised while decoding the struct `kind`.

@@ -19,8 +19,8 @@ from multidict import istr
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.json import LEVELS_MAX, check_levels, encode
-from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX, Turns
-from mufakat_server.common.parse_errors import refusal_of
+from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX, LoopBudget
+from mufakat_server.common.parse_errors import describe_decode_error
 
 QUERY_PARAMETERS_MAX = 32
 
@@ -62,7 +62,7 @@ def encoded_response(body: bytes) -> web.Response:
     return web.Response(body=body + JSON_END, headers=_JSON_HEADERS)
 
 
-async def read_body(request: web.Request, kind: type[Body], budget: Turns) -> Body:
+async def read_body(request: web.Request, kind: type[Body], budget: LoopBudget) -> Body:
     """Reads the JSON body and decodes it as the struct `kind`. A large body first waits for `budget`.
 
     An empty body counts as `{}`, and a byte order mark is ignored. `msgspec.Raw` fields are valid JSON and UTF-8.
@@ -108,7 +108,7 @@ def decode_body(body: bytes, kind: type[Body]) -> Body:
         read: Body = _decoder(kind).decode(body)
         return read
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise bad_request(refusal_of(error, kind, text=body)) from error
+        raise bad_request(describe_decode_error(error, kind, text=body)) from error
 
 
 def read_query(request: web.Request, kind: type[Body]) -> Body:
@@ -134,7 +134,7 @@ def query_as(kind: type[Body], query: str) -> Body:
     try:
         result = msgspec.convert(values, kind, strict=False)
     except msgspec.ValidationError as error:
-        raise bad_request(refusal_of(error, kind, noun="parameter", whole="query")) from error
+        raise bad_request(describe_decode_error(error, kind, noun="parameter", whole="query")) from error
     for name in kind.__struct_fields__ if values else ():
         value = getattr(result, name)
         if type(value) is float and not isfinite(value):
@@ -187,7 +187,7 @@ def _empty(kind: type[Body]) -> Body:
         read: Body = _decoder(kind).decode(b"{}")
         return read
     except msgspec.ValidationError as error:
-        raise bad_request(f"The body is empty; send a JSON object. {refusal_of(error, kind)}") from error
+        raise bad_request(f"The body is empty; send a JSON object. {describe_decode_error(error, kind)}") from error
 
 
 def _check_content_type(content_type: str | None) -> None:

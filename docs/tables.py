@@ -30,10 +30,10 @@ from msgspec.inspect import (
 )
 
 from mufakat_server.common.config import SETTINGS
-from mufakat_server.common.names import are_one
+from mufakat_server.common.names import has_alias
 from mufakat_server.services.api.answers import NotDone, NotKept
 from mufakat_server.services.api.errors import READ, REFUSALS
-from mufakat_server.services.api.operation import GET, Kind, Operation, Text, usual_right
+from mufakat_server.services.api.operation import GET, Kind, Operation, Text, default_role
 from mufakat_server.services.cache.replicated.directory import STATES, TRANSITIONS
 from mufakat_server.services.cache.replicated.directory import Event as OfLine
 from mufakat_server.services.http.openapi.schemas import aliases_in, is_ignored, may_be_left_out
@@ -99,7 +99,7 @@ def _route(operation: Operation) -> str:
 
 
 def _what(operation: Operation) -> str:
-    if operation.right == usual_right(operation.at.method):
+    if operation.right == default_role(operation.at.method):
         return operation.sentence
     return f"{operation.sentence} " + ("No token." if operation.right == "public" else f"Role `{operation.right}`.")
 
@@ -112,7 +112,7 @@ def _request(kind: type[Struct]) -> Iterator[str]:
         name = field.encode_name
         if name in hidden or is_ignored(kind, field):
             continue
-        if field.required or (are_one(kind, name) and not may_be_left_out(field)):
+        if field.required or (has_alias(kind, name) and not may_be_left_out(field)):
             yield name
         else:
             yield f"{name}={field.default}" if _is_telling(field.default) else f"{name}?"

@@ -20,10 +20,10 @@ from mufakat_server.common.randomness import SYSTEM_RANDOM
 from mufakat_server.raft.applier import Applier
 from mufakat_server.raft.core.errors import ProposalRefused
 from mufakat_server.raft.core.messages import ReadIndex
-from mufakat_server.raft.core.progress import LISTENS_MS
+from mufakat_server.raft.core.progress import NOTIFY_MS
 from mufakat_server.raft.core.raft import RaftCore
-from mufakat_server.raft.core.ready import NOTHING, Persist, Ready
-from mufakat_server.raft.core.types import NOBODY, Entry, Index, NodeId, Role, SnapshotMeta
+from mufakat_server.raft.core.ready import EMPTY_READY, Persist, Ready
+from mufakat_server.raft.core.types import NO_NODE, Entry, Index, NodeId, Role, SnapshotMeta
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.peer_messages import Forward, ForwardReply, PeerMessage
 from mufakat_server.raft.proposals import Proposals
@@ -125,7 +125,7 @@ class Driver(ABC):
         if self.withheld is not None:
             self._apply_committed(self.withheld)
         ready = core.take_ready()
-        if ready is not NOTHING or self._to_apply or self.reads.count:
+        if ready is not EMPTY_READY or self._to_apply or self.reads.count:
             self._carry_out(ready)
         if self.proposals.withheld:
             self.proposals.settle_released()
@@ -150,14 +150,14 @@ class Driver(ABC):
         """Pauses applying until `on_restored` reports that the empty state machine was loaded from this snapshot."""
         self._awaiting_snapshot = snapshot
         self.applier.restored(SnapshotMeta())
-        self.core.gives_way = True
+        self.core.defers_election = True
 
     def on_restored(self, snapshot: SnapshotMeta) -> None:
         """Resumes applying entries after the state machine was restored from this snapshot."""
         if self._awaiting_snapshot == snapshot:
             # Otherwise a newer snapshot has arrived in the meantime, and applying stays paused.
             self._awaiting_snapshot = None
-            self.core.gives_way = False
+            self.core.defers_election = False
         self.applier.restored(snapshot)
         self.applier.announce(RESTORED_TOPIC, snapshot)
         self.core.applied(snapshot.index)
@@ -191,13 +191,13 @@ class Driver(ABC):
         entries arrive steadily, they carry the commit index, so the request is only renewed before it expires."""
         was_quiet = now_ms - self._grown_ms >= self.core.config.commit_notice_ms
         self._last_index, self._grown_ms = self.core.log.last_index, now_ms
-        is_forgotten = now_ms - self._commit_wanted_ms >= LISTENS_MS // 2
+        is_forgotten = now_ms - self._commit_wanted_ms >= NOTIFY_MS // 2
         if (was_quiet or is_forgotten) and self.core.state.role is Role.FOLLOWER and self.count_waiting():
             self._commit_wanted_ms = now_ms
             self.proposals.want_commit()
 
     def _on_leader_changed(self, before: NodeId) -> None:
-        if before != NOBODY:
+        if before != NO_NODE:
             self.proposals.on_leader_lost(before)
         self.reads.ask_again()
 
@@ -237,11 +237,11 @@ class Driver(ABC):
         """Applies committed entries up to the turn's work limit. Returns True if any entry was applied."""
         if self._awaiting_snapshot is not None:
             return False
-        if self.is_loading and self.core.state.leader == NOBODY:
+        if self.is_loading and self.core.state.leader == NO_NODE:
             # Let the election finish first. Without a leader, no client can be served anyway.
             return False
         applied_before = self.applier.applied_index
-        answers = self.applier.apply(self._to_apply, self.turn_work_max, asked=self.proposals.placed.by_index)
+        answers = self.applier.apply(self._to_apply, self.turn_work_max, asked=self.proposals.appended.by_index)
         if (answers and self.proposals.on_applied(answers)) or self._to_apply:
             self.wake()
         if self.applier.applied_index == applied_before:
@@ -261,7 +261,7 @@ class Driver(ABC):
         due_ms = self.core.time_entry_due_ms(due_ms)
         if self.core.cluster_time_ms(now_ms) < due_ms:
             return
-        if self.core.is_time_under_way(due_ms, self.applier.applied_index):
+        if self.core.is_time_proposed(due_ms, self.applier.applied_index):
             return
         try:
             self.core.propose_advance(now_ms)

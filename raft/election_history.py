@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from mufakat_server.raft.core.raft import RaftCore
-from mufakat_server.raft.core.types import NOBODY, NodeId, Role, Term
+from mufakat_server.raft.core.types import NO_NODE, NodeId, Role, Term
 
 #: Number of elections that are kept.
 ELECTIONS_MAX = 50
@@ -50,8 +50,8 @@ class ElectionRecord:
     """One election. Times are in milliseconds, on this node's clock."""
 
     began_ms: int
-    #: `NOBODY` if this replica knew no leader before the election.
-    previous_leader: NodeId = NOBODY
+    #: `NO_NODE` if this replica knew no leader before the election.
+    previous_leader: NodeId = NO_NODE
     #: Time since the last contact with the previous leader. None if this replica was that leader, if leadership was
     #: transferred, or if the new leader was already known when the loss was observed.
     silence_ms: int | None = None
@@ -64,9 +64,9 @@ class ElectionRecord:
 
     @property
     def leader(self) -> NodeId:
-        """The new leader, or `NOBODY` while the election is undecided."""
+        """The new leader, or `NO_NODE` while the election is undecided."""
         last = self.steps[-1]
-        return last.node if last.name in ("elected", "leader_heard", "committed") else NOBODY
+        return last.node if last.name in ("elected", "leader_heard", "committed") else NO_NODE
 
     @property
     def over(self) -> bool:
@@ -84,7 +84,7 @@ class _Sample(NamedTuple):
 
     term: Term
     vote: NodeId
-    #: `NOBODY` if no leader is known, or if the connection from the leader broke.
+    #: `NO_NODE` if no leader is known, or if the connection from the leader broke.
     leader: NodeId
     #: The sequence number of the last round of vote or pre-vote requests.
     round: int
@@ -100,8 +100,8 @@ class ElectionRecords:
         #: The election in progress.
         self._open: ElectionRecord | None = None
         #: The most recently lost leader and its term.
-        self._lost: tuple[NodeId, Term] = (NOBODY, 0)
-        self._seen = _Sample(core.state.term, core.state.vote, core.state.leader, 0, NOBODY)
+        self._lost: tuple[NodeId, Term] = (NO_NODE, 0)
+        self._seen = _Sample(core.state.term, core.state.vote, core.state.leader, 0, NO_NODE)
 
     def records(self) -> list[ElectionRecord]:
         """Returns the elections, oldest first. The last election may still be in progress."""
@@ -114,7 +114,7 @@ class ElectionRecords:
         # `leader_lost` is still set on a node that lost its leader and then won the election.
         is_lost = election.leader_lost and state.role is not Role.LEADER
         # Hot path: build a plain tuple, and convert it to a `_Sample` only if it has changed.
-        leader = NOBODY if is_lost else state.leader
+        leader = NO_NODE if is_lost else state.leader
         sample = (state.term, state.vote, leader, election.round_sequence, self._transfer.to)
         if sample != self._seen:
             before, self._seen = self._seen, _Sample(*sample)
@@ -125,14 +125,14 @@ class ElectionRecords:
     def _compare(self, before: _Sample, now: _Sample, now_ms: int) -> None:
         """Records the differences between two samples as steps, in causal order."""
         leader_changed = (now.leader, now.term) != (before.leader, before.term)
-        has_voted = now.vote != NOBODY and (now.vote, now.term) != (before.vote, before.term)
-        if before.leader != NOBODY and leader_changed:
+        has_voted = now.vote != NO_NODE and (now.vote, now.term) != (before.vote, before.term)
+        if before.leader != NO_NODE and leader_changed:
             self._on_lost(before, now, now_ms, has_voted=has_voted)
         if now.round != before.round and self._state.role is Role.PRE_CANDIDATE:
             self._open_record(now_ms).add(Step("pre_vote", now_ms, now.term, self._core.id))
         if has_voted:
             self._open_record(now_ms).add(Step("vote", now_ms, now.term, now.vote))
-        if now.leader != NOBODY and leader_changed and self._open is not None:
+        if now.leader != NO_NODE and leader_changed and self._open is not None:
             # If no election is in progress, this replica has just started and has found an existing leader.
             self._on_leader(self._open, now, now_ms)
 
@@ -145,10 +145,10 @@ class ElectionRecords:
     def _on_lost(self, before: _Sample, now: _Sample, now_ms: int, *, has_voted: bool) -> None:
         led_itself = before.leader == self._core.id
         # Contact with the new leader overwrites the time of the last contact with the old leader.
-        is_known = not led_itself and now.leader in (NOBODY, self._core.id)
+        is_known = not led_itself and now.leader in (NO_NODE, self._core.id)
         silence_ms = now_ms - self._election.leader_contact_ms if is_known else None
         if led_itself:
-            is_transfer = before.successor != NOBODY
+            is_transfer = before.successor != NO_NODE
         else:
             # A follower with a live leader grants a vote only during a leadership transfer (thesis 3.10 and 4.2.3).
             timeout_ms = self._core.config.election_timeout_min_ms
@@ -169,7 +169,7 @@ class ElectionRecords:
 
     def _maybe_finish(self, record: ElectionRecord, now_ms: int) -> None:
         log, now = self._core.log, self._seen
-        if now.leader != NOBODY and log.term_at(log.commit_index) == now.term:
+        if now.leader != NO_NODE and log.term_at(log.commit_index) == now.term:
             record.add(Step("committed", now_ms, now.term, now.leader))
             self._finished.append(record)
             self._open = None

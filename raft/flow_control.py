@@ -25,24 +25,24 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, TypeVar
 
-from mufakat_server.common.loop_budget import WOKEN_PER_TURN_MAX
+from mufakat_server.common.loop_budget import WAKEUP_BUDGET
 from mufakat_server.raft.errors import NoLeader, NoQuorum, NotDone, Overloaded
 
 #: A client's quota: the maximum number of commands that it has in flight in one group.
-ALONE_MAX = 512
+QUOTA = 512
 #: The lower quota while another, light client is active. A client that reaches this number counts as heavy.
-BESIDE_MAX = 16
+CONTENDED_QUOTA = 16
 #: A client counts as heavy, or as an active light client, for this long after its last such activity.
-BESIDE_SECONDS = 1.0
+ACTIVITY_SECONDS = 1.0
 #: A command of more bytes than this counts as large.
 SMALL_BYTES_MAX = 64 << 10
 #: Maximum bytes of large commands that a node has in flight in one group. A command above this size runs alone.
 LARGE_BYTES_MAX = 1 << 20
 #: A command that waits longer than this is rejected, because its client will time out soon.
-TURN_SECONDS_MAX = 2.5
+WAIT_SECONDS_MAX = 2.5
 #: Maximum number of a client's overdue commands that are rejected each time one of its commands finishes. Rejecting
 #: thousands at once would block the event loop.
-REFUSED_MAX = 4
+REJECTED_MAX = 4
 
 Result = TypeVar("Result")
 Propose = Callable[[], Coroutine[Any, Any, Result]]
@@ -86,14 +86,14 @@ class WaitList:
         self._admitted += 1
         admitted.set_result(None)
 
-    def refuse_waiting(self, why: NotDone) -> None:
+    def reject_waiting(self, why: NotDone) -> None:
         """Rejects all waiting commands after one command found no leader, so that they do not time out one by one."""
         if self._rejection is None and self._waiting:
             self._rejection = why
             self._reject_some(why)
 
     def _reject_some(self, why: NotDone) -> None:
-        for _ in range(WOKEN_PER_TURN_MAX):
+        for _ in range(WAKEUP_BUDGET):
             if not self._waiting:
                 self._rejection = None
                 return
@@ -114,7 +114,7 @@ class LargeCommands(WaitList):
         self._in_flight_bytes = 0
         self._waiting_bytes = 0
 
-    def in_turn(self, size: int, propose: Propose[Result]) -> Coroutine[Any, Any, Result]:
+    def submit(self, size: int, propose: Propose[Result]) -> Coroutine[Any, Any, Result]:
         """Calls `propose` as soon as `size` bytes fit into the limit. Returns a coroutine that yields the result.
 
         Raises:
@@ -142,7 +142,7 @@ class LargeCommands(WaitList):
     def _on_done(self, size: int, command: asyncio.Task[Result]) -> None:
         error = None if command.cancelled() else command.exception()
         if isinstance(error, NoLeader | NoQuorum):
-            self.refuse_waiting(error)
+            self.reject_waiting(error)
         self._leave(size)
 
     async def _wait_for_capacity(self, size: int) -> None:
@@ -150,7 +150,7 @@ class LargeCommands(WaitList):
             raise Overloaded("this node has too many pending requests")
         self._waiting_bytes += size
         try:
-            async with asyncio.timeout(TURN_SECONDS_MAX):
+            async with asyncio.timeout(WAIT_SECONDS_MAX):
                 await self._wait(size, partial(self._leave, size))
         except TimeoutError:
             raise Overloaded("too many large requests are waiting; retry later") from None
@@ -173,7 +173,7 @@ class LargeCommands(WaitList):
         return not self._in_flight_bytes or self._in_flight_bytes + size <= LARGE_BYTES_MAX
 
 
-class Asker:
+class ClientActivity:
     """Tracks whether one client is heavy, which means that it has many commands in flight in any group."""
 
     __slots__ = ("_groups", "_heavy_s")
@@ -182,7 +182,7 @@ class Asker:
         #: Number of groups in which the client is heavy now.
         self._groups = 0
         #: The time at which the client was last heavy.
-        self._heavy_s = -BESIDE_SECONDS
+        self._heavy_s = -ACTIVITY_SECONDS
 
     def on_heavy(self) -> None:
         self._groups += 1
@@ -192,10 +192,10 @@ class Asker:
         self._heavy_s = asyncio.get_running_loop().time()
 
     def is_heavy(self) -> bool:
-        return self._groups > 0 or asyncio.get_running_loop().time() - self._heavy_s < BESIDE_SECONDS
+        return self._groups > 0 or asyncio.get_running_loop().time() - self._heavy_s < ACTIVITY_SECONDS
 
 
-class Sharing:
+class NodeQuotas:
     """Holds the state that all client quotas of a node share.
 
     Remembers when the last two light clients were active, and limits the commands that wait because of a quota.
@@ -212,7 +212,7 @@ class Sharing:
         self._bytes_max = bytes_max
         self._count = self._bytes = 0
         self._client: object = None
-        self._last_s = self._before_s = -BESIDE_SECONDS
+        self._last_s = self._before_s = -ACTIVITY_SECONDS
 
     def on_command(self, client: object) -> None:
         """Records a command of a light client."""
@@ -223,7 +223,7 @@ class Sharing:
     def has_other_light_client(self, client: object) -> bool:
         """Returns True if a light client other than `client` was active recently."""
         last_s = self._before_s if client is self._client else self._last_s
-        return asyncio.get_running_loop().time() - last_s < BESIDE_SECONDS
+        return asyncio.get_running_loop().time() - last_s < ACTIVITY_SECONDS
 
     def add_waiting(self, size: int) -> None:
         """Counts a waiting command. Raises Overloaded if a limit is reached."""
@@ -237,27 +237,27 @@ class Sharing:
         self._bytes -= size
 
 
-class Share(WaitList):
+class ClientQuota(WaitList):
     """Limits the commands that one client has in flight in one group. A caller that got a slot from
-    `may_begin` or `wait_turn` must call `leave` when the command finishes."""
+    `try_take_slot` or `wait_for_slot` must call `leave` when the command finishes."""
 
     __slots__ = ("_client", "_count", "_quotas")
 
-    def __init__(self, quotas: Sharing, client: Asker) -> None:
+    def __init__(self, quotas: NodeQuotas, client: ClientActivity) -> None:
         super().__init__()
         self._quotas = quotas
         self._client = client
         #: Number of commands in flight.
         self._count = 0
 
-    def may_begin(self) -> bool:
+    def try_take_slot(self) -> bool:
         """Takes a slot and returns True if the command can be proposed now. Otherwise the caller must wait."""
         if self.has_waiting or self._count >= self._limit():
             return False
         self._begin()
         return True
 
-    async def wait_turn(self, size: int) -> None:
+    async def wait_for_slot(self, size: int) -> None:
         """Waits for a slot. Raises NotDone after a timeout, without a leader, or if too many commands wait."""
         self._quotas.add_waiting(size)
         try:
@@ -267,7 +267,7 @@ class Share(WaitList):
 
     def leave(self) -> None:
         """Frees a slot and admits waiting commands. Several are admitted if the quota has grown in the meantime."""
-        if self._count == BESIDE_MAX:
+        if self._count == CONTENDED_QUOTA:
             self._client.on_light()
         self._count -= 1
         # Classify the client when a command finishes. At its start, a command may be the first of a large burst.
@@ -277,12 +277,12 @@ class Share(WaitList):
             self._admit_next(self._waiting)
 
     def _admit_next(self, waiting: deque[tuple[asyncio.Future[None], int, float]]) -> None:
-        late_s, rejected = asyncio.get_running_loop().time() - TURN_SECONDS_MAX, 0
+        late_s, rejected = asyncio.get_running_loop().time() - WAIT_SECONDS_MAX, 0
         while waiting and self._count < self._limit():
             admitted, _, since_s = waiting.popleft()
             if admitted.done():
                 continue
-            if since_s < late_s and rejected < REFUSED_MAX:
+            if since_s < late_s and rejected < REJECTED_MAX:
                 rejected += 1
                 admitted.set_exception(Overloaded("this client has too many pending requests; slow down"))
                 continue
@@ -291,8 +291,8 @@ class Share(WaitList):
 
     def _begin(self) -> None:
         self._count += 1
-        if self._count == BESIDE_MAX:
+        if self._count == CONTENDED_QUOTA:
             self._client.on_heavy()
 
     def _limit(self) -> int:
-        return BESIDE_MAX if self._quotas.has_other_light_client(self._client) else ALONE_MAX
+        return CONTENDED_QUOTA if self._quotas.has_other_light_client(self._client) else QUOTA

@@ -43,7 +43,7 @@ from mufakat_server.common.randomness import SYSTEM_RANDOM
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
 from mufakat_server.raft.core.quorum import quorum_size
 from mufakat_server.raft.core.raft import RaftCore
-from mufakat_server.raft.core.types import NOBODY, Configuration, HardState, Index, NodeId, Role, Term
+from mufakat_server.raft.core.types import NO_NODE, Configuration, HardState, Index, NodeId, Role, Term
 from mufakat_server.raft.group_identity import ANY_LIFE, described_life, given_life, is_life, may_be_the_same
 from mufakat_server.raft.membership import ADD, BIND
 from mufakat_server.raft.peer_messages import MemberChange
@@ -88,7 +88,7 @@ class JoinReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     verdict: str
     #: The term of the replying node. An admitted node starts in this term, with its vote set to `leader`.
     term: Term = 0
-    leader: NodeId = NOBODY
+    leader: NodeId = NO_NODE
     #: The leader's address, if the replying node knows it.
     address: str = ""
     reason: str = ""
@@ -204,7 +204,7 @@ class Joining:
             empty, so that a removed node cannot return by restarting.
         ask: sends a join request to another node.
         knows_lives: returns True if a peer is connected and its release supports group identities.
-        keep_life: saves the group identity durably next to the log. Runs in a thread and may raise OSError.
+        save_life: saves the group identity durably next to the log. Runs in a thread and may raise OSError.
         begin_version0: prepares this empty replica for a log that began with version 0. May raise OSError.
         wall_us, random: the clock and the random number generator for a new group identity.
     """
@@ -220,14 +220,14 @@ class Joining:
         ask: Ask,
         joins_itself: bool = False,
         knows_lives: Callable[[NodeId], bool] = lambda peer: True,
-        keep_life: Callable[[str], None] = lambda life: None,
+        save_life: Callable[[str], None] = lambda life: None,
         begin_version0: Callable[[], Awaitable[None]] | None = None,
         wall_us: Callable[[], int] = wall_us,
         random: Random = SYSTEM_RANDOM,
     ) -> None:
         self._node = node
         self._knows_lives = knows_lives
-        self._keep_life = keep_life
+        self._keep_life = save_life
         self._kept_life = ""
         self._begin_version0 = begin_version0
         self._wall_us = wall_us
@@ -238,7 +238,7 @@ class Joining:
         self._may_found = not joins and node.id in founders
         self._ask = ask
         #: The leader's id and address, as reported by peers.
-        self._hint: tuple[NodeId, str] = (NOBODY, "")
+        self._hint: tuple[NodeId, str] = (NO_NODE, "")
         self._leader_seen_s = 0.0
 
     async def run(self) -> None:
@@ -304,7 +304,7 @@ class Joining:
 
     def _admit(self, term: Term, vote: NodeId, why: str) -> None:
         logger.info("joined the group", group=self._node.group, why=why, term=term)
-        self._node.hindrance = ""
+        self._node.not_ready_reason = ""
         self._node.admit(term, vote)
 
     # After admission
@@ -314,12 +314,12 @@ class Joining:
         node, request, loop = self._node, self._request, asyncio.get_running_loop()
         configuration, leader = node.core.configuration, node.core.state.leader
         now_s = loop.time()
-        if leader != NOBODY:
+        if leader != NO_NODE:
             self._leader_seen_s = now_s
             is_bound = configuration.incarnation_of(node.id) == request.incarnation
             given = self._life_to_give(configuration) if leader == node.id else ""
             if is_bound and configuration.address_of(node.id) == request.address and not given:
-                node.hindrance = ""
+                node.not_ready_reason = ""
                 await asyncio.sleep(CHECK_SECONDS)
                 return
             if leader == node.id:
@@ -331,14 +331,14 @@ class Joining:
             return
         replies = await self._ask_all(self._request)
         refusals = _reasons(replies, REFUSED)
-        if not refusals and node.core.state.leader == NOBODY:
+        if not refusals and node.core.state.leader == NO_NODE:
             # Peers with another identity or cluster id do not matter while this node has a leader.
             refusals = _reasons(replies, OTHER_LIFE, OTHER_CLUSTER)
         if refusals:
             self._set_not_ready(refusals[0])
         elif replies:
-            node.hindrance = ""
-        await asyncio.sleep(CHECK_SECONDS if refusals or leader == NOBODY else ASK_SECONDS)
+            node.not_ready_reason = ""
+        await asyncio.sleep(CHECK_SECONDS if refusals or leader == NO_NODE else ASK_SECONDS)
 
     def _life_to_give(self, configuration: Configuration) -> str:
         """Returns the identity to assign to the group, or "" if it is set already or a member cannot read it."""
@@ -379,6 +379,6 @@ class Joining:
         return replies
 
     def _set_not_ready(self, reason: str) -> None:
-        if reason != self._node.hindrance:
-            self._node.hindrance = reason
+        if reason != self._node.not_ready_reason:
+            self._node.not_ready_reason = reason
             logger.warning("cannot join the group", group=self._node.group, reason=reason)

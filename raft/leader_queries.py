@@ -6,7 +6,7 @@ quorum check. The only guarantee is that the node believed it was the leader whe
 
 from collections.abc import Callable
 
-from mufakat_server.raft.core.types import NOBODY, Role
+from mufakat_server.raft.core.types import NO_NODE, Role
 from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.peer_messages import Transport
 
@@ -25,7 +25,7 @@ class LeaderQueries:
         leader = self._node.core.state.leader
         if leader == self._node.id:
             return self.answer_here(question)
-        if leader == NOBODY:
+        if leader == NO_NODE:
             return b""
         try:
             return await self._transport.inquire(leader, question)

@@ -17,7 +17,7 @@ from typing import Protocol
 
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.raft import RaftCore
-from mufakat_server.raft.core.types import NOBODY, Configuration, Index, SnapshotMeta
+from mufakat_server.raft.core.types import NO_NODE, Configuration, Index, SnapshotMeta
 from mufakat_server.raft.errors import RaftError, StillLoading
 from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.snapshotter import Snapshotter
@@ -77,13 +77,13 @@ class Loading:
             node.is_loading = False
 
     @property
-    def hindrance(self) -> str:
+    def not_ready_reason(self) -> str:
         """The current loading step and its progress, or "" if the node is not restoring or replaying."""
         node = self._node
         if not node.is_loading:
             return ""
         if node.snapshotter.restoring is not None:
-            return node.snapshotter.hindrance
+            return node.snapshotter.not_ready_reason
         if node.core.log.commit_index <= node.applier.applied_index:
             # The replay is waiting for a leader to report which entries are committed.
             return ""
@@ -93,8 +93,8 @@ class Loading:
     def refusal(self) -> StillLoading | None:
         """Returns the error for a request that timed out because the node is starting, or None in other cases."""
         node = self._node
-        is_catching_up = not node.is_current and node.core.state.leader != NOBODY
-        cause = self.hindrance or (CATCHING_UP if is_catching_up else "")
+        is_catching_up = not node.is_current and node.core.state.leader != NO_NODE
+        cause = self.not_ready_reason or (CATCHING_UP if is_catching_up else "")
         if not cause:
             return None
         return StillLoading(f"this node cannot serve yet ({cause}); use another node, or try again")

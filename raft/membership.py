@@ -16,10 +16,10 @@ from typing import Protocol
 
 from mufakat_server.common.logs import get_logger
 from mufakat_server.raft.config import NodeConfig
-from mufakat_server.raft.core import answering
+from mufakat_server.raft.core import voter_liveness
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
-from mufakat_server.raft.core.membership import changed, described
-from mufakat_server.raft.core.types import NOBODY, Configuration, Index, NodeId, Role, Term
+from mufakat_server.raft.core.membership import changed, with_member_details
+from mufakat_server.raft.core.types import NO_NODE, Configuration, Index, NodeId, Role, Term
 from mufakat_server.raft.errors import MembershipRefused, NoLeader, OutcomeUnknown, RaftError
 from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.peer_messages import MemberChange, MemberChangeReply, Transport
@@ -60,12 +60,12 @@ class Membership:
         #: Set by `fail_all`. No change is possible afterwards.
         self._ended: RaftError | None = None
         #: The timeouts of the changes in progress, in order of arrival. The dict is used as an ordered set.
-        self._bounds: dict[asyncio.Timeout, None] = {}
+        self._timeouts: dict[asyncio.Timeout, None] = {}
 
     def fail_all(self, error: RaftError) -> None:
         """Ends the wait of all changes in progress. Called when the node stops running."""
         self._ended = error
-        for bound in self._bounds:
+        for bound in self._timeouts:
             # An expired timeout stays in the dict until its task resumes, and cannot be rescheduled.
             if not bound.expired():
                 bound.reschedule(self._time())
@@ -85,9 +85,9 @@ class Membership:
         asked = False
         try:
             async with asyncio.timeout(CHANGE_SECONDS_MAX) as bound:
-                self._bounds[bound] = None
+                self._timeouts[bound] = None
                 while True:
-                    before, asked = asked, asked or self._node.core.state.leader != NOBODY
+                    before, asked = asked, asked or self._node.core.state.leader != NO_NODE
                     reply = await self._send_to_leader(change)
                     if reply.outcome in ("done", "same"):
                         return reply.outcome == "done" or before
@@ -100,7 +100,7 @@ class Membership:
         except TimeoutError:
             pass
         finally:
-            self._bounds.pop(bound, None)
+            self._timeouts.pop(bound, None)
         if asked:
             raise OutcomeUnknown("no leader confirmed the change of members in time")
         raise self._ended or NoLeader("no leader is known that could change the members")
@@ -133,7 +133,7 @@ class Membership:
                 if change.action == ADD:
                     node.versions.check(change.member, known)
                 # Check before the leadership transfer, so that a rejected change has no side effects.
-                answering.check_removal(core, wanted, after_ms=asked_ms)
+                voter_liveness.check_removal(core, wanted, after_ms=asked_ms)
                 if change.action == REMOVE and change.member == node.id and not handed_over:
                     handed_over = True
                     await hand_over(node, HANDOVER_SECONDS_MAX)
@@ -156,7 +156,7 @@ class Membership:
         leader = node.core.state.leader
         if leader == node.id:
             return await self.change_here(change)
-        if leader == NOBODY:
+        if leader == NO_NODE:
             return MemberChangeReply("elsewhere")
         try:
             return await self._transport.change_members(leader, change)
@@ -188,11 +188,11 @@ def _after(
     if change.action == ADD:
         _check_address(current, change, addresses)
         grown = current if is_member else changed(current, add=change.member)
-        return described(grown, change.member, address=change.address)
+        return with_member_details(grown, change.member, address=change.address)
     assert change.action == BIND
     if not is_member:
         raise ConfigurationRefused(f"{change.member} is not a member")
-    return described(
+    return with_member_details(
         current, change.member, address=change.address, incarnation=change.incarnation, life=life
     )
 

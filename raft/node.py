@@ -51,8 +51,8 @@ from mufakat_server.raft.versions import Versions
 
 #: Announced when this node stops accepting requests. The event body is the error that new requests get.
 CLOSED_TOPIC = "raft.closed"
-#: Time limit for a stopping node to run the `before_leaving` hooks and to finish its pending commands.
-PARTING_SECONDS_MAX = 1.0
+#: Time limit for a stopping node to run the `shutdown_hooks` hooks and to finish its pending commands.
+DRAIN_SECONDS_MAX = 1.0
 #: When this many disk submissions are pending, messages that would only wait for earlier writes are dropped.
 DISK_WAITING_MAX = 1_000
 _BARRIER = Persist(hard_state=None, entries=())
@@ -116,7 +116,7 @@ class RaftNode(Driver):
         #: The group identity, which never changes once it is known. The log has priority over the file.
         self._life = self.core.log.snapshot.configuration.life or life
         #: The reason why this node was rejected or is not admitted yet; otherwise empty. Set by `raft.joining`.
-        self.hindrance = ""
+        self.not_ready_reason = ""
         #: Called with the new configuration after each change.
         self.on_configuration: Callable[[Configuration], None] = lambda configuration: None
         self._configuration = self.core.configuration
@@ -140,7 +140,7 @@ class RaftNode(Driver):
         #: The error for new requests after the node has closed; None while it accepts requests.
         self.closed: RaftError | None = None
         #: Hooks that `stop` runs after the node has closed for new requests.
-        self.before_leaving: list[Callable[[], Awaitable[None]]] = []
+        self.shutdown_hooks: list[Callable[[], Awaitable[None]]] = []
         self._is_draining = False
         #: True while writes wait for free disk space.
         self.is_disk_full = False
@@ -153,7 +153,7 @@ class RaftNode(Driver):
         self,
         command: bytes,
         *,
-        parting: bool = False,
+        is_cleanup: bool = False,
         on_undelivered: Callable[[Any], None] | None = None,
         shares: bool = False,
         skip_large_wait: bool = False,
@@ -163,7 +163,7 @@ class RaftNode(Driver):
         Commands are queued in call order, except that others may overtake a large command (`raft.flow_control`).
 
         Args:
-            parting: the command cleans up after a disconnected client, so a stopping node still accepts it.
+            is_cleanup: the command cleans up after a disconnected client, so a stopping node still accepts it.
             on_undelivered: called with the result if the awaiting task was cancelled but the command was executed.
             shares: the command may share a log entry with other commands (`raft.proposals`).
             skip_large_wait: the command does not wait for earlier large commands.
@@ -175,13 +175,13 @@ class RaftNode(Driver):
         size = len(command)
         if size > SMALL_BYTES_MAX and not skip_large_wait:
             propose_now = partial(
-                self.propose, command, parting=parting, on_undelivered=on_undelivered, skip_large_wait=True
+                self.propose, command, is_cleanup=is_cleanup, on_undelivered=on_undelivered, skip_large_wait=True
             )
-            return self._large_commands.in_turn(size, propose_now)
+            return self._large_commands.submit(size, propose_now)
         now_ms, config, future = self.now_ms(), self.config, self._loop.create_future()
         waiting_bytes = self.proposals.memory_bytes
         too_much = waiting_bytes and waiting_bytes + size > config.proposals_bytes_max
-        if self.closed is not None and not (parting and self._is_draining):
+        if self.closed is not None and not (is_cleanup and self._is_draining):
             future.set_exception(self.closed)
         elif self.is_disk_full:
             future.set_exception(StorageFailed("this node's disk is full; use another node, or free some space"))
@@ -321,7 +321,7 @@ class RaftNode(Driver):
         if self.closed is None:
             self._is_draining = True
             self._close(Stopping("this node is stopping; use another node"))
-            await self._part()
+            await self._drain()
             if handover_s and self.core.state.role is Role.LEADER:
                 await hand_over(self, handover_s)
         assert self.closed is not None
@@ -330,15 +330,15 @@ class RaftNode(Driver):
         await self.snapshotter.stop()
         await self.disk.close()
 
-    async def _part(self) -> None:
-        """Runs the `before_leaving` hooks and waits for the pending commands, within a time limit.
+    async def _drain(self) -> None:
+        """Runs the `shutdown_hooks` hooks and waits for the pending commands, within a time limit.
 
         Clients should receive their results, or a queue message could be delivered without reaching its consumer.
         The leader cleans up the rest: it cancels the waiting requests of a node that is absent.
         """
         with suppress(TimeoutError):
-            async with asyncio.timeout(PARTING_SECONDS_MAX):
-                await asyncio.gather(*(each() for each in self.before_leaving))
+            async with asyncio.timeout(DRAIN_SECONDS_MAX):
+                await asyncio.gather(*(each() for each in self.shutdown_hooks))
                 self._is_draining = False
                 await self.proposals.wait_settled()
         self._is_draining = False

@@ -27,7 +27,7 @@ from mufakat_server.common.randomness import SYSTEM_RANDOM
 from mufakat_server.raft.applier import Answer
 from mufakat_server.raft.core.errors import NotLeading, ProposalRefused, TransferInProgress
 from mufakat_server.raft.core.raft import RaftCore
-from mufakat_server.raft.core.types import NOBODY, Index, NodeId, Role, Term
+from mufakat_server.raft.core.types import NO_NODE, Index, NodeId, Role, Term
 from mufakat_server.raft.errors import OutcomeUnknown, Overloaded, RaftError
 from mufakat_server.raft.peer_messages import (
     FORWARD_BYTES_MAX,
@@ -157,7 +157,7 @@ class Proposals:
         #: Batches that were forwarded and have no log position yet: batch -> (leader, proposals).
         self._forwarded: dict[int, tuple[NodeId, list[Proposal]]] = {}
         self._last_batch = random.getrandbits(61)
-        self.placed = AppendedProposals()
+        self.appended = AppendedProposals()
         #: Applied proposals that the leader has not released yet (`raft.withheld`): index -> (proposals, result).
         self.withheld: dict[Index, tuple[list[Proposal], Any]] = {}
         #: Number of pending commands and their memory use.
@@ -181,7 +181,7 @@ class Proposals:
     def feed(self, now_ms: int) -> None:
         """Appends the proposals in `arrived` to the log, or forwards them. Does nothing if no leader is known."""
         state = self._core.state
-        if state.role is not Role.LEADER and state.leader == NOBODY:
+        if state.role is not Role.LEADER and state.leader == NO_NODE:
             return
         batch: list[Proposal] = []
         given_up: list[Proposal] = []
@@ -213,12 +213,12 @@ class Proposals:
     def want_commit(self) -> None:
         """Follower only: asks the leader to report immediately when the existing entries are committed."""
         state = self._core.state
-        if state.role is not Role.LEADER and state.leader != NOBODY:
+        if state.role is not Role.LEADER and state.leader != NO_NODE:
             self._send(Forward(self._core.id, state.leader, 0, ()))
 
     def on_forward_reply(self, message: ForwardReply, applied_index: Index) -> None:
         """Records the log position of a forwarded batch, or handles its rejection."""
-        leader, proposals = self._forwarded.get(message.batch, (NOBODY, []))
+        leader, proposals = self._forwarded.get(message.batch, (NO_NODE, []))
         if leader != message.sender:
             return
         del self._forwarded[message.batch]
@@ -228,7 +228,7 @@ class Proposals:
             # The entry was applied before the reply arrived, so its result was not kept.
             self._fail(proposals, OutcomeUnknown("the leader's reply arrived after the entry was applied"))
         else:
-            self.placed.add(message.index, message.term, proposals)
+            self.appended.add(message.index, message.term, proposals)
 
     def on_leader_lost(self, leader: NodeId) -> None:
         """Fails the batches forwarded to a lost or replaced leader, because it may or may not have appended them."""
@@ -243,7 +243,7 @@ class Proposals:
         has_lost = False
         for index, term, result in answers:
             ours = []
-            for appended_term, proposal in self.placed.by_index.pop(index, ()):
+            for appended_term, proposal in self.appended.by_index.pop(index, ()):
                 if appended_term == term:
                     ours.append(proposal)
                 else:
@@ -267,13 +267,13 @@ class Proposals:
 
     def on_snapshot_installed(self, index: Index) -> None:
         """Fails the proposals that a snapshot up to `index` covers, because their results are not known here."""
-        self._fail(self.placed.take_up_to(index), OutcomeUnknown("a snapshot replaced the request's log entry"))
+        self._fail(self.appended.take_up_to(index), OutcomeUnknown("a snapshot replaced the request's log entry"))
 
     def expire(self, now_ms: int, why_no_leader: Callable[[], RaftError]) -> bool:
         """Fails overdue proposals, a limited number in each turn because each failure wakes a task. Returns True if
         another turn is needed."""
-        if self.placed.by_deadline:
-            removed = self.placed.expire(now_ms)
+        if self.appended.by_deadline:
+            removed = self.appended.expire(now_ms)
             if removed:
                 self._leave(removed)
         late: list[Proposal] = []
@@ -296,7 +296,7 @@ class Proposals:
         for proposals, _ in self.withheld.values():
             self._fail(proposals, unknown)
         self.withheld.clear()
-        self._fail(self.placed.take_all(), unknown)
+        self._fail(self.appended.take_all(), unknown)
         for _, proposals in self._forwarded.values():
             self._fail(proposals, unknown)
         self._forwarded.clear()
@@ -309,7 +309,7 @@ class Proposals:
         except ProposalRefused as refusal:
             self._on_refused(batch, _refusal_code(refusal))
         else:
-            self.placed.add(first, self._core.state.term, batch)
+            self.appended.add(first, self._core.state.term, batch)
 
     def _forward(self, batch: list[Proposal], leader: NodeId) -> None:
         for proposals in split(batch, FORWARD_COMMANDS_MAX, FORWARD_BYTES_MAX):
@@ -358,7 +358,7 @@ class Proposals:
             self.memory_bytes -= len(proposal.command) + PROPOSAL_OVERHEAD_BYTES
         if not self.count:
             # `expire` is not called while no command is pending, so it would not clear the heap.
-            self.placed.by_deadline.clear()
+            self.appended.by_deadline.clear()
             if self._settling is not None and not self._settling.done():
                 self._settling.set_result(None)
 

@@ -17,7 +17,7 @@ from random import Random
 from mufakat_server.common.randomness import SYSTEM_RANDOM
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.ready import ReadState
-from mufakat_server.raft.core.types import NOBODY, Index
+from mufakat_server.raft.core.types import NO_NODE, Index
 from mufakat_server.raft.errors import NoLeader, RaftError
 
 #: A request without a reply is repeated after this time.
@@ -48,7 +48,7 @@ class ReadIndexClient:
 
     def ask(self, core: RaftCore, now_ms: int) -> None:
         """Sends one ReadIndex request for all new and overdue reads, if a leader is known."""
-        if not (self._new or self._is_overdue) or core.state.leader == NOBODY:
+        if not (self._new or self._is_overdue) or core.state.leader == NO_NODE:
             return
         self._context += 1
         self._is_overdue = False

@@ -158,7 +158,7 @@ class SnapshotReceiving:
         self._no_space_bytes = 0
 
     @property
-    def hindrance(self) -> str:
+    def not_ready_reason(self) -> str:
         """The reason why a snapshot from the leader is still incomplete, or "" if no snapshot is pending."""
         if self._message is None or not snapshotting.would_install(self._node.core, self._message):
             return ""

@@ -200,10 +200,10 @@ class Snapshotter:
         return await self._receiving.receive(chunk)
 
     @property
-    def hindrance(self) -> str:
+    def not_ready_reason(self) -> str:
         """The state of a snapshot that is being received or restored, or "" if there is no such snapshot."""
         if self.restoring is None:
-            return self._receiving.hindrance
+            return self._receiving.not_ready_reason
         whose = "this node's" if self.restoring is self._own else "the leader's"
         return f"{whose} snapshot is being restored: {self._restored_fraction:.0%}"
 

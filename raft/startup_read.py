@@ -8,7 +8,7 @@ import asyncio
 from sys import maxsize
 from typing import Protocol
 
-from mufakat_server.raft.core.types import NOBODY
+from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.read_index import ReadIndexClient
 from mufakat_server.raft.versions import Versions
@@ -37,7 +37,7 @@ class StartupRead:
     def advance(self, now_ms: int) -> None:
         """Starts the read, or checks whether it is done. Called after each turn until the node is current."""
         node = self._node
-        if self._read is None and node.core.state.leader != NOBODY:
+        if self._read is None and node.core.state.leader != NO_NODE:
             self._read = asyncio.get_running_loop().create_future()
             # No task awaits this future. Without the callback, asyncio logs its error when the node stops.
             self._read.add_done_callback(asyncio.Future.exception)

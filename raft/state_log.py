@@ -9,7 +9,7 @@ that time, and a message about the leader also reports the number of changes tha
 from typing import Protocol
 
 from mufakat_server.common.logs import SPARSE_SECONDS, get_logger
-from mufakat_server.raft.core.types import NOBODY, NodeId, Term
+from mufakat_server.raft.core.types import NO_NODE, NodeId, Term
 from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.status import why_no_leader
 
@@ -41,7 +41,7 @@ class StateLog:
         self.due_ms = node.now_ms()
         self._leaderless_ms_max = ELECTIONS_MAX * node.core.config.election_timeout_max_ms
         #: The last logged leader and term. None means that the last message reported a missing leader.
-        self._logged_leader: tuple[NodeId, Term] | None = (NOBODY, 0)
+        self._logged_leader: tuple[NodeId, Term] | None = (NO_NODE, 0)
         #: The core's `leader_changes` at the time of that message.
         self._logged_changes = 0
         self._leader_due_ms = node.now_ms()
@@ -55,7 +55,7 @@ class StateLog:
         """Logs the changes since the last call. Called at the end of a turn, at `due_ms` or later."""
         self.due_ms = now_ms + CHECK_INTERVAL_MS
         state = self._node.core.state
-        if state.leader == NOBODY:
+        if state.leader == NO_NODE:
             self._observe_no_leader(now_ms)
         else:
             self._leaderless_since_ms = None

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from mufakat_server.raft.core import leases
 from mufakat_server.raft.core.ready import CoreStatus
-from mufakat_server.raft.core.types import NOBODY, Index, NodeId
+from mufakat_server.raft.core.types import NO_NODE, Index, NodeId
 from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.errors import NoLeader, NoQuorum, RaftError
 from mufakat_server.raft.group_identity import is_life
@@ -32,7 +32,7 @@ class _Node(NodeView, Protocol):
     admitted: bool
     is_current: bool
     incarnation: str
-    hindrance: str
+    not_ready_reason: str
     stalls: int
     started_ms: int
 
@@ -135,14 +135,14 @@ def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
         return str(node.closed)
     if node.disk.statistics().full:
         return "the disk is full; free some space, and the node resumes automatically"
-    if node.hindrance:
-        return node.hindrance
-    if node.loading.hindrance:
-        return node.loading.hindrance
-    if core.leader == NOBODY:
+    if node.not_ready_reason:
+        return node.not_ready_reason
+    if node.loading.not_ready_reason:
+        return node.loading.not_ready_reason
+    if core.leader == NO_NODE:
         return "no leader is known"
-    if node.snapshotter.hindrance:
-        return node.snapshotter.hindrance
+    if node.snapshotter.not_ready_reason:
+        return node.snapshotter.not_ready_reason
     if node.core.log.last_term != core.term:
         return "no entry of the current term has arrived yet"
     lag = _lag(node, core)

@@ -34,7 +34,7 @@ class Versions:
         self.in_force: Callable[[], int] = lambda: FIRST_VERSION
         #: Returns the version that a connected member reports, if it runs on the data directory that the group
         #: knows. Otherwise returns None, because a disconnected member may restart with an older release.
-        self.said: Callable[[NodeId], int | None] = lambda member: None
+        self.reported: Callable[[NodeId], int | None] = lambda member: None
         #: The term and version of this node's last proposal to raise the version.
         self._proposed: tuple[Term, int] = (0, FIRST_VERSION)
 
@@ -54,7 +54,7 @@ class Versions:
 
     def _known_to_all(self) -> int:
         members = self._node.core.configuration.members
-        versions = [self.known if member == self._node.id else self.said(member) for member in members]
+        versions = [self.known if member == self._node.id else self.reported(member) for member in members]
         return min((FIRST_VERSION if version is None else version for version in versions), default=FIRST_VERSION)
 
     def raise_to(self, version: int, command: bytes) -> Index:
@@ -81,7 +81,7 @@ class Versions:
             ConfigurationRefused: the member's version is too low. The message gives the required version.
             ConfigurationBusy: the required version is not known yet.
         """
-        known = self.said(member) if known is None else known
+        known = self.reported(member) if known is None else known
         needed = self._needed()
         if known is not None and known < needed:
             raise ConfigurationRefused(
@@ -99,7 +99,7 @@ class Versions:
             needed = self._needed()
         except ConfigurationBusy:
             return frozenset(learners)
-        return frozenset(each for each in learners if (self.said(each) or FIRST_VERSION) < needed)
+        return frozenset(each for each in learners if (self.reported(each) or FIRST_VERSION) < needed)
 
     def _needed(self) -> int:
         """Leader only: returns the version that a member must support, including a pending raise. Raises

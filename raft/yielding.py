@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import AsyncIterator, Iterable
 from typing import TypeVar
 
-from mufakat_server.common.loop_budget import WOKEN_PER_TURN_MAX
+from mufakat_server.common.loop_budget import WAKEUP_BUDGET
 
 Item = TypeVar("Item")
 
@@ -25,9 +25,9 @@ async def in_slices(items: Iterable[Item]) -> AsyncIterator[Item]:
             until = loop.time() + SLICE_SECONDS
 
 
-async def in_turns(items: Iterable[Item]) -> AsyncIterator[Item]:
+async def in_batches(items: Iterable[Item]) -> AsyncIterator[Item]:
     """Yields a few items in each event loop iteration. Use it when each item wakes or cancels a task."""
     for count, item in enumerate(items, 1):
         yield item
-        if not count % WOKEN_PER_TURN_MAX:
+        if not count % WAKEUP_BUDGET:
             await asyncio.sleep(0)

@@ -20,7 +20,7 @@ from typing import Any
 from aiohttp import web
 
 from mufakat_server.common.config import Settings, SettingsError, load_settings
-from mufakat_server.common.descriptors import Shares
+from mufakat_server.common.descriptors import ConnectionQuotas
 from mufakat_server.common.listener import ListenerRunner
 from mufakat_server.common.logs import configure_logs, get_logger, reopen_log_file
 from mufakat_server.common.metrics import Metrics
@@ -32,10 +32,10 @@ from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.joining import Joining, is_empty
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.storage import DataDirectoryGone, StorageError, UnknownFormat, open_storage
-from mufakat_server.raft.storage.cluster import check_cluster, keep_cluster
-from mufakat_server.raft.storage.incarnation import keep_life, kept_life, take_incarnation
-from mufakat_server.raft.storage.recovery import garbage_at_rest
-from mufakat_server.raft.transport.duplicate_id import look_for_namesake
+from mufakat_server.raft.storage.cluster import check_cluster, save_cluster_id
+from mufakat_server.raft.storage.incarnation import load_life, save_life, take_incarnation
+from mufakat_server.raft.storage.recovery import gc_paused
+from mufakat_server.raft.transport.duplicate_id import detect_duplicate_id
 from mufakat_server.raft.transport.endpoint import PeerTls
 from mufakat_server.raft.transport.identity import Identity
 from mufakat_server.raft.transport.peers import HttpTransport, JoinClient, Peers
@@ -46,17 +46,17 @@ from mufakat_server.services.http.listeners import client_runner, connection_quo
 from mufakat_server.services.http.routes import CONTEXT
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.damaged import DAMAGE_ERRORS, DamagedGroup
-from mufakat_server.services.node.data_watch import tell_recovered, watch_data
+from mufakat_server.services.node.data_watch import log_recovery, watch_data
 from mufakat_server.services.node.encryption import encryption, watch_certificates
 from mufakat_server.services.node.environment import SYSTEM, Environment
 from mufakat_server.services.node.exit_reasons import CannotListen, advice_for, describe
-from mufakat_server.services.node.leaderless import let_waiters_go
+from mufakat_server.services.node.leaderless import watch_leaderless
 from mufakat_server.services.node.slow_entries import time_entries
 from mufakat_server.services.node.start_gate import StartGate
-from mufakat_server.services.node.versions import attach_versions, begin_version0, keep_raised, watch_versions
+from mufakat_server.services.node.versions import attach_versions, begin_version0, raise_versions, watch_versions
 from mufakat_server.services.operations import scrape
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
-from mufakat_server.services.operations.history import keep_history
+from mufakat_server.services.operations.history import record_history
 from mufakat_server.services.operations.limits import watch_limits
 from mufakat_server.services.operations.status import is_alone
 from mufakat_server.services.process_file import ProcessFile, take_process
@@ -79,7 +79,7 @@ DIRECTORY_CHECK_SECONDS = 0.5
 #: The node's background tasks. Their `failed` future completes on a fatal error.
 TASKS: web.AppKey[Tasks] = web.AppKey("tasks", Tasks)
 #: The node's connection quotas.
-SHARES: web.AppKey[Shares] = web.AppKey("quotas", Shares)
+QUOTAS: web.AppKey[ConnectionQuotas] = web.AppKey("quotas", ConnectionQuotas)
 
 OnFatal = Callable[[BaseException], None]
 #: Extra tasks that run as long as the node, by name. Each receives a callback for reporting a fatal error.
@@ -106,7 +106,7 @@ def create_app(settings: Settings | None = None, environment: Environment = SYST
     )
     quotas = connection_quotas(settings, environment.open_files_max())
     app = application(context, OPERATIONS, relays_max=quotas.relays)
-    app[SHARES] = quotas
+    app[QUOTAS] = quotas
     app.cleanup_ctx.append(_groups)
     app.cleanup_ctx.append(_redis_port)
     app.on_shutdown.append(_stop_nodes)
@@ -154,14 +154,14 @@ async def run_node(settings: Settings, *, process_lock: str = "") -> int:
 async def _run(settings: Settings, process: ProcessFile, stop: asyncio.Event) -> BaseException | None:
     """Runs `serve` with the real environment. Returns and raises like `serve`."""
     with contextlib.ExitStack() as start:
-        start.enter_context(garbage_at_rest())
+        start.enter_context(gc_paused())
 
         def on_serving() -> None:
             start.close()
             freeze_garbage()
 
-        beside: ExtraTasks = {"watch the data directory": partial(_watch_directory, process)}
-        return await serve(settings, SYSTEM, stop, beside=beside, on_serving=on_serving)
+        extra_tasks: ExtraTasks = {"watch the data directory": partial(_watch_directory, process)}
+        return await serve(settings, SYSTEM, stop, extra_tasks=extra_tasks, on_serving=on_serving)
 
 
 async def _watch_directory(process: ProcessFile, on_fatal: OnFatal) -> None:
@@ -187,7 +187,7 @@ async def serve(
     environment: Environment,
     stop: asyncio.Event,
     *,
-    beside: ExtraTasks = MappingProxyType({}),
+    extra_tasks: ExtraTasks = MappingProxyType({}),
     on_made: Callable[[NodeContext], None] = lambda context: None,
     on_serving: Callable[[], None] = lambda: None,
 ) -> BaseException | None:
@@ -206,18 +206,18 @@ async def serve(
     app = create_app(settings, environment)
     on_made(app[CONTEXT])
     runner = client_runner(
-        app, app[SHARES], spare_paths=SPARE_PATHS, plain_paths=PLAIN_PATHS, shutdown_timeout=SHUTDOWN_TIMEOUT_S
+        app, app[QUOTAS], spare_paths=SPARE_PATHS, plain_paths=PLAIN_PATHS, shutdown_timeout=SHUTDOWN_TIMEOUT_S
     )
     try:
         await runner.setup()
         tasks = app[TASKS]
-        for name, work in beside.items():
+        for name, work in extra_tasks.items():
             tasks.start(name, work(tasks.fail))
         await listen(
             runner,
             settings.listen_host,
             settings.client_port,
-            backlog=app[SHARES].backlog,
+            backlog=app[QUOTAS].backlog,
             tls=app[CONTEXT].encryption.clients,
             is_plain_served=settings.tls_optional,
         )
@@ -284,13 +284,13 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
         node.start()
         admission = _admission(context, node, incarnations[group], admission_client, peers)
         tasks.start(f"admission to {group}", admission.run())
-        tasks.start(f"version of {group}", keep_raised(node))
-        tasks.start(f"leader of {group}", let_waiters_go(node))
+        tasks.start(f"version of {group}", raise_versions(node))
+        tasks.start(f"leader of {group}", watch_leaderless(node))
         if (chore := SERVICES[group].chore) is not None:
             tasks.start(f"chore of {group}", context.starting[group].run_when_open(partial(chore, context, node)))
     if settings.peers:
         on_duplicate = partial(setattr, context, "namesake")
-        tasks.start("look for a duplicate node id", look_for_namesake(peers.identity, peers.tls, on_duplicate))
+        tasks.start("look for a duplicate node id", detect_duplicate_id(peers.identity, peers.tls, on_duplicate))
     elif is_alone(context):
         logger.warning(
             "this node is a cluster of one: if its disk is lost, all data is lost",
@@ -299,7 +299,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     tasks.start("keep the cluster's id", context.cluster.keep_learned())
     tasks.start("measure loop lag", measure_loop_lag(context.metrics.event_loop_lag_seconds.observe))
     tasks.start("watch the disk", watch_data(context))
-    tasks.start("keep the history", keep_history(context, OPERATIONS))
+    tasks.start("keep the history", record_history(context, OPERATIONS))
     watch_certificates(context.metrics, context.encryption, context.environment.wall_us() / 1_000_000)
     for name, tls in context.encryption.in_use():
         tasks.start(f"renew the certificate for {name}", tls.keep_renewed())
@@ -314,7 +314,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
 
 async def _redis_port(app: web.Application) -> AsyncIterator[None]:
     """Serves Redis clients while the Raft groups are running."""
-    async with serve_redis(app[CONTEXT], app[SHARES]):
+    async with serve_redis(app[CONTEXT], app[QUOTAS]):
         yield
 
 
@@ -336,7 +336,7 @@ async def _cluster(context: NodeContext) -> ClusterId:
     """
     directory, files = Path(context.settings.data_dir), context.environment.files
     id, kept = await asyncio.to_thread(check_cluster, directory, context.settings.cluster_id, files=files)
-    return ClusterId(id, is_kept=bool(kept), keep=partial(keep_cluster, directory, files=files))
+    return ClusterId(id, is_kept=bool(kept), keep=partial(save_cluster_id, directory, files=files))
 
 
 def _peers(
@@ -378,7 +378,7 @@ def _admission(
         joins_itself=settings.join_as is not None,
         ask=partial(client.ask, node.group),
         knows_lives=peers.knows_lives,
-        keep_life=partial(keep_life, Path(settings.data_dir) / node.group, files=environment.files),
+        save_life=partial(save_life, Path(settings.data_dir) / node.group, files=environment.files),
         begin_version0=partial(begin_version0, node, Path(settings.data_dir) / node.group, environment.files),
         wall_us=environment.wall_us,
         random=environment.random,
@@ -405,7 +405,7 @@ async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: O
         begins = beginning_of(directory, recovered.snapshot, fresh=recovered.fresh, files=files)
         machine = SERVICES[group].replicated(begins, KNOWN)
         incarnation = take_incarnation(directory, fresh=recovered.fresh, files=files, random=random)
-        life = kept_life(directory, fresh=recovered.fresh, files=files)
+        life = load_life(directory, fresh=recovered.fresh, files=files)
         if recovered.snapshot is not None:
             await loop.run_in_executor(None, lambda: check_snapshot(recovered.chunks(), KNOWN))
         check_entries(recovered.entries, KNOWN)
@@ -415,7 +415,7 @@ async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: O
     except BaseException:
         storage.close(seal=False)
         raise
-    tell_recovered(group, directory, recovered, metrics, files=files)
+    log_recovery(group, directory, recovered, metrics, files=files)
     disk = DiskQueue(
         storage,
         on_fatal=lambda error: node.fail(error),
@@ -473,7 +473,7 @@ async def _listen_to_peers(
     """Returns the runner for the peer port. Without a cluster secret there are no peers, and the port stays closed.
     """
     settings = app[CONTEXT].settings
-    quotas = app[SHARES]
+    quotas = app[QUOTAS]
     listener = PeerListener(nodes, peers, settings.cluster_secret)
     runner = peer_runner(app, listener.application(), quotas, shutdown_timeout=0.1)
     await runner.setup()

@@ -32,7 +32,7 @@ INHERITED_VARIABLE = "MUFAKAT_PROCESS_LOCK"
 RECORD_BYTES = 1_024
 #: Special values of `pid`: the last process exited cleanly; a process is starting and has not recorded its id yet.
 PID_EXITED, PID_STARTING = 0, -1
-#: How long to retry taking the lock, because `look` holds it briefly.
+#: How long to retry taking the lock, because `probe_lock` holds it briefly.
 TAKE_SECONDS_MAX = 1.0
 POLL_SECONDS = 0.01
 
@@ -42,7 +42,7 @@ class ProcessRecord:
     """Identifies a node's process."""
 
     node: str
-    #: Always positive in a record that `look` returns.
+    #: Always positive in a record that `probe_lock` returns.
     pid: int
     #: The start time of the process, from `common.start_mark`.
     started: str
@@ -163,7 +163,7 @@ def take_process(data_dir: str, inherited: str = "") -> ProcessFile:
     return reserve(directory)
 
 
-def look(directory: Path) -> LockState:
+def probe_lock(directory: Path) -> LockState:
     """Returns the state of the lock file in a data directory.
 
     Raises:
@@ -180,9 +180,9 @@ def look(directory: Path) -> LockState:
         os.close(descriptor)
 
 
-def look_any_release(data_dir: Path) -> LockState:
-    """Like `look`, but also finds a node of release `fc3f489`, which does not lock the file. Raises OSError."""
-    seen = look(data_dir)
+def probe_any_release(data_dir: Path) -> LockState:
+    """Like `probe_lock`, but also finds a node of release `fc3f489`, which does not lock the file. Raises OSError."""
+    seen = probe_lock(data_dir)
     if seen.is_held or (recorded := recorded_process(data_dir)) is None:
         return seen
     pid, started, is_alive = recorded
@@ -192,7 +192,7 @@ def look_any_release(data_dir: Path) -> LockState:
 def runs_version0(data_dir: Path) -> bool:
     """Returns whether a node of release `fc3f489` runs on this data directory. Raises OSError."""
     recorded = recorded_process(data_dir)
-    return recorded is not None and recorded[2] and not look(data_dir).is_held
+    return recorded is not None and recorded[2] and not probe_lock(data_dir).is_held
 
 
 def _is_free(descriptor: int) -> bool:

@@ -34,7 +34,7 @@ def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_
         unknown_path=unknown_path(context, table),
     )
     app = web.Application(middlewares=[middleware], client_max_size=settings.body_bytes_max)
-    app.router.add_routes(routes_of(table.carried(settings.groups), context))
+    app.router.add_routes(routes_of(table.served_by(settings.groups), context))
     app.router.add_routes([*pages.routes(settings), openapi.route(table)])
     app.router.register_resource(sqs.SqsResource(context, guard))
     streams = app[STREAMS] = Streams(context, table, relays_max)

@@ -59,7 +59,7 @@ NONDETERMINISTIC = {
 NO_SOURCE = {"random", "random.Random", "queue", "queue.Empty", "queue.Full"}
 #: Tools that run outside a node.
 NO_PART_OF_A_NODE = (
-    "services.launcher", "services.cli", "services.offline", "services.simulation.python",
+    "services.launcher", "services.cli", "services.offline", "services.simulation.stdlib_patches",
     "services.simulation.cluster",
 )  # fmt: skip
 

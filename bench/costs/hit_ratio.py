@@ -19,7 +19,7 @@ from mufakat_server.common.metrics import Metrics
 from mufakat_server.common.parsers import CACHE_POLICIES
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.local.held import make_held_lines
+from mufakat_server.services.cache.local.lines import make_local_lines
 from mufakat_server.services.cache.replicated.commands import Fill, Put
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.replicated.machine import ReplicatedMachine
@@ -69,7 +69,7 @@ def ours(keys: list[str], policy: str) -> float:
     for number in range(KEYS):
         node.machine.inner.apply(ApplyContext(2 * number + 1, 0), Put(f"key-{number}", b"1", "node2"))
         node.machine.inner.apply(ApplyContext(2 * number + 2, 0), Fill(f"key-{number}", "node1"))
-    held = make_held_lines(Settings(cache_policy=policy, cache_lines_max=CAPACITY))
+    held = make_local_lines(Settings(cache_policy=policy, cache_lines_max=CAPACITY))
     coherence = Coherence(node, Metrics(), held=held)
     hits = 0
     for number, key in enumerate(keys):

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from bench.costs.replica import open_replica, wait_for, wait_leading
 from mufakat_server.common.runtime import freeze_garbage, run
-from mufakat_server.raft.storage.recovery import garbage_at_rest
+from mufakat_server.raft.storage.recovery import gc_paused
 from mufakat_server.services.queue.replicated.commands import Enqueue
 from mufakat_server.services.replicated.envelope import encode_command
 
@@ -40,7 +40,7 @@ async def write(directory: Path, entries: int) -> None:
 async def recover(directory: Path, entries: int) -> int:
     began = time.perf_counter()
     used = time.process_time()
-    with garbage_at_rest():  # A real node also starts this way.
+    with gc_paused():  # A real node also starts this way.
         node = open_replica(directory)
     opened = time.perf_counter()
     freeze_garbage()

@@ -14,7 +14,7 @@ from aiohttp import ClientSession, ClientWebSocketResponse, WSMsgType
 
 from bench.systems.mufakat import PIECES, Piece, check
 from bench.users import Address, Load, Seen, User, Work, do_work
-from mufakat_server.raft.flow_control import BESIDE_SECONDS
+from mufakat_server.raft.flow_control import ACTIVITY_SECONDS
 
 #: Largest frame that a node accepts.
 _FRAME_BYTES_MAX = 1_000_000
@@ -38,7 +38,7 @@ WORKS = {name: partial(by_stream, piece) for name, piece in PIECES.items()}
 async def connected(addresses: Sequence[Address], users: int) -> AsyncIterator[Sequence[User]]:
     """Yields `users` users, spread evenly over the addresses, with one socket per address."""
     # Wait until the nodes forget the previous client. Otherwise they throttle this client in its favour.
-    await asyncio.sleep(BESIDE_SECONDS)
+    await asyncio.sleep(ACTIVITY_SECONDS)
     async with AsyncExitStack() as stack:
         session = await stack.enter_async_context(ClientSession())
         streams = []

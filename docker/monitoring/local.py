@@ -15,14 +15,14 @@ from mufakat_server.common.parsers import join_address
 from mufakat_server.services.launcher.access import Access
 from mufakat_server.services.launcher.calls import Calls
 from mufakat_server.services.launcher.errors import ClusterError
-from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.processes import is_port_free
 
 #: The scrape interval, and the interval at which the list of nodes is refreshed.
 INTERVAL, LOOK_SECONDS = "2s", 5.0
 
 
-def watch(surroundings: Surroundings, folder: Path, port: int) -> None:
+def watch(surroundings: LauncherContext, folder: Path, port: int) -> None:
     """Runs Prometheus until this process is interrupted.
 
     Raises:
@@ -51,7 +51,7 @@ def watch(surroundings: Surroundings, folder: Path, port: int) -> None:
                 raise MonitoringFailed(f"Prometheus has ended; {folder / 'prometheus.log'} says why.")
 
 
-def follow(surroundings: Surroundings, folder: Path) -> Access:
+def follow(surroundings: LauncherContext, folder: Path) -> Access:
     """Writes the current nodes to the targets file. Returns the token and TLS settings for reaching them."""
     backend = surroundings.require_backend()
     calls = Calls(backend)
@@ -66,7 +66,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--port", type=int, default=PORT, help=f"port of Prometheus [{PORT}]")
     asked = parser.parse_args()
-    surroundings = Surroundings.of_this_shell()
+    surroundings = LauncherContext.from_environ()
     # Handle SIGTERM like Ctrl-C, so that Prometheus stops together with this process.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:

@@ -23,7 +23,7 @@ from mufakat_server.raft.core.types import Role, Term
 
 def begin(raft: Server) -> None:
     """Starts the cluster time of a new leader."""
-    raft.cluster_time.base_ms = _standing_ms(raft)
+    raft.cluster_time.base_ms = _paused_time_ms(raft)
     raft.cluster_time.since_ms = raft.now_ms
 
 
@@ -31,7 +31,7 @@ def now(raft: Server, now_ms: int) -> int:
     """Returns the leader's cluster time at `now_ms`. Another node returns the value it would start from if elected.
     """
     if raft.state.role is not Role.LEADER:
-        return _standing_ms(raft)
+        return _paused_time_ms(raft)
     elapsed_ms = max(0, now_ms - raft.cluster_time.since_ms)
     return max(raft.log.last_time_ms, raft.cluster_time.base_ms + elapsed_ms)
 
@@ -46,8 +46,8 @@ def for_message(raft: Server) -> int:
 def on_received(raft: Server, term: Term, time_ms: int) -> None:
     """Records the cluster time that the leader of `term` sent. Ignores the older time of a reordered message."""
     clock = raft.cluster_time
-    if term != clock.heard_term or time_ms >= clock.heard_ms:
-        clock.heard_term, clock.heard_ms, clock.received_at_ms = term, time_ms, raft.now_ms
+    if term != clock.received_term or time_ms >= clock.received_ms:
+        clock.received_term, clock.received_ms, clock.received_at_ms = term, time_ms, raft.now_ms
 
 
 def estimate(raft: Server, now_ms: int) -> int:
@@ -56,11 +56,11 @@ def estimate(raft: Server, now_ms: int) -> int:
     if raft.state.role is Role.LEADER:
         return now(raft, now_ms)
     clock = raft.cluster_time
-    elapsed_ms = max(0, now_ms - clock.received_at_ms) if clock.heard_term else 0
-    return max(_standing_ms(raft), clock.heard_ms + elapsed_ms)
+    elapsed_ms = max(0, now_ms - clock.received_at_ms) if clock.received_term else 0
+    return max(_paused_time_ms(raft), clock.received_ms + elapsed_ms)
 
 
-def _standing_ms(raft: Server) -> int:
+def _paused_time_ms(raft: Server) -> int:
     """Returns the value at which cluster time pauses on this node while there is no leader."""
     clock, log = raft.cluster_time, raft.log
-    return max(log.last_time_ms, clock.heard_ms) if clock.heard_term == log.last_term else log.last_time_ms
+    return max(log.last_time_ms, clock.received_ms) if clock.received_term == log.last_term else log.last_time_ms

@@ -10,7 +10,7 @@ The delay doubles with each retry, up to the election timeout. Safety depends on
 from mufakat_server.raft.core.messages import RequestVote, RequestVoteReply, TimeoutNow
 from mufakat_server.raft.core.quorum import VoteResult, quorum_value, vote_result
 from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import NOBODY, NodeId, Role
+from mufakat_server.raft.core.types import NO_NODE, NodeId, Role
 
 #: Number of pre-vote attempts with the short delay before the normal election timeout applies again.
 FAST_RETRIES_MAX = 6
@@ -65,7 +65,7 @@ def has_leader_contact(raft: Server) -> bool:
     if raft.state.role is Role.LEADER:
         return raft.now_ms - quorum_contact_ms(raft) < raft.config.election_timeout_min_ms
     return (
-        raft.state.leader != NOBODY
+        raft.state.leader != NO_NODE
         and not raft.election.leader_lost
         and raft.now_ms - raft.election.leader_contact_ms < raft.config.election_timeout_min_ms
     )
@@ -85,11 +85,11 @@ def maybe_start(raft: Server) -> None:
     unknown nodes, and the next leader is an unknown node if this node has no configuration yet.
     """
     if not raft.may_campaign:
-        raft.become_follower(raft.state.term, NOBODY)
+        raft.become_follower(raft.state.term, NO_NODE)
         reset_deadline(raft)
-    elif raft.gives_way:
+    elif raft.defers_election:
         # Defer only once. The group needs a leader even if all nodes are restoring their state machines.
-        raft.gives_way = False
+        raft.defers_election = False
         raft.election.deadline_ms = raft.now_ms + raft.config.election_timeout_max_ms
     elif raft.config.pre_vote:
         _start_pre_vote(raft)
@@ -155,16 +155,16 @@ def on_request_vote(raft: Server, message: RequestVote) -> None:
         _reply(raft, message, granted=granted)
         return
     if message.term > raft.state.term:
-        raft.become_follower(message.term, NOBODY)
+        raft.become_follower(message.term, NO_NODE)
     state = raft.state
     granted = (
         state.role in (Role.FOLLOWER, Role.PRE_CANDIDATE)
-        and (state.vote == message.sender or (state.vote == NOBODY and state.leader == NOBODY))
+        and (state.vote == message.sender or (state.vote == NO_NODE and state.leader == NO_NODE))
         and raft.log.is_up_to_date(message.last_log_index, message.last_log_term)
     )
     if granted:
         if state.role is Role.PRE_CANDIDATE:
-            raft.become_follower(state.term, NOBODY)
+            raft.become_follower(state.term, NO_NODE)
         state.grant_vote(message.sender)
         # Paper 5.2: after granting a vote, wait a full election timeout for the winner.
         raft.election.leader_lost = False
@@ -198,7 +198,7 @@ def on_request_vote_reply(raft: Server, message: RequestVoteReply) -> None:
 def _maybe_conclude(raft: Server) -> None:
     result = vote_result(raft.election.votes, raft.configuration.voters)
     if result is VoteResult.LOST:
-        raft.become_follower(raft.state.term, NOBODY)
+        raft.become_follower(raft.state.term, NO_NODE)
     elif result is VoteResult.WON and raft.state.role is Role.PRE_CANDIDATE:
         campaign(raft, transfer=False)
     elif result is VoteResult.WON:
@@ -218,6 +218,6 @@ def check_leadership(raft: Server) -> bool:
     lost_quorum = raft.config.check_quorum and raft.now_ms - quorum_contact_ms(raft) > limit_ms
     disk_hangs = raft.oldest_persist_ms is not None and raft.now_ms - raft.oldest_persist_ms > limit_ms
     if lost_quorum or disk_hangs:
-        raft.become_follower(raft.state.term, NOBODY)
+        raft.become_follower(raft.state.term, NO_NODE)
         return False
     return True

@@ -31,7 +31,7 @@ is true. docs/coherence.md has the safety argument. Leases are enabled only if `
 from mufakat_server.raft.core import election
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
 from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import NOBODY, Configuration, Index, NodeId, Role
+from mufakat_server.raft.core.types import NO_NODE, Configuration, Index, NodeId, Role
 
 
 def longest_ms(raft: Server) -> int:
@@ -66,11 +66,11 @@ def check_lease_duration(raft: Server, configuration: Configuration) -> None:
         return
     if lease_ms != raft.config.lease_ms:
         raise ConfigurationRefused("a leader can propose only the lease duration of its own settings")
-    if lease_ms < agreed_ms and raft.now_ms < raft.leases.may_serve_until_ms(NOBODY):
+    if lease_ms < agreed_ms and raft.now_ms < raft.leases.may_serve_until_ms(NO_NODE):
         raise ConfigurationBusy("longer leases from an earlier leader may still be valid; try again")
 
 
-def on_answer(raft: Server, node: NodeId, reply: int) -> None:
+def on_ack(raft: Server, node: NodeId, reply: int) -> None:
     """Leader: grants `node` a lease for its reply with the number `reply`, if the rules allow one."""
     commit_index = raft.log.commit_index
     agreed = raft.configurations.at(commit_index)
@@ -136,7 +136,7 @@ def is_open(raft: Server) -> bool:
     released."""
     if raft.applied_index < raft.term_start_index:
         return False
-    if raft.now_ms >= raft.leases.may_serve_until_ms(NOBODY):
+    if raft.now_ms >= raft.leases.may_serve_until_ms(NO_NODE):
         return True
     # A recently removed node may hold a lease. The leader no longer contacts it, so it must wait for the expiry.
     return raft.now_ms >= raft.leases.members_changed_ms + longest_ms(raft) and all(

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from mufakat_server.raft.core.errors import ConfigurationRefused
-from mufakat_server.raft.core.types import NOBODY, Configuration, Entry, EntryKind, Index, NodeId
+from mufakat_server.raft.core.types import NO_NODE, Configuration, Entry, EntryKind, Index, NodeId
 
 Pairs = tuple[tuple[NodeId, str], ...]
 
@@ -130,7 +130,7 @@ class ConfigurationHistory:
             del self._history[0]
 
 
-def changed(current: Configuration, *, add: NodeId = NOBODY, remove: NodeId = NOBODY) -> Configuration:
+def changed(current: Configuration, *, add: NodeId = NO_NODE, remove: NodeId = NO_NODE) -> Configuration:
     """Returns `current` with one server added as a learner or removed. Adding a learner again promotes it to voter.
 
     Raises:
@@ -162,7 +162,7 @@ def changed(current: Configuration, *, add: NodeId = NOBODY, remove: NodeId = NO
     )
 
 
-def described(
+def with_member_details(
     current: Configuration, member: NodeId, *, address: str = "", incarnation: str = "", life: str = ""
 ) -> Configuration:
     """Returns `current` with the given address and incarnation (data directory id) of `member`. Also sets the group

@@ -13,7 +13,7 @@ from mufakat_server.raft.core.types import Index
 #: Number of send times stored per peer. Dropping an old one is safe: a late reply then proves less.
 SEND_TIMES_MAX = 256
 #: After a client on a peer has waited for a commit, the leader expects more such clients for this long.
-LISTENS_MS = 1_000
+NOTIFY_MS = 1_000
 
 
 class ProgressState(Enum):
@@ -78,7 +78,7 @@ class Progress:
         #: leader does not know which clients wait, so it starts with its whole log, including the no-op.
         self.commit_wanted: Index = next_index
         #: Until this time, other commits are also reported before the next heartbeat, after a short delay.
-        self.notify_until_ms = now_ms + LISTENS_MS
+        self.notify_until_ms = now_ms + NOTIFY_MS
         #: Time at which a delayed commit notice is due, or None.
         self.commit_notice_due_ms: int | None = None
         #: The last `Leases.release_number` sent to the peer (`raft.core.leases`).
@@ -132,7 +132,7 @@ class Progress:
     def want_commit(self, index: Index, now_ms: int) -> None:
         """Records that clients on this peer wait for the commit of entries up to `index`."""
         self.commit_wanted = max(self.commit_wanted, index)
-        self.notify_until_ms = now_ms + LISTENS_MS
+        self.notify_until_ms = now_ms + NOTIFY_MS
 
     def on_sent(self, sequence: int, now_ms: int) -> None:
         """Records a sent message. Its reply will prove that the peer still accepted this leader at `now_ms`."""
@@ -148,7 +148,7 @@ class Progress:
         else:
             self.probe_sent = True
 
-    def on_answer(self, sequence: int) -> None:
+    def on_ack(self, sequence: int) -> None:
         """Records a reply. Even a rejection proves that the peer accepted this leader after `sequence` was sent."""
         if sequence <= self.acked_sequence:
             return
@@ -171,7 +171,7 @@ class Progress:
             self.become_probe()
         return news
 
-    def on_refusal(self, sequence: int, rejected_index: Index, meet_index: Index) -> bool:
+    def on_rejection(self, sequence: int, rejected_index: Index, meet_index: Index) -> bool:
         """Handles a failed consistency check. `meet_index` is the best guess for the last matching index. Returns
         False for a stale rejection, which must not rewind `next_index` (openraft fbbf37b1, CCF#3723)."""
         if sequence <= self._stale_up_to or rejected_index <= self.match_index:

@@ -25,10 +25,10 @@ from mufakat_server.raft.core import (
 from mufakat_server.raft.core.errors import FollowerBehind, NotLeading, TooMuchUncommitted, TransferInProgress
 from mufakat_server.raft.core.lease_records import Release
 from mufakat_server.raft.core.messages import Message
-from mufakat_server.raft.core.ready import NOTHING, CoreStatus, Persist, Ready
+from mufakat_server.raft.core.ready import EMPTY_READY, CoreStatus, Persist, Ready
 from mufakat_server.raft.core.server import Server
 from mufakat_server.raft.core.types import (
-    NOBODY,
+    NO_NODE,
     Configuration,
     Entry,
     EntryKind,
@@ -68,7 +68,7 @@ class RaftCore(Server):
         elif self.now_ms >= self.election.deadline_ms:
             election.maybe_start(self)
 
-    def propose(self, commands: Sequence[bytes], now_ms: int, asker: NodeId = NOBODY) -> Index:
+    def propose(self, commands: Sequence[bytes], now_ms: int, asker: NodeId = NO_NODE) -> Index:
         """Appends one entry per command in the current term, and returns the first index.
 
         If a follower forwarded the commands, pass its id as `asker`. It is then notified of the commit immediately.
@@ -82,7 +82,7 @@ class RaftCore(Server):
         if catching_up.would_exceed_budget(self, size):
             raise FollowerBehind
         first = self.append_own(EntryKind.COMMAND, commands)
-        if asker != NOBODY:
+        if asker != NO_NODE:
             self.hurry_commit(asker)
         return first
 
@@ -195,7 +195,7 @@ class RaftCore(Server):
         passing in any message that arrived during the pause."""
         self.now_ms = max(self.now_ms, now_ms)
         if self.state.role is Role.LEADER:
-            self.become_follower(self.state.term, NOBODY)
+            self.become_follower(self.state.term, NO_NODE)
         else:
             election.reset_deadline(self)
         self.leases.on_stalled()
@@ -206,7 +206,7 @@ class RaftCore(Server):
         self.now_ms = max(self.now_ms, now_ms)
         assert self.state.hard_state == HardState() and not self.log.last_index, "only an empty node is admitted"
         if term:
-            self.become_follower(term, NOBODY)
+            self.become_follower(term, NO_NODE)
             self.state.grant_vote(vote)
         election.reset_deadline(self)
 
@@ -231,7 +231,7 @@ class RaftCore(Server):
         can be before `due_ms`, because time that no entry records is lost if all nodes stop at once."""
         return min(due_ms, self.log.last_time_ms + self.config.time_entry_ms)
 
-    def is_time_under_way(self, due_ms: int, applied_index: Index) -> bool:
+    def is_time_proposed(self, due_ms: int, applied_index: Index) -> bool:
         """Returns True if an entry after `applied_index` already advances cluster time to `due_ms`. The driver must
         then not propose another ADVANCE entry. One per tick could fill the log faster than a slow group commits,
         and the size limits do not count empty entries."""
@@ -267,17 +267,17 @@ class RaftCore(Server):
             if self.reads.count and reads.maybe_start_round(self):
                 replication.broadcast_heartbeat(self)
                 # If this node is the only voter, no reply will arrive to confirm the round.
-                reads.on_answer(self)
+                reads.on_ack(self)
             replication.flush(self)
             if self.retiring:
-                self.become_follower(self.state.term, NOBODY)
+                self.become_follower(self.state.term, NO_NODE)
         log = self.log
         is_written = log.submitted_index == log.last_index and self.state.hard_state is self._submitted_hard_state
         persist = None if is_written and self.snapshot_to_persist is None else self._take_persist()
         committed = self.take_committed() if log.applied_index < log.commit_index else ()
         messages, later, read_states = self._messages, self._messages_after_persist, self.read_states
         if not (messages or later or read_states or committed or persist):
-            return NOTHING
+            return EMPTY_READY
         self._messages, self._messages_after_persist, self.read_states = [], [], []
         return Ready(tuple(messages), persist, tuple(later), committed, tuple(read_states))
 
@@ -346,7 +346,7 @@ class RaftCore(Server):
         if message.term > self.state.term:
             if isinstance(message, messages.RequestVoteReply) and message.pre_vote and message.granted:
                 return True
-            leader = message.sender if isinstance(message, FROM_LEADER) else NOBODY
+            leader = message.sender if isinstance(message, FROM_LEADER) else NO_NODE
             self.become_follower(message.term, leader)
         elif message.term < self.state.term:
             if isinstance(message, FROM_LEADER):

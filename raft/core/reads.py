@@ -16,14 +16,14 @@ from mufakat_server.raft.core.messages import ReadIndex, ReadIndexReply
 from mufakat_server.raft.core.quorum import quorum_value
 from mufakat_server.raft.core.ready import ReadState
 from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import NOBODY, Index, NodeId, Role
+from mufakat_server.raft.core.types import NO_NODE, Index, NodeId, Role
 
 
 def read(raft: Server, context: int) -> None:
     """Starts a read for this node. The result is a `ReadState` with the same context."""
     if raft.state.role is Role.LEADER:
         _add(raft, raft.id, context)
-    elif raft.state.leader != NOBODY:
+    elif raft.state.leader != NO_NODE:
         raft.send(ReadIndex(sender=raft.id, to=raft.state.leader, term=raft.state.term, sequence=context))
     else:
         _answer(raft, raft.id, context, 0)
@@ -86,7 +86,7 @@ def maybe_start_round(raft: Server) -> bool:
     return True
 
 
-def on_answer(raft: Server) -> None:
+def on_ack(raft: Server) -> None:
     """Completes the reads of every round that a quorum has now confirmed."""
     if not raft.reads.count:
         return

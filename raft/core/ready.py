@@ -40,11 +40,11 @@ class Ready(Struct, frozen=True):
     read_states: tuple[ReadState, ...] = ()
 
     def __bool__(self) -> bool:
-        return self is not NOTHING
+        return self is not EMPTY_READY
 
 
 #: The core returns this exact object when there is no work, which is the most common case.
-NOTHING = Ready()
+EMPTY_READY = Ready()
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ join as learners and are promoted when they have caught up (4.2.1).
 from collections.abc import Sequence
 from dataclasses import replace
 
-from mufakat_server.raft.core import answering, leases, reads
+from mufakat_server.raft.core import leases, reads, voter_liveness
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
 from mufakat_server.raft.core.membership import changed, decode_configuration, encode_configuration, survives_encoding
 from mufakat_server.raft.core.server import Server
@@ -43,7 +43,7 @@ def propose(raft: Server, configuration: Configuration) -> Index:
         if bound.get(member, incarnation) != incarnation:
             # A new incarnation (data directory) is a new server. This would be a removal and an addition at once.
             raise ConfigurationRefused(f"{member} is already bound to another data directory; remove it first")
-    answering.check_removal(raft, configuration)
+    voter_liveness.check_removal(raft, configuration)
     raft.append_own(EntryKind.CONFIGURATION, (encode_configuration(configuration),))
     return raft.log.last_index
 
@@ -70,7 +70,7 @@ def on_entries_appended(raft: Server, entries: Sequence[Entry]) -> None:
             raft.leases.on_joined(peer)
         raft.progress[peer] = known
     # The replies already received may form a quorum of the new configuration, and no further reply may arrive.
-    reads.on_answer(raft)
+    reads.on_ack(raft)
 
 
 def _record_membership_change(raft: Server, entries: Sequence[Entry]) -> None:
@@ -98,7 +98,7 @@ def maybe_promote(raft: Server, peer: NodeId) -> None:
         return
     promoted = changed(raft.configuration, add=peer)
     try:
-        answering.check_promotion(raft, promoted)
+        voter_liveness.check_promotion(raft, promoted)
         propose(raft, promoted)
     except ConfigurationRefused:
         return  # retried on the learner's next reply

@@ -257,14 +257,14 @@ def on_append_entries_reply(raft: Server, message: AppendEntriesReply) -> None:
     progress = raft.progress.get(message.sender)
     if progress is None:
         return
-    progress.on_answer(message.sequence)
+    progress.on_ack(message.sequence)
     progress.applied_index = max(progress.applied_index, message.applied_index)
     if raft.config.lease_ms:
-        leases.on_answer(raft, message.sender, message.number)
-    reads.on_answer(raft)
+        leases.on_ack(raft, message.sender, message.number)
+    reads.on_ack(raft)
     if not message.success:
         meet_index, _ = raft.log.conflict_hint(message.hint_index, message.hint_term)
-        progress.on_refusal(message.sequence, message.rejected_index, meet_index)
+        progress.on_rejection(message.sequence, message.rejected_index, meet_index)
         return
     if message.match_index > raft.log.last_index:
         raft.rejected_messages += 1
@@ -310,8 +310,8 @@ def on_install_snapshot_reply(raft: Server, message: InstallSnapshotReply) -> No
     if message.match_index > raft.log.last_index:
         raft.rejected_messages += 1
         return
-    progress.on_answer(message.sequence)
-    reads.on_answer(raft)
+    progress.on_ack(message.sequence)
+    reads.on_ack(raft)
     if progress.on_match(message.match_index):
         progress.advanced_ms = raft.now_ms
         maybe_commit(raft)

@@ -21,7 +21,7 @@ from mufakat_server.raft.core.read_rounds import ReadRounds
 from mufakat_server.raft.core.ready import Persist, ReadState
 from mufakat_server.raft.core.state import ServerState
 from mufakat_server.raft.core.types import (
-    NOBODY,
+    NO_NODE,
     Configuration,
     Entry,
     EntryKind,
@@ -65,28 +65,28 @@ class Transfer:
     __slots__ = ("deadline_ms", "notified", "to")
 
     def __init__(self) -> None:
-        self.to: NodeId = NOBODY
+        self.to: NodeId = NO_NODE
         self.deadline_ms = 0
         #: True once TimeoutNow was sent.
         self.notified = False
 
     def clear(self) -> None:
-        self.to = NOBODY
+        self.to = NO_NODE
         self.notified = False
 
 
 class ClusterTime:
     """The state of `raft.core.cluster_time` on one node."""
 
-    __slots__ = ("base_ms", "heard_ms", "heard_term", "received_at_ms", "since_ms")
+    __slots__ = ("base_ms", "received_at_ms", "received_ms", "received_term", "since_ms")
 
     def __init__(self, now_ms: int) -> None:
         #: Leader: the cluster time and the local time at its election.
         self.base_ms = 0
         self.since_ms = now_ms
-        #: The latest cluster time from the leader of `heard_term` (possibly this node), and when it arrived.
-        self.heard_term: Term = 0
-        self.heard_ms = 0
+        #: The latest cluster time from the leader of `received_term` (possibly this node), and when it arrived.
+        self.received_term: Term = 0
+        self.received_ms = 0
         self.received_at_ms = now_ms
 
 
@@ -132,7 +132,7 @@ class Server(ABC):
         self.election.deadline_ms = now_ms + config.draw_election_timeout_ms(random)
         self.cluster_time = ClusterTime(now_ms)
         #: If True, the node skips one election timeout so that another node wins. Set while its state is restored.
-        self.gives_way = False
+        self.defers_election = False
         #: Leader: the progress of every other member, in sorted order so that iteration is deterministic.
         self.progress: dict[NodeId, Progress] = {}
         self.heartbeat_deadline_ms = 0

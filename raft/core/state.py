@@ -10,9 +10,9 @@ transitions.
 
 from collections import deque
 
-from mufakat_server.raft.core.types import NOBODY, HardState, NodeId, Role, Term
+from mufakat_server.raft.core.types import NO_NODE, HardState, NodeId, Role, Term
 
-LEGAL_MOVES: frozenset[tuple[Role, Role]] = frozenset(
+LEGAL_TRANSITIONS: frozenset[tuple[Role, Role]] = frozenset(
     {
         (Role.FOLLOWER, Role.FOLLOWER),
         (Role.FOLLOWER, Role.PRE_CANDIDATE),
@@ -29,7 +29,7 @@ LEGAL_MOVES: frozenset[tuple[Role, Role]] = frozenset(
 )
 
 
-class IllegalMove(AssertionError):
+class IllegalTransition(AssertionError):
     """A role change that the protocol does not allow."""
 
 
@@ -47,7 +47,7 @@ class ServerState:
         #: `is`.
         self.hard_state = hard_state
         #: Leader of `term`, as far as this node knows.
-        self.leader: NodeId = NOBODY
+        self.leader: NodeId = NO_NODE
         #: Number of elections started and of leader changes seen since this core was created.
         self.elections = 0
         self.leader_changes = 0
@@ -60,12 +60,12 @@ class ServerState:
     def become_pre_candidate(self) -> None:
         """Starts a pre-vote, which changes neither the term nor the vote (thesis 9.6)."""
         self._move(Role.PRE_CANDIDATE, self.term)
-        self.leader = NOBODY
+        self.leader = NO_NODE
 
     def become_candidate(self) -> None:
         """Increments the term and votes for this node (paper 5.2)."""
         self._move(Role.CANDIDATE, self.term + 1)
-        self.leader = NOBODY
+        self.leader = NO_NODE
         self._set_vote(self._id)
         self.elections += 1
 
@@ -74,7 +74,7 @@ class ServerState:
         self._follow(self._id)
 
     def grant_vote(self, candidate: NodeId) -> None:
-        assert self.role is Role.FOLLOWER and self.vote in (NOBODY, candidate), "one vote per term (paper 5.2)"
+        assert self.role is Role.FOLLOWER and self.vote in (NO_NODE, candidate), "one vote per term (paper 5.2)"
         if self.vote != candidate:
             self._set_vote(candidate)
 
@@ -90,12 +90,12 @@ class ServerState:
 
     def _move(self, role: Role, term: Term) -> None:
         self._history.append((self.role, role, term))
-        if (self.role, role) not in LEGAL_MOVES:
-            raise IllegalMove(f"{self._id}: {self.role.name} to {role.name}; history: {list(self._history)}")
+        if (self.role, role) not in LEGAL_TRANSITIONS:
+            raise IllegalTransition(f"{self._id}: {self.role.name} to {role.name}; history: {list(self._history)}")
         assert term >= self.term, "terms never decrease (paper 5.1)"
         is_new_term = term > self.term
         if is_new_term or (role is Role.FOLLOWER and self.role is Role.LEADER):
-            self.leader = NOBODY
+            self.leader = NO_NODE
         self.role, self.term = role, term
         if is_new_term:
-            self._set_vote(NOBODY)
+            self._set_vote(NO_NODE)

@@ -13,7 +13,7 @@ Term = int
 Index = int
 
 #: Placeholder id for "no vote in this term" and "no known leader".
-NOBODY: NodeId = ""
+NO_NODE: NodeId = ""
 
 
 class Role(IntEnum):
@@ -57,7 +57,7 @@ class HardState:
     """Term and vote. They are stored as one record and must be durable before a message is sent (paper Figure 2)."""
 
     term: Term = 0
-    vote: NodeId = NOBODY
+    vote: NodeId = NO_NODE
 
 
 @dataclass(frozen=True, slots=True)

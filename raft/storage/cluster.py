@@ -44,7 +44,7 @@ def check_cluster(directory: Path, configured: str, *, files: Files = REAL_FILES
     return stored or configured, stored
 
 
-def kept_cluster(directory: Path) -> str:
+def load_cluster_id(directory: Path) -> str:
     """Returns the stored cluster id, or an empty string if the file is missing or unreadable."""
     try:
         return read_line(REAL_FILES, directory / CLUSTER_NAME, _ID)
@@ -52,6 +52,6 @@ def kept_cluster(directory: Path) -> str:
         return ""
 
 
-def keep_cluster(directory: Path, id: str, *, files: Files = REAL_FILES) -> None:
+def save_cluster_id(directory: Path, id: str, *, files: Files = REAL_FILES) -> None:
     """Stores the cluster id durably. The directory must exist. Raises OSError."""
     write_line(files, directory / CLUSTER_NAME, id)

@@ -73,7 +73,7 @@ class Found:
     #: The path itself if it contains a log. Otherwise, the directory of each group.
     groups: tuple[Path, ...]
     #: Directories that were set aside or are still being written (`raft.storage.side_directories`).
-    beside: tuple[Path, ...] = ()
+    unused: tuple[Path, ...] = ()
 
 
 def data_directories(root: Path) -> Found:
@@ -81,8 +81,8 @@ def data_directories(root: Path) -> Found:
     if _holds_log(root):
         return Found((root,))
     found = [path for path in sorted(root.iterdir()) if path.is_dir() and _holds_log(path)]
-    beside = tuple(path for path in found if is_side_directory(path))
-    return Found(tuple(path for path in found if path not in beside), beside)
+    unused = tuple(path for path in found if is_side_directory(path))
+    return Found(tuple(path for path in found if path not in unused), unused)
 
 
 def _holds_log(directory: Path) -> bool:

@@ -81,26 +81,26 @@ def take_incarnation(
     return incarnation
 
 
-def kept_life(directory: Path, *, fresh: bool, files: Files = REAL_FILES) -> str:
+def load_life(directory: Path, *, fresh: bool, files: Files = REAL_FILES) -> str:
     """Returns the stored group identity, or an empty string. See `take_incarnation` for arguments and errors."""
     return "" if fresh else read_line(files, directory / LIFE_NAME, _LIFE)
 
 
-def keep_life(directory: Path, life: str, *, files: Files = REAL_FILES) -> None:
+def save_life(directory: Path, life: str, *, files: Files = REAL_FILES) -> None:
     """Stores the group identity durably. Raises OSError."""
     write_line(files, directory / LIFE_NAME, life)
 
 
-def kept_beginning(directory: Path, *, fresh: bool, files: Files = REAL_FILES) -> int:
+def load_initial_version(directory: Path, *, fresh: bool, files: Files = REAL_FILES) -> int:
     """Returns the log version with which the log began. See `take_incarnation` for arguments and errors."""
     stored = read_line(files, directory / VERSION_NAME, _VERSION)
     if stored and fresh:
         # The file is left over from an earlier log and does not apply to the new one.
-        keep_beginning(directory, FIRST_VERSION, files=files)
+        save_initial_version(directory, FIRST_VERSION, files=files)
         return FIRST_VERSION
     return int(stored) if stored else FIRST_VERSION
 
 
-def keep_beginning(directory: Path, version: int, *, files: Files = REAL_FILES) -> None:
+def save_initial_version(directory: Path, version: int, *, files: Files = REAL_FILES) -> None:
     """Durably stores the log version with which the log begins. Raises OSError."""
     write_line(files, directory / VERSION_NAME, str(version))

@@ -163,7 +163,7 @@ def read_log(files: Files, directory: Path) -> LogContents:
     """
     contents = LogContents()
     sequences = segment_sequences(files.names(directory))
-    with garbage_at_rest():
+    with gc_paused():
         for number, sequence in enumerate(sequences):
             path = directory / segment_name(sequence)
             expected = sequences[0] + number
@@ -176,7 +176,7 @@ def read_log(files: Files, directory: Path) -> LogContents:
 
 
 @contextmanager
-def garbage_at_rest() -> Iterator[None]:
+def gc_paused() -> Iterator[None]:
     """Disables the garbage collector while many long-lived objects, such as log entries, are created. Its repeated
     scans of these objects would take a third of the time."""
     enabled = gc.isenabled()

@@ -101,7 +101,7 @@ def publish(temporary: Path, directory: Path, *, files: Files = REAL_FILES) -> N
     files.sync_directory(directory.parent)
 
 
-def give_to_owner_of(model: Path, temporary: Path) -> None:
+def copy_ownership(model: Path, temporary: Path) -> None:
     """Changes the owner and group of a directory and its files to those of `model`. An administrator may have
     written the files for a node that runs as another user. Does nothing if root owns `model`: root can access all
     files, and a Kubernetes volume is owned by root and gives the node access through its group."""

@@ -56,7 +56,7 @@ from mufakat_server.raft.transport.codec import (
     encode_for,
     take_frame,
 )
-from mufakat_server.raft.transport.endpoint import PeerTls, Way
+from mufakat_server.raft.transport.endpoint import Endpoint, PeerTls
 from mufakat_server.raft.transport.identity import CLUSTER_HEADER, changing_headers, identity_frame
 from mufakat_server.raft.transport.send_queue import LANE_MAX, SendQueue
 from mufakat_server.raft.transport.stream import BINARY, SILENCE_MS, TEXT, Stream
@@ -127,7 +127,7 @@ class PeerLink:
         tls: PeerTls | None = None,
     ) -> None:
         self.peer = peer
-        self._endpoint = Way(peer, url, tls)
+        self._endpoint = Endpoint(peer, url, tls)
         self._silence_ms = silence_ms
         self.url = url
         self._headers = headers
@@ -248,7 +248,7 @@ class PeerLink:
             self._retry.set()
         self._peer_streams = count
         if lost:
-            self._tell_lost()
+            self._report_lost()
 
     def on_reply(self, group: str, message: AppendEntriesReply) -> None:
         """Measures the latency of a request when its reply arrives on the peer's stream."""
@@ -288,7 +288,7 @@ class PeerLink:
     async def _post(self, group: str, op: str, message: PeerMessage) -> None:
         assert self._session is not None
         started = time.perf_counter()
-        endpoint, headers = self._endpoint, self._said_now()
+        endpoint, headers = self._endpoint, self._current_headers()
         url = f"{endpoint.url}/raft/{group}/{op}"
         try:
             async with self._session.post(url, data=encode(message), headers=headers, **endpoint.options) as response:
@@ -300,7 +300,7 @@ class PeerLink:
                 reply = decode(body)
         except aiohttp.ClientConnectorError:
             self._drop()
-            self._tell_lost()
+            self._report_lost()
             return
         except (aiohttp.ClientError, TimeoutError, OSError):
             return
@@ -338,7 +338,7 @@ class PeerLink:
         timeout = aiohttp.ClientTimeout(total=timeout_s, connect=CONNECT_TIMEOUT_S)
         options = {"timeout": timeout, **self._endpoint.options}
         try:
-            async with self._session.post(url, data=data, headers=self._said_now(), **options) as response:
+            async with self._session.post(url, data=data, headers=self._current_headers(), **options) as response:
                 body = await response.read()
                 if self._is_of_other_cluster(response.headers):
                     raise ConnectionError(f"{self.peer} belongs to another cluster")
@@ -366,7 +366,7 @@ class PeerLink:
         self._cluster.log_other("peer belongs to another cluster; its replies are ignored", self.peer, peer_id)
         return True
 
-    def _said_now(self) -> dict[str, str]:
+    def _current_headers(self) -> dict[str, str]:
         return changing_headers(self._lives(), self._cluster.id)
 
     # Stream
@@ -378,7 +378,7 @@ class PeerLink:
         while True:
             try:
                 url, options = f"{self._endpoint.url}/raft/stream", self._endpoint.options
-                opened = await self._session.ws_connect(url, headers=self._said_now(), compress=0, **options)
+                opened = await self._session.ws_connect(url, headers=self._current_headers(), compress=0, **options)
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
                 if isinstance(error, aiohttp.WSServerHandshakeError):
                     if not self._is_of_other_cluster(error.headers or {}) and not refused:
@@ -386,10 +386,10 @@ class PeerLink:
                     refused = True
                 if isinstance(error, aiohttp.ClientConnectorCertificateError | aiohttp.ClientConnectorSSLError):
                     sparse_log.warning("TLS handshake failed", self.peer, peer=self.peer, error=str(error.os_error))
-                self._tell_lost()
+                self._report_lost()
                 # An HTTP error means that the peer was reached. The exception is 400 from a port that needs TLS.
                 is_reached = isinstance(error, aiohttp.WSServerHandshakeError) and error.status != 400
-                if not is_reached and self._endpoint.maybe_change():
+                if not is_reached and self._endpoint.maybe_toggle_tls():
                     continue
                 self._retry.clear()
                 with suppress(TimeoutError):
@@ -400,7 +400,7 @@ class PeerLink:
             pause_s, refused = RECONNECT_MIN_S, False
             assert isinstance(opened, _Opened)
             await self._use(opened)
-            self._tell_lost()
+            self._report_lost()
 
     async def _use(self, opened: _Opened) -> None:
         """Sends messages on this stream until it breaks."""
@@ -410,7 +410,7 @@ class PeerLink:
             set_tcp_options(connection, {"TCP_NOTSENT_LOWAT": KERNEL_BYTES_MAX})
         self._timed.clear()
         self._sent_identity, self._final_cluster_id = "", None
-        stream = Stream(opened.transport, self._on_unexpected, on_room=self.flush, has_connected=True)
+        stream = Stream(opened.transport, self._on_unexpected, on_writable=self.flush, is_initiator=True)
         self._stream = stream
         try:
             error = await stream.ended
@@ -427,7 +427,7 @@ class PeerLink:
         sparse_log.warning("unexpected data on the stream", self.peer, peer=self.peer)
         return True
 
-    def _tell_lost(self) -> None:
+    def _report_lost(self) -> None:
         """Reports the lost peer to all groups. Drops the queued messages, because the groups will resend."""
         self._drop_waiting()
         for receiver in self._receivers.values():

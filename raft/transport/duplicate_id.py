@@ -11,7 +11,7 @@ import aiohttp
 from aiohttp import web
 
 from mufakat_server.common.logs import SparseLog, get_logger
-from mufakat_server.raft.transport.endpoint import PeerTls, Way
+from mufakat_server.raft.transport.endpoint import Endpoint, PeerTls
 from mufakat_server.raft.transport.identity import NODE_HEADER, Identity
 from mufakat_server.raft.transport.peers import ASK_TIMEOUT_S, CONNECT_TIMEOUT_S, peer_url
 
@@ -25,12 +25,12 @@ ASK_SECONDS = 10.0
 log = SparseLog(get_logger("raft.transport"))
 
 
-async def look_for_namesake(
+async def detect_duplicate_id(
     identity: Identity, tls: PeerTls | None = None, report: Callable[[str], None] = lambda reason: None
 ) -> None:
     """Polls this node's configured address until this process itself responds. Calls `report` with the reason why
     this node may be misconfigured, and with "" once the node has reached itself."""
-    endpoint = Way(identity.node, peer_url(identity.address), tls)
+    endpoint = Endpoint(identity.node, peer_url(identity.address), tls)
     headers = {**identity.request_headers(), BOOT_HEADER: identity.boot}
     timeout = aiohttp.ClientTimeout(total=ASK_TIMEOUT_S, connect=CONNECT_TIMEOUT_S)
     # Use a new connection for each attempt, because the address may lead to this node by then.
@@ -41,7 +41,7 @@ async def look_for_namesake(
 
 
 async def _reaches_itself(
-    session: aiohttp.ClientSession, endpoint: Way, identity: Identity, report: Callable[[str], None]
+    session: aiohttp.ClientSession, endpoint: Endpoint, identity: Identity, report: Callable[[str], None]
 ) -> bool:
     try:
         async with session.get(f"{endpoint.url}{PATH}", **endpoint.options) as answer:
@@ -60,7 +60,7 @@ async def _reaches_itself(
                 report("")
             return answer.status == 200
     except (aiohttp.ClientError, TimeoutError, OSError):
-        endpoint.maybe_change()
+        endpoint.maybe_toggle_tls()
         return False
 
 

@@ -22,7 +22,7 @@ class PeerTls:
     is_optional: bool = False
 
 
-class Way:
+class Endpoint:
     """The URL and TLS options for reaching one peer.
 
     Args:
@@ -49,7 +49,7 @@ class Way:
             return {}
         return {"ssl": self._tls.tls.client, "server_hostname": self._peer}
 
-    def maybe_change(self) -> bool:
+    def maybe_toggle_tls(self) -> bool:
         """Switches between TLS and plain HTTP after a failed connection, if TLS is optional.
 
         Returns True if the caller should retry immediately, which is only after a failed TLS attempt. So each round

@@ -26,7 +26,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from mufakat_server.raft.cluster_id import ClusterId
-from mufakat_server.raft.core.types import NOBODY, NodeId
+from mufakat_server.raft.core.types import NO_NODE, NodeId
 from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE, is_life, may_be_the_same
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import FIRST_VERSION
@@ -76,7 +76,7 @@ class Identity:
         return {INCARNATIONS_HEADER: encode_groups(self.incarnations), **changing}
 
 
-class Stated:
+class PeerClaims:
     """The information that a peer has sent about itself: data directories, group identities, cluster and version."""
 
     __slots__ = ("_incarnations", "_lives", "_verdicts", "cluster", "known")
@@ -108,7 +108,7 @@ class Stated:
             if life is None or life == node.life:
                 return before[3]
         peer_data, life = self.of(node.group), node.life
-        verdicts = (is_request_accepted(node, peer, *peer_data), does_answer_count(node, peer, *peer_data))
+        verdicts = (is_request_accepted(node, peer, *peer_data), does_reply_count(node, peer, *peer_data))
         self._verdicts[node.group] = (configuration, leader, None if is_life(life) else life, verdicts)
         return verdicts
 
@@ -143,7 +143,7 @@ def _decode_known(header: str) -> int:
     return int(header) if is_number else FIRST_VERSION
 
 
-def does_answer_count(node: RaftNode, peer: NodeId, incarnation: str, life: str = ANY_LIFE) -> bool:
+def does_reply_count(node: RaftNode, peer: NodeId, incarnation: str, life: str = ANY_LIFE) -> bool:
     """Returns True if replies of `peer` count: its data directory and group identity match what `node` knows."""
     return node.core.configuration.incarnation_of(peer) in ("", incarnation) and may_be_the_same(node.life, life)
 
@@ -154,4 +154,4 @@ def is_request_accepted(node: RaftNode, peer: NodeId, incarnation: str, life: st
         return False
     configuration = node.core.configuration
     is_member = peer in configuration.voters or peer in configuration.learners
-    return (is_member and does_answer_count(node, peer, incarnation)) or node.core.state.leader in (NOBODY, peer)
+    return (is_member and does_reply_count(node, peer, incarnation)) or node.core.state.leader in (NO_NODE, peer)

@@ -30,13 +30,13 @@ from mufakat_server.raft.peer_messages import (
 )
 from mufakat_server.raft.transport.client import PeerLink
 from mufakat_server.raft.transport.codec import decode_admission_reply, encode_admission_request
-from mufakat_server.raft.transport.endpoint import PeerTls, Way
+from mufakat_server.raft.transport.endpoint import Endpoint, PeerTls
 from mufakat_server.raft.transport.identity import (
     CLUSTER_HEADER,
     Identity,
-    Stated,
+    PeerClaims,
     changing_headers,
-    does_answer_count,
+    does_reply_count,
 )
 from mufakat_server.raft.transport.stream import SILENCE_MS
 
@@ -81,7 +81,7 @@ class Peers:
         self._observers = observers
         self._on_failure = on_failure
         #: For each peer, the identity that it sent on each of its open streams, and the address that it reported.
-        self._streams: dict[NodeId, list[Stated]] = {}
+        self._streams: dict[NodeId, list[PeerClaims]] = {}
         self._named: dict[NodeId, str] = {}
         #: The peers that run a release with group identities.
         self._sends_lives: set[NodeId] = set()
@@ -122,7 +122,7 @@ class Peers:
             link.start(self._on_failure)
             self._update_link(peer)
 
-    def stream_opened(self, peer: NodeId, claims: Stated, address: str, *, sends_lives: bool) -> None:
+    def stream_opened(self, peer: NodeId, claims: PeerClaims, address: str, *, sends_lives: bool) -> None:
         """Registers an incoming stream from `peer`, with the identity and the address that the peer sent."""
         self._streams.setdefault(peer, []).append(claims)
         self._named[peer] = address
@@ -131,7 +131,7 @@ class Peers:
             self.sync()
         self._update_link(peer)
 
-    def stream_closed(self, peer: NodeId, claims: Stated) -> None:
+    def stream_closed(self, peer: NodeId, claims: PeerClaims) -> None:
         left = self._streams[peer] = [each for each in self._streams[peer] if each is not claims]
         self._update_link(peer)
         if not left:
@@ -147,7 +147,7 @@ class Peers:
         stream of a dead process can still look open, so the lowest version of all streams is used."""
         node = self.nodes[group]
         streams = self._streams.get(peer, ())
-        versions = [each.known for each in streams if does_answer_count(node, peer, *each.of(group))]
+        versions = [each.known for each in streams if does_reply_count(node, peer, *each.of(group))]
         return min(versions, default=None)
 
     def _update_link(self, peer: NodeId) -> None:
@@ -181,7 +181,7 @@ class Peers:
 
     def _is_trusted(self, group: str, peer: NodeId, headers: Mapping[str, str]) -> bool:
         node = self.nodes.get(group)
-        return node is not None and does_answer_count(node, peer, *Stated(headers).of(group))
+        return node is not None and does_reply_count(node, peer, *PeerClaims(headers).of(group))
 
 
 class HttpTransport:
@@ -235,16 +235,16 @@ class JoinClient:
     async def ask(self, group: str, id: NodeId, address: str, request: JoinRequest) -> JoinReply | None:
         """Sends a join request to the node with this id and client address. Returns its reply, or None."""
         try:
-            endpoint = Way(id, peer_url(address), self._tls)
+            endpoint = Endpoint(id, peer_url(address), self._tls)
         except ValueError:
             return None
         data = encode_admission_request(request)
         reply = await self._ask(group, endpoint, address, data)
-        if reply is None and endpoint.maybe_change():
+        if reply is None and endpoint.maybe_toggle_tls():
             return await self._ask(group, endpoint, address, data)
         return reply
 
-    async def _ask(self, group: str, endpoint: Way, address: str, data: bytes) -> JoinReply | None:
+    async def _ask(self, group: str, endpoint: Endpoint, address: str, data: bytes) -> JoinReply | None:
         url = f"{endpoint.url}/raft/{group}/admission"
         headers = changing_headers(self._identity.lives(), self._identity.cluster.id)
         try:

@@ -59,7 +59,7 @@ from mufakat_server.raft.transport.identity import (
     CLUSTER_HEADER,
     LIVES_HEADER,
     NODE_HEADER,
-    Stated,
+    PeerClaims,
     is_request_accepted,
 )
 from mufakat_server.raft.transport.peers import Peers
@@ -200,7 +200,7 @@ class PeerListener:
             stream.close()
         return opened
 
-    def _on_message(self, peer: NodeId, claims: Stated, kind: int, data: bytearray) -> bool:
+    def _on_message(self, peer: NodeId, claims: PeerClaims, kind: int, data: bytearray) -> bool:
         """Handles a frame from a peer's stream. Returns False to close the stream."""
         if kind == TEXT:
             claims.update(data.decode("utf-8", "replace"))
@@ -243,7 +243,7 @@ class PeerListener:
         self._maybe_learn_cluster(node, peer, claims)
         return node
 
-    def _maybe_learn_cluster(self, node: RaftNode, peer: NodeId, claims: Stated) -> None:
+    def _maybe_learn_cluster(self, node: RaftNode, peer: NodeId, claims: PeerClaims) -> None:
         """Adopts the leader's cluster id if this node has no id yet. A node has no leader before it is admitted."""
         if node.admitted and peer == node.core.state.leader:
             self._cluster.maybe_learn(claims.cluster)
@@ -254,13 +254,13 @@ class PeerListener:
             raise web.HTTPNotFound
         return node
 
-    def _authenticate(self, request: web.Request) -> tuple[NodeId, Stated]:
+    def _authenticate(self, request: web.Request) -> tuple[NodeId, PeerClaims]:
         """Checks the cluster secret, the TLS certificate and the cluster id. Returns the sender's identity."""
         given = request.headers.get(AUTHORIZATION_HEADER, "").encode("utf-8", "surrogateescape")
         if not hmac.compare_digest(given, self._authorization):
             self.refused += 1
             raise web.HTTPUnauthorized(text="this port is for the nodes of the cluster; it needs the cluster secret")
-        peer, claims = request.headers.get(NODE_HEADER, ""), Stated(request.headers)
+        peer, claims = request.headers.get(NODE_HEADER, ""), PeerClaims(request.headers)
         if not is_named(request.get_extra_info("peercert"), peer):
             self.refused += 1
             sparse_log.warning("peer's certificate does not match its node id", peer, peer=peer)
@@ -275,7 +275,7 @@ class PeerListener:
             )
         return peer, claims
 
-    def _is_of_other_cluster(self, peer: NodeId, claims: Stated) -> bool:
+    def _is_of_other_cluster(self, peer: NodeId, claims: PeerClaims) -> bool:
         if not self._cluster.is_other(claims.cluster):
             return False
         self._cluster.log_other("peer belongs to another cluster; its requests are rejected", peer, claims.cluster)
@@ -292,7 +292,7 @@ class PeerListener:
     def _answer(self, body: bytes) -> web.Response:
         return web.Response(body=body, content_type=CONTENT_TYPE, headers=self._peers.identity.answer_headers())
 
-    def _accepts(self, node: RaftNode, peer: NodeId, claims: Stated) -> bool:
+    def _accepts(self, node: RaftNode, peer: NodeId, claims: PeerClaims) -> bool:
         incarnation, life = claims.of(node.group)
         if is_request_accepted(node, peer, incarnation, life):
             return True

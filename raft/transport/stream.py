@@ -51,8 +51,8 @@ class Stream(asyncio.Protocol):
     Args:
         transport: the transport of a WebSocket on which no frame was sent or received yet.
         on_message: called with the opcode (TEXT or BINARY) and payload of each message. Returns False to close.
-        on_room: called when `is_full` becomes False.
-        has_connected: True for the side that opened the connection. That side also sends the pings.
+        on_writable: called when `is_full` becomes False.
+        is_initiator: True for the side that opened the connection. That side also sends the pings.
     """
 
     def __init__(
@@ -60,13 +60,13 @@ class Stream(asyncio.Protocol):
         transport: asyncio.Transport,
         on_message: Callable[[int, bytearray], bool],
         *,
-        on_room: Callable[[], None] = lambda: None,
-        has_connected: bool = False,
+        on_writable: Callable[[], None] = lambda: None,
+        is_initiator: bool = False,
     ) -> None:
         self._transport = transport
         self._on_message = on_message
-        self._on_room = on_room
-        self._masked, self._mask = (MASKED, NO_MASK) if has_connected else (0, b"")
+        self._on_writable = on_writable
+        self._masked, self._mask = (MASKED, NO_MASK) if is_initiator else (0, b"")
         self._unread = bytearray()
         #: True while the write buffer is above its high-water mark. The caller should stop writing.
         self.is_full = False
@@ -79,7 +79,7 @@ class Stream(asyncio.Protocol):
         self._bytes_after_ping = 0
         self._was_ping_in_transit = False
         self._unsent_then = 0
-        self._pinging = self._loop.call_later(PING_SECONDS, self._ping) if has_connected else None
+        self._pinging = self._loop.call_later(PING_SECONDS, self._ping) if is_initiator else None
         #: aiohttp's protocol. It must be notified of the close, because aiohttp counts its connections.
         self._before = transport.get_protocol()
         transport.set_protocol(self)
@@ -170,7 +170,7 @@ class Stream(asyncio.Protocol):
 
     def resume_writing(self) -> None:
         self.is_full = False
-        self._on_room()
+        self._on_writable()
 
     def connection_lost(self, error: Exception | None) -> None:
         if self._pinging is not None:

@@ -69,7 +69,7 @@ class Call(ABC):
         return ""
 
     @abstractmethod
-    def has_gone(self) -> bool:
+    def is_disconnected(self) -> bool:
         """Returns True if the client has disconnected, even if the event loop has not noticed that yet."""
 
     def is_behind_others(self) -> bool:
@@ -82,11 +82,11 @@ class Call(ABC):
         return CREDIT_MAX
 
     @property
-    def kept_for_caller(self) -> dict[type, Any]:
+    def connection_state(self) -> dict[type, Any]:
         """State that operations keep for the lifetime of the connection, by class. Plain HTTP keeps nothing."""
         return {}
 
-    def when_gone(self, do: Callable[[], None]) -> None:
+    def on_disconnect(self, do: Callable[[], None]) -> None:
         """Registers `do` to run when the client disconnects, even if this call has ended by then.
 
         Raises:
@@ -94,7 +94,7 @@ class Call(ABC):
         """
         raise bad_request("This operation is available only on the WebSocket stream.")
 
-    def check_own_hand(self) -> None:
+    def check_same_origin(self) -> None:
         """Raises `ApiError` (403) if a browser sent this GET on behalf of another site. Every GET that has side
         effects must call this, because any web page can make a visitor's browser send a GET."""
         return None
@@ -140,7 +140,7 @@ class Call(ABC):
             key = f"{key}\0{step}"
         return propose(node, command, key=key, fingerprint=fingerprint(asked or command))
 
-    def replicate_anew(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
+    def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
         """Like `replicate`, but ignores the idempotency key. Use it for reads that go through the log: a retry
         should return the current value, and storing values would overfill the idempotency table."""
         return propose(self.node(), command)

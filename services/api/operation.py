@@ -64,7 +64,7 @@ def post(path: str, *aliases: str, elsewhere: tuple[str, ...] = ()) -> Path:
 BY_STREAM = Path("", "")
 
 
-def usual_right(method: str) -> Right:
+def default_role(method: str) -> Right:
     """Returns the default role for an HTTP method."""
     return "reader" if method in ("GET", "HEAD") else "client"
 
@@ -183,7 +183,7 @@ class Operations:
                 name=name,
                 group=self._group,
                 at=at,
-                right=right or usual_right(at.method),
+                right=right or default_role(at.method),
                 kind=kind,
                 body=hints["body"],
                 answers=_members(hints["return"]) if kind is Kind.ANSWER else (),

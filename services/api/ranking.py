@@ -12,17 +12,17 @@ from mufakat_server.common.api_error import bad_request
 from mufakat_server.raft.yielding import in_slices
 
 #: The sort key of an item: `(count, name)`, ascending. The count is negated to list the highest counts first.
-Place = tuple[int, str]
+Cursor = tuple[int, str]
 
 #: Sorts before all items.
-BEGINNING: Place = (-(1 << 63), "")
+BEGINNING: Cursor = (-(1 << 63), "")
 
 _CURSOR = re.compile(r"([0-9]{1,18})\.(.+)", re.DOTALL)
 
 
-async def first_behind(after: Place, slices: Iterable[list[Place]], count: int) -> list[Place]:
+async def first_after(after: Cursor, slices: Iterable[list[Cursor]], count: int) -> list[Cursor]:
     """Returns the `count` smallest sort keys above `after`. Producing one batch should take less than 1 ms."""
-    first: list[Place] = []
+    first: list[Cursor] = []
     async for cursors in in_slices(slices):
         first += [cursor for cursor in cursors if cursor > after]
         first.sort()
@@ -30,12 +30,12 @@ async def first_behind(after: Place, slices: Iterable[list[Place]], count: int) 
     return first
 
 
-def written(cursor: Place) -> str:
+def format_cursor(cursor: Cursor) -> str:
     """Encodes a cursor as text. For example, `(-3, "jobs")` becomes "3.jobs"."""
     return f"{abs(cursor[0])}.{cursor[1]}"
 
 
-def place_of(text: str, *, is_most_first: bool = True) -> Place:
+def parse_cursor(text: str, *, is_most_first: bool = True) -> Cursor:
     """Decodes the parameter `after`; "" selects the first page. Raises `ApiError` (400) for an invalid cursor."""
     if not text:
         return BEGINNING

@@ -29,7 +29,7 @@ class Table:
     def __iter__(self) -> Iterator[Operation]:
         return iter(self._rows)
 
-    def carried(self, groups: Iterable[str]) -> Iterator[Operation]:
+    def served_by(self, groups: Iterable[str]) -> Iterator[Operation]:
         """Returns the operations that a node serves if it hosts `groups`."""
         groups = tuple(groups)
         return (each for each in self._rows if not each.group or each.group in groups)

@@ -10,7 +10,7 @@ from mufakat_server.common.json import encode
 from mufakat_server.services.api.answers import Answer, NotDone
 from mufakat_server.services.cache.local.changes import GapReason
 from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.local.held import HeldLine
+from mufakat_server.services.cache.local.lines import LocalLine
 from mufakat_server.services.cache.replicated.directory import State
 from mufakat_server.services.cache.replicated.line import Line
 
@@ -209,7 +209,7 @@ def read_answer_of(found: Found) -> Read | NotFound:
 
 
 def encoded_hit(
-    coherence: Coherence, held: HeldLine, slot: Literal["get_answer", "read_answer"], build: Callable[[Found], Any]
+    coherence: Coherence, held: LocalLine, slot: Literal["get_answer", "read_answer"], build: Callable[[Found], Any]
 ) -> bytes:
     """Returns the encoded response to a local hit, and caches it in the line's attribute named `slot`."""
     cached: bytes = getattr(held, slot)

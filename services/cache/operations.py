@@ -25,9 +25,9 @@ from mufakat_server.services.cache import GROUP, answers, bodies
 from mufakat_server.services.cache.listing import page_of, row_of
 from mufakat_server.services.cache.local.changes import Changes
 from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.local.filling import FillLines
-from mufakat_server.services.cache.local.held import make_held_lines
+from mufakat_server.services.cache.local.filling import FillCoordinator
 from mufakat_server.services.cache.local.invalidations import Invalidations
+from mufakat_server.services.cache.local.lines import make_local_lines
 from mufakat_server.services.cache.reading import find, read_many, read_one
 from mufakat_server.services.cache.replicated.commands import Delete, Incr, Invalidate, Put, PutMany
 from mufakat_server.services.cache.replicated.line import Invalidated as InvalidatedLines
@@ -48,7 +48,7 @@ cache = Operations(GROUP)
 def attach(context: NodeContext, node: RaftNode) -> None:
     """Sets up the node's local cache state and the leader's invalidation tracking, before the first entry is
     applied."""
-    coherence = context.parts[Coherence] = Coherence(node, context.metrics, held=make_held_lines(context.settings))
+    coherence = context.parts[Coherence] = Coherence(node, context.metrics, held=make_local_lines(context.settings))
     node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
     context.parts[WriteBatcher] = WriteBatcher(context)
     invalidations = Invalidations(node, context.metrics.cache_invalidation_wait_seconds.labels())
@@ -61,7 +61,7 @@ def _attach_parts(context: NodeContext, node: RaftNode, coherence: Coherence) ->
     """Sets up the fill wait lists, the watchers and their metrics."""
     metrics = context.metrics
     asker = f"{context.node_id}:{context.boot}"
-    fills = context.parts[FillLines] = FillLines(node, asker, context.background)
+    fills = context.parts[FillCoordinator] = FillCoordinator(node, asker, context.background)
     changes = context.parts[Changes] = Changes(node, metrics.cache_watch_gaps_total.labels())
     node.count_waiting = lambda: fills.waiting + len(changes)
     metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), fills.owed)])

@@ -23,8 +23,8 @@ from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache.answers import Item, hit_of, item_of
 from mufakat_server.services.cache.bodies import KeysBody, ReadBody, key_of, lease_ms_of
 from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.local.filling import FillLines
-from mufakat_server.services.cache.local.held import HeldLine
+from mufakat_server.services.cache.local.filling import FillCoordinator
+from mufakat_server.services.cache.local.lines import LocalLine
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.node.context import NodeContext
@@ -43,11 +43,11 @@ _ABSENT = {"hit": False, "val": None, "state": "I"}
 _HELD = {"hit": True}
 
 
-def find(call: Call, asked: ReadBody) -> HeldLine | None:
+def find(call: Call, asked: ReadBody) -> LocalLine | None:
     """Returns the locally cached line if this node may serve it. Raises `ApiError` (400, 403) for a bad request."""
     context = call.context
     _check_lease_read(call, asked)
-    held: HeldLine | None = context.parts[Coherence].hit(asked.key)
+    held: LocalLine | None = context.parts[Coherence].hit(asked.key)
     if held is not None:
         context.metrics.served.cache_reads += 1
         context.metrics.cache_hit_total.add()
@@ -70,7 +70,7 @@ async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
     _count_reads(context, [result])
     if "lease" in result:
         # If the response cannot be delivered, another caller must get the lease.
-        call.undo = partial(context.parts[FillLines].undo, key, result["lease"])
+        call.undo = partial(context.parts[FillCoordinator].undo, key, result["lease"])
     return result
 
 
@@ -153,15 +153,15 @@ async def _replicate_read(call: Call, command: Fill | FillMany | Barrier) -> dic
     """
     for _ in range(FILL_RETRIES_MAX):
         with suppress(OutcomeUnknown):
-            return await call.replicate_anew(command)
-    return await call.replicate_anew(command)
+            return await call.replicate_without_key(command)
+    return await call.replicate_without_key(command)
 
 
 def _check_lease_read(call: Call, asked: ReadBody) -> None:
     """Validates a read that may take a fill lease. Raises `ApiError` (400, 403)."""
     if not asked.uses_fill_lease:
         return
-    call.check_own_hand()
+    call.check_same_origin()
     if asked.stale_ok:
         raise bad_request("The field `stale_ok` cannot be combined with `wait` or `lease_ttl`.")
     if call.role == "reader":
@@ -172,7 +172,7 @@ def _check_lease_read(call: Call, asked: ReadBody) -> None:
 async def _read_with_lease(call: Call, asked: ReadBody, key: str) -> dict[str, Any]:
     """Reads a key. If the key is missing, takes its fill lease or waits for the lease holder."""
     context = call.context
-    lines = context.parts[FillLines]
+    lines = context.parts[FillCoordinator]
     claim = call.idempotency_key or ""
     result = await lines.read(key, lease_ms=lease_ms_of(asked), wait_s=asked.wait or 0, claim=claim)
     if result["hit"]:

@@ -80,7 +80,7 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
                 yield [event_of(each) for each in items]
             elif watcher.ended is not None:
                 break
-            elif not await watcher.wait_news(HEARTBEAT_SECONDS):
+            elif not await watcher.wait_for_changes(HEARTBEAT_SECONDS):
                 yield []
         error = from_raft(watcher.ended)
         assert error is not None, "every Raft error maps to an API error"

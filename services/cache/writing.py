@@ -22,7 +22,7 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import propose
 
 #: Maximum total size of the values in a batched entry. A larger value gets its own entry.
-SHARED_BYTES_MAX = 32 << 10
+BATCH_BYTES_MAX = 32 << 10
 
 
 async def write(call: Call, command: Any) -> dict[str, Any]:
@@ -110,7 +110,7 @@ class _Batch:
 
     def fits(self, item: PutItem) -> bool:
         return (
-            self.bytes + len(item[1]) <= SHARED_BYTES_MAX
+            self.bytes + len(item[1]) <= BATCH_BYTES_MAX
             and len(self.items) < KEYS_MAX
             and item[0] not in self.items
         )

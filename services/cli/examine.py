@@ -3,8 +3,8 @@
 import shutil
 from pathlib import Path
 
-from mufakat_cli.findings import DISK_FREE_BYTES, DISK_FREE_SHARE, Finding
-from mufakat_cli.showing import in_bytes
+from mufakat_cli.findings import DISK_FREE_BYTES, DISK_FREE_FRACTION, Finding
+from mufakat_cli.output import in_bytes
 from mufakat_server.raft.storage.dump import verify
 from mufakat_server.raft.storage.errors import UnknownFormat
 from mufakat_server.services.launcher.data_folders import found_in, quoted, reading_under
@@ -27,8 +27,8 @@ def examine(directory: Path) -> list[Finding]:
                 "other disks are lost: `mufakat recover`, or `mufakat restore` with a backup."
             )
             findings.append(Finding(f"{each.directory} is damaged: {each.problem}.", advice))
-    if disk.free < min(DISK_FREE_SHARE * disk.total, DISK_FREE_BYTES):
-        old = f" Old folders that you may no longer need: {quoted(found.beside)}." if found.beside else ""
+    if disk.free < min(DISK_FREE_FRACTION * disk.total, DISK_FREE_BYTES):
+        old = f" Old folders that you may no longer need: {quoted(found.unused)}." if found.unused else ""
         what = f"The disk is nearly full: {in_bytes(disk.free)} are left."
         findings.append(Finding(what, f"Free some space.{old}"))
     return findings

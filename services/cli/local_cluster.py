@@ -1,20 +1,20 @@
-"""Finds the local cluster for the client commands of the CLI (`mufakat_cli.asking`)."""
+"""Finds the local cluster for the client commands of the CLI (`mufakat_cli.connection`)."""
 
-from mufakat_cli.asking import Here
+from mufakat_cli.connection import ConnectionInfo
 from mufakat_server.common.parsers import join_address
 from mufakat_server.services.launcher.calls import Calls
 from mufakat_server.services.launcher.errors import NoCluster
 from mufakat_server.services.launcher.home import DOWN
-from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.probe import NodeReport
 
 
-def find_here() -> Here | None:
+def find_here() -> ConnectionInfo | None:
     """Returns the addresses and credentials of the cluster that `mufakat up` started, or None if it is down.
 
     Only nodes that report this cluster's id are included, so that no other server receives the token.
     """
-    context = Surroundings.of_this_shell()
+    context = LauncherContext.from_environ()
     cluster = context.home.cluster()
     if cluster is None or cluster.state == DOWN or cluster.record is None:
         return None
@@ -27,4 +27,4 @@ def find_here() -> Here | None:
         raise NoCluster(f"The cluster in {home} is up, but none of its nodes answers. `mufakat status` says why.")
     access = calls.access
     scheme = "https://" if access.is_encrypted else ""
-    return Here(tuple(scheme + join_address(*each) for each in addresses), access.token, access.ca or None)
+    return ConnectionInfo(tuple(scheme + join_address(*each) for each in addresses), access.token, access.ca or None)

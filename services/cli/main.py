@@ -12,16 +12,16 @@ from typing import Any
 
 import click
 
-from mufakat_cli.live import repeat, watches
+from mufakat_cli.live import repeat, watch_option
 from mufakat_server.common.config import SETTINGS, Setting, SettingsError, load_settings
 from mufakat_server.raft.storage.errors import StorageError
 from mufakat_server.services.cli import members as cli_members
 from mufakat_server.services.cli import settings as cli_settings
 from mufakat_server.services.cli import storage as cli_storage
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
-from mufakat_server.services.launcher.errors import ClusterError, UsageError, in_words
+from mufakat_server.services.launcher.errors import ClusterError, UsageError, format_os_error
 from mufakat_server.services.launcher.home import DOWN
-from mufakat_server.services.launcher.lifecycle import Request, Surroundings, check_processes_possible, down, up
+from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, check_processes_possible, down, up
 from mufakat_server.services.launcher.log_view import LogView, wants_colours
 from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.launcher.printing import advice, echo
@@ -50,7 +50,7 @@ class Commands(click.Group):
             click.echo(f"{error}.", err=True)
             context.exit(ClusterError.exit_code)
         except OSError as error:
-            click.echo(in_words(error), err=True)
+            click.echo(format_os_error(error), err=True)
             context.exit(ClusterError.exit_code)
         except KeyboardInterrupt:
             context.exit(130)
@@ -116,7 +116,7 @@ def serve_command(env_file: Path | None, **flags: str | None) -> None:
 @click.option("--port-offset", type=int, default=None, help="Added to every port. Default: as in the last run, or 0.")
 def up_command(topology: str | None, mode: str | None, port_offset: int | None) -> None:
     """Start a cluster and wait until it is ready."""
-    backend = up(Surroundings.of_this_shell(), Request(topology, mode, port_offset))
+    backend = up(LauncherContext.from_environ(), Request(topology, mode, port_offset))
     echo(f"{status_text(backend, cluster_view_of(backend))}\n\n{next_steps(backend)}")
 
 
@@ -124,43 +124,43 @@ def up_command(topology: str | None, mode: str | None, port_offset: int | None) 
 @click.option("--wipe", is_flag=True, help="Also delete the nodes' data.")
 def down_command(wipe: bool) -> None:
     """Stop the whole cluster. Its data is kept for the next `up`."""
-    down(Surroundings.of_this_shell(), wipe=wipe)
+    down(LauncherContext.from_environ(), wipe=wipe)
 
 
 @main.command("start")
 @click.argument("node", nargs=-1, required=True)
 def start_command(node: tuple[str, ...]) -> None:
     """Start nodes that were stopped or killed."""
-    start_nodes(Surroundings.of_this_shell(), node)
+    start_nodes(LauncherContext.from_environ(), node)
 
 
 @main.command("stop")
 @click.argument("node", nargs=-1, required=True)
 def stop_command(node: tuple[str, ...]) -> None:
     """Stop nodes gracefully (SIGTERM)."""
-    stop_nodes(Surroundings.of_this_shell(), node)
+    stop_nodes(LauncherContext.from_environ(), node)
 
 
 @main.command("kill")
 @click.argument("node", nargs=-1, required=True)
 def kill_command(node: tuple[str, ...]) -> None:
     """Kill nodes immediately (SIGKILL)."""
-    kill_nodes(Surroundings.of_this_shell(), node)
+    kill_nodes(LauncherContext.from_environ(), node)
 
 
 @main.command("kill-leader")
 @click.option("--group", default="lock", show_default=True, help="lock, queue or cache.")
 def kill_leader_command(group: str) -> None:
     """Kill the leader of a group and show the new leader."""
-    kill_leader(Surroundings.of_this_shell(), group)
+    kill_leader(LauncherContext.from_environ(), group)
 
 
 @main.command("status")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@watches
+@watch_option
 def status_command(as_json: bool, watch: bool) -> None:
     """Show the address, state and role of every node, and why a node is not ready."""
-    context = Surroundings.of_this_shell()
+    context = LauncherContext.from_environ()
 
     def look() -> str:
         cluster = context.home.cluster()
@@ -186,7 +186,7 @@ def status_command(as_json: bool, watch: bool) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line, including the node id.")
 def logs_command(node: tuple[str, ...], follow: bool, lines: int, as_json: bool) -> None:
     """Show the logs of the given nodes, or of all nodes, merged by time."""
-    backend = Surroundings.of_this_shell().require_backend()
+    backend = LauncherContext.from_environ().require_backend()
     nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node)] or list(backend.topology.nodes)
     colours = wants_colours(sys.stdout, os.environ)
     view = LogView([each.id for each in nodes], as_json=as_json, colours=colours)

@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import click
 
-from mufakat_server.services.launcher.lifecycle import Surroundings
-from mufakat_server.services.launcher.members import Whom, add_member, list_members, remove_member, scale
+from mufakat_server.services.launcher.lifecycle import LauncherContext
+from mufakat_server.services.launcher.members import Target, add_member, list_members, remove_member, scale
 from mufakat_server.services.launcher.printing import echo
 
 
@@ -29,7 +29,7 @@ def member_group() -> None:
 @_target_options
 def list_command(address: str, group: str | None) -> None:
     """Show the members of each group, their addresses and whether they vote."""
-    echo(list_members(Surroundings.of_this_shell(), Whom(address, group)))
+    echo(list_members(LauncherContext.from_environ(), Target(address, group)))
 
 
 @member_group.command("add")
@@ -42,7 +42,7 @@ def add_command(member: str, where: str, address: str, group: str | None) -> Non
     On another host, start the server with `mufakat serve`, MUFAKAT_JOIN=true and a MUFAKAT_CLUSTER that lists all
     members. You can do that before or after this command.
     """
-    add_member(Surroundings.of_this_shell(), Whom(address, group), member, where)
+    add_member(LauncherContext.from_environ(), Target(address, group), member, where)
 
 
 @member_group.command("remove")
@@ -50,7 +50,7 @@ def add_command(member: str, where: str, address: str, group: str | None) -> Non
 @_target_options
 def remove_command(member: str, address: str, group: str | None) -> None:
     """Remove the server ID. A leader transfers its leadership first."""
-    remove_member(Surroundings.of_this_shell(), Whom(address, group), member)
+    remove_member(LauncherContext.from_environ(), Target(address, group), member)
 
 
 @click.command("scale")
@@ -61,7 +61,7 @@ def scale_command(group: str, count: int) -> None:
 
     The group stays available. If the nodes host several groups, a new node joins all of them.
     """
-    scale(Surroundings.of_this_shell(), group, count)
+    scale(LauncherContext.from_environ(), group, count)
 
 
 COMMANDS = (member_group, scale_command)

@@ -9,7 +9,7 @@ from mufakat_server.common.env_file import read_env_file
 from mufakat_server.common.parsers import parse_host, parse_node_id
 from mufakat_server.services.launcher.configuring import set_settings, show_settings
 from mufakat_server.services.launcher.errors import ClusterError, UsageError
-from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.topology import TOPOLOGIES
 
@@ -51,7 +51,7 @@ def config_group() -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def show_command(as_json: bool) -> None:
     """Show each setting with its value and source. Secrets are not shown."""
-    echo(show_settings(Surroundings.of_this_shell(), as_json=as_json))
+    echo(show_settings(LauncherContext.from_environ(), as_json=as_json))
 
 
 @config_group.command("set")
@@ -62,7 +62,7 @@ def set_command(assignment: tuple[str, ...]) -> None:
     Give VARIABLE=VALUE, or VARIABLE alone to take the value from the environment, which keeps secrets out of the
     process list. An empty value restores the default.
     """
-    set_settings(Surroundings.of_this_shell(), assignment)
+    set_settings(LauncherContext.from_environ(), assignment)
 
 
 @click.command("certs")
@@ -87,7 +87,7 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
             "Certificates are made by the package `cryptography`, which is not installed: pip install cryptography"
         ) from error
     named = dict(map(_node, nodes)) or {node.id: () for each in TOPOLOGIES.values() for node in each.nodes}
-    context = Surroundings.of_this_shell()
+    context = LauncherContext.from_environ()
     target = (folder or context.home.root / "certs").absolute()
     make_certificates(target, named, days)
     echo(f"Made in {target}, for {days} days: certificates for {', '.join(named)}.")

@@ -17,7 +17,7 @@ from mufakat_server.services.launcher.backups import CAVEAT, back_up_disk, take_
 from mufakat_server.services.launcher.data_folders import found_in, quoted, reading_under
 from mufakat_server.services.launcher.errors import UsageError
 from mufakat_server.services.launcher.home import Home
-from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.repair import repair_node
 from mufakat_server.services.launcher.topology import TOPOLOGIES
@@ -60,7 +60,7 @@ def backup_command(
     if env_file is not None:
         take_env_file(env_file)
         address = address or own_address(os.environ)
-    echo(describe_backup(take_backup(Surroundings.of_this_shell(), group, file, address=address)))
+    echo(describe_backup(take_backup(LauncherContext.from_environ(), group, file, address=address)))
 
 
 @click.command("restore")
@@ -113,7 +113,7 @@ def repair_command(node: str) -> None:
     The damaged files are moved aside, not deleted, and the node joins the affected groups again. Each of these
     groups needs a healthy majority without NODE.
     """
-    repair_node(Surroundings.of_this_shell(), node)
+    repair_node(LauncherContext.from_environ(), node)
 
 
 @click.command("recover")
@@ -147,8 +147,8 @@ _DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 
 
 def _note_skipped(found: Found) -> None:
-    if found.beside:
-        echo(f"note: skipped, because no node uses it: {quoted(found.beside)}")
+    if found.unused:
+        echo(f"note: skipped, because no node uses it: {quoted(found.unused)}")
 
 
 @wal_group.command("dump")

@@ -23,7 +23,7 @@ from mufakat_server.common.config import Settings
 from mufakat_server.common.middleware import WHOLE_SERVER_PATHS
 from mufakat_server.common.parsers import parse_address
 from mufakat_server.services.api.errors import refused
-from mufakat_server.services.api.operation import GET, Right, usual_right
+from mufakat_server.services.api.operation import GET, Right, default_role
 from mufakat_server.services.api.table import Table
 
 _RANKS = {"reader": 1, "client": 2, "admin": 3}
@@ -144,7 +144,7 @@ class Guard:
             return "reader"
         operation = self._table.by_path.get((GET if method == hdrs.METH_HEAD else method, resource.canonical))
         if operation is None:
-            return usual_right(method)
+            return default_role(method)
         return operation.right
 
 

@@ -21,9 +21,9 @@ from mufakat_server.services.node.exit_reasons import CannotListen
 logger = get_logger("services.http.listeners")
 
 
-def connection_quotas(settings: Settings, open_files_max: int) -> descriptors.Shares:
+def connection_quotas(settings: Settings, open_files_max: int) -> descriptors.ConnectionQuotas:
     """Returns the connection quotas. Logs a warning if they allow fewer clients than `connections_max`."""
-    quotas = descriptors.share(open_files_max, settings.connections_max, ports=2 if settings.redis_port else 1)
+    quotas = descriptors.divide_limit(open_files_max, settings.connections_max, ports=2 if settings.redis_port else 1)
     if quotas.clients < settings.connections_max:
         logger.warning(
             "the limit of open files is low: fewer connections are allowed than configured",
@@ -47,7 +47,7 @@ class OpenPort(Protocol):
 
 def client_runner(
     app: web.Application,
-    quotas: descriptors.Shares,
+    quotas: descriptors.ConnectionQuotas,
     *,
     spare_paths: frozenset[str] = frozenset(),
     plain_paths: frozenset[str] = frozenset(),
@@ -72,7 +72,7 @@ def client_runner(
 
 
 def peer_runner(
-    app: web.Application, peers_app: web.Application, quotas: descriptors.Shares, **options: Any
+    app: web.Application, peers_app: web.Application, quotas: descriptors.ConnectionQuotas, **options: Any
 ) -> ListenerRunner:
     """Returns the runner for the peer port. There is no lower per-address limit, as all peers may share a host."""
     limits = Limits(connections_max=quotas.peers, connections_per_address_max=quotas.peers)

@@ -29,7 +29,7 @@ from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.http_fast_path import Answer, DirectHandler
 from mufakat_server.common.json import encode
 from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
-from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST, unforeseen
+from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST, unexpected_error
 from mufakat_server.common.web import (
     JSON_CONTENT_TYPE,
     JSON_END,
@@ -105,7 +105,7 @@ class HttpCall(Call):
         self.context.sharing.on_command(HTTP)
         return super().replicate_at(node, command, asked, step=step)
 
-    def has_gone(self) -> bool:
+    def is_disconnected(self) -> bool:
         return has_hung_up(self._connection, self.context.environment.is_hung_up)
 
     @property
@@ -114,7 +114,7 @@ class HttpCall(Call):
         transport = self._connection.transport
         return transport is not None and not transport.is_closing()
 
-    def check_own_hand(self) -> None:
+    def check_same_origin(self) -> None:
         if self._method == GET:
             check_own_page(self._headers)
 
@@ -148,7 +148,7 @@ async def _read(request: web.Request, operation: Operation, context: NodeContext
         return kind()
     if operation.at.method == GET:
         return read_query(request, kind)
-    return await read_body(request, kind, context.body_turns)
+    return await read_body(request, kind, context.body_budget)
 
 
 async def _answer(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
@@ -157,7 +157,7 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
         return web.Response(body=content, headers={hdrs.CONTENT_TYPE: answer.content_type})
     response = encoded_response(content)
     if call.undo is not None:
-        await tell(call, partial(write, request, response))
+        await deliver(call, partial(write, request, response))
     # Count last, with no await before the middleware records the latency. Scrapes combine the two metrics.
     count_declined(operation, call.context, answer)
     return response
@@ -176,11 +176,11 @@ async def execute(operation: Operation, call: HttpCall, body: Any) -> tuple[Any,
         raise
 
 
-async def tell(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
+async def deliver(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
     """Sends the response with `write`, and runs the undo hook if the response did not reach the client."""
     is_delivered = False
     # Check before writing, because a client may disconnect as soon as it has the response.
-    was_connected = not call.has_gone()
+    was_connected = not call.is_disconnected()
     try:
         await write()
         is_delivered = was_connected and call.is_connected
@@ -239,7 +239,7 @@ class FastPath:
         self._body_bytes_max = context.settings.body_bytes_max
         self._operations = {
             (each.at.method, path): _Operation(each, context, path)
-            for each in table.carried(context.settings.groups)
+            for each in table.served_by(context.settings.groups)
             if each.kind is Kind.ANSWER and Text not in each.answers
             for path in each.paths
         }
@@ -277,19 +277,19 @@ class _Operation:
         operation, context = self._operation, self._context
         try:
             if len(body) > SHORT_BODY_BYTES_MAX:
-                await self._context.body_turns.wait(len(body))
+                await self._context.body_budget.wait(len(body))
             asked = self._read(message, body)
             call = HttpCall(context, operation.group, message.method, message.headers, connection)
             done, content = await execute(operation, call, asked)
             answer = _response_bytes(200, content)
             if call.undo is not None:
-                await tell(call, partial(connection.send, answer))
+                await deliver(call, partial(connection.send, answer))
                 answer = b""
             count_declined(operation, context, done)
             status = 200
         except Exception as error:
             refusal = error if isinstance(error, ApiError) else from_raft(error)
-            refusal = refusal or unforeseen(error, self._path)
+            refusal = refusal or unexpected_error(error, self._path)
             status, answer = refusal.status, _response_bytes(refusal.status, encode(refusal.body), refusal.headers)
         finally:
             self._count(status, perf_counter() - started)

@@ -52,7 +52,7 @@ class Access:
         plain = http.client.HTTPConnection(host, port, timeout=timeout_seconds)
         if not self.is_encrypted:
             return plain
-        context = _trusting(self.ca, host not in LOOPBACK_HOSTS)
+        context = _tls_context(self.ca, host not in LOOPBACK_HOSTS)
         encrypted = http.client.HTTPSConnection(host, port, timeout=timeout_seconds, context=context)
         if self.is_tls_optional:
             try:
@@ -148,7 +148,7 @@ def access_to(text: str, environ: Mapping[str, str]) -> tuple[tuple[str, int], A
 
 
 @functools.cache
-def _trusting(ca: str, is_name_checked: bool) -> ssl.SSLContext:
+def _tls_context(ca: str, is_name_checked: bool) -> ssl.SSLContext:
     try:
         context = ssl.create_default_context(cafile=ca or None)
     except OSError as error:

@@ -113,7 +113,7 @@ class Backend(ABC):
         """Returns True if the process that responds as `node` and reports `data_dir` is managed by this backend."""
 
     @abstractmethod
-    def says_cluster(self, node: Node) -> bool:
+    def reports_cluster_id(self, node: Node) -> bool:
         """Returns True if the running node's release reports a cluster id. Release fc3f489 does not."""
 
     @abstractmethod

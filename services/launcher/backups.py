@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlencode
 
-from mufakat_cli.showing import in_bytes
+from mufakat_cli.output import in_bytes
 from mufakat_server.common.parsers import join_address
 from mufakat_server.raft.storage.backup import Backup, BackupEncoder, BackupHead
-from mufakat_server.raft.storage.cluster import kept_cluster
+from mufakat_server.raft.storage.cluster import load_cluster_id
 from mufakat_server.raft.storage.reading import reading
 from mufakat_server.services.launcher.access import Access, access_to
 from mufakat_server.services.launcher.backend import Backend
@@ -23,7 +23,7 @@ from mufakat_server.services.launcher.calls import Calls
 from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView
 from mufakat_server.services.launcher.data_folders import checked_id, one_group_folder, reading_under
 from mufakat_server.services.launcher.errors import ClusterError, UsageError, reason
-from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.printing import ProgressLine
 from mufakat_server.services.launcher.waiting import find_during_election
 from mufakat_server.services.version import VERSION
@@ -46,7 +46,7 @@ CAVEAT = (
 )
 
 
-def take_backup(context: Surroundings, group: str, file: Path, *, address: str = "") -> Backup:
+def take_backup(context: LauncherContext, group: str, file: Path, *, address: str = "") -> Backup:
     """Downloads a backup of `group`, verifies it and writes it to `file` atomically.
 
     Args:
@@ -80,11 +80,11 @@ def _ready_member(backend: Backend, group: str) -> tuple[tuple[str, int], Access
 
     def ready_members(view: ClusterView) -> list[ClusterMember]:
         members = view.members(group)
-        return [each for each in members if each.answer and (state := each.answer.groups.get(group)) and state.ready]
+        return [each for each in members if each.report and (state := each.report.groups.get(group)) and state.ready]
 
     ready, view = find_during_election(ready_members, backend, group)
     if not ready:
-        errors = [f"{each.node.id} {each.told}" for each in view.members(group) if isinstance(each.told, str)]
+        errors = [f"{each.node.id} {each.status}" for each in view.members(group) if isinstance(each.status, str)]
         why = f" ({'; '.join(errors)})" if errors else ""
         raise ClusterError(f"No node of the group {group!r} is ready{why}. `mufakat status` shows why.")
     return calls.address(ready[0].node), calls.access
@@ -148,7 +148,7 @@ def _check_apart(file: Path, root: Path) -> None:
 def _pieces(disk: "Disk", node: str) -> Iterator[bytes]:
     # The backup is dated at the last write to the disk, because other nodes may have issued tokens and ids since. A
     # restore advances these counters by the time that has passed since that date (`services.offline.restore`).
-    cluster = kept_cluster(disk.directory.absolute().parent)
+    cluster = load_cluster_id(disk.directory.absolute().parent)
     head = BackupHead(disk.written_us // 1_000, disk.group, node, VERSION, cluster)
     encoder = BackupEncoder(head, disk.meta)
     yield encoder.begin()

@@ -16,7 +16,7 @@ from mufakat_server.services.launcher.probe import NodeReport, ask_health, ask_s
 from mufakat_server.services.launcher.topology import Node
 
 #: After these statuses, the request is retried on the next node.
-ELSEWHERE = frozenset({NO_RESPONSE, UNTRUSTED, 429, 502, 503, 504})
+RETRY_STATUSES = frozenset({NO_RESPONSE, UNTRUSTED, 429, 502, 503, 504})
 
 
 class Calls:
@@ -70,7 +70,7 @@ class Calls:
 
     def _check(self, node: Node, id: str, cluster: str | None) -> None:
         ours = self._backend.cluster.id
-        is_ours = cluster == ours or (cluster is None and not self._backend.says_cluster(node))
+        is_ours = cluster == ours or (cluster is None and not self._backend.reports_cluster_id(node))
         if not is_ours or id != node.id:
             raise Conflict(
                 f"{join_address(*self.address(node))} is {id or 'a node'} of {of_cluster(cluster)}, and not "
@@ -84,7 +84,7 @@ def first_response(addresses: Sequence[tuple[str, int]], path: str, body: Any, *
     status, answer = NO_RESPONSE, dict[str, Any]()
     for address in addresses:
         status, answer = call(address, path, body, access=access)
-        if status not in ELSEWHERE:
+        if status not in RETRY_STATUSES:
             break
     if status == 200 and answer.get("ok") is True:
         return answer

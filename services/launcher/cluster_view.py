@@ -14,7 +14,7 @@ from mufakat_server.services.launcher.backend import Backend, NodeProcess
 from mufakat_server.services.launcher.calls import Calls
 from mufakat_server.services.launcher.probe import GroupReport, NodeReport
 from mufakat_server.services.launcher.topology import Node
-from mufakat_server.services.process_file import look_any_release
+from mufakat_server.services.process_file import probe_any_release
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,13 +24,13 @@ class ClusterMember:
     node: Node
     process: NodeProcess
     #: The node's `/status`, or a text that explains why it is unavailable.
-    told: NodeReport | str
+    status: NodeReport | str
     #: The node's membership in each group: "voter", "learner", "none" (not a member) or "" (unknown).
     memberships: dict[str, str]
 
     @property
-    def answer(self) -> NodeReport | None:
-        return None if isinstance(self.told, str) else self.told
+    def report(self) -> NodeReport | None:
+        return None if isinstance(self.status, str) else self.status
 
     @property
     def is_removed(self) -> bool:
@@ -42,30 +42,30 @@ class ClusterMember:
 
         The key "" holds a reason that applies to the whole node, for example that the node does not respond.
         """
-        if isinstance(self.told, str):
-            return {"": self.told}
-        return {group: why for group, why in self.told.not_ready.items() if self.memberships.get(group) != "none"}
+        if isinstance(self.status, str):
+            return {"": self.status}
+        return {group: why for group, why in self.status.not_ready.items() if self.memberships.get(group) != "none"}
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterView:
     """The nodes of a cluster at one moment. The nodes of the topology come first."""
 
-    seats: tuple[ClusterMember, ...]
+    nodes: tuple[ClusterMember, ...]
 
     def members(self, group: str) -> list[ClusterMember]:
         """Returns the members of a group. If the membership is unknown, returns the nodes that host the group."""
-        return [member for member in self.seats if member.memberships.get(group, "none") != "none"]
+        return [member for member in self.nodes if member.memberships.get(group, "none") != "none"]
 
     def voters(self, group: str) -> list[ClusterMember]:
-        return [member for member in self.seats if member.memberships.get(group) in ("voter", "")]
+        return [member for member in self.nodes if member.memberships.get(group) in ("voter", "")]
 
-    def seat(self, node_id: str) -> ClusterMember | None:
-        return next((member for member in self.seats if member.node.id == node_id), None)
+    def find(self, node_id: str) -> ClusterMember | None:
+        return next((member for member in self.nodes if member.node.id == node_id), None)
 
     def leaders(self, group: str) -> dict[str, GroupReport]:
         """Returns the members that claim to lead `group`, by id. Around an election there can be zero or two."""
-        reports = {member.node.id: member.answer.groups.get(group) for member in self.members(group) if member.answer}
+        reports = {member.node.id: member.report.groups.get(group) for member in self.members(group) if member.report}
         return {node_id: state for node_id, state in reports.items() if state and state.role == "leader"}
 
 
@@ -133,7 +133,7 @@ def _located(node: Node, report: NodeReport | str) -> Node:
     if isinstance(report, str) or node.host not in LOOPBACK_HOSTS or not report.data_dir:
         return node
     try:
-        seen = look_any_release(Path(report.data_dir))
+        seen = probe_any_release(Path(report.data_dir))
     except OSError:
         return node
     if not seen.is_held or seen.record is None or seen.record.pid != report.pid:

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from mufakat_server.services.launcher.errors import Conflict
 from mufakat_server.services.launcher.home import Cluster, new_cluster
-from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.printing import echo, table
 from mufakat_server.services.launcher.settings import (
     HIDDEN,
@@ -21,11 +21,11 @@ from mufakat_server.services.launcher.settings import (
 HEADINGS = ("SETTING", "VALUE", "FROM")
 
 
-def show_settings(context: Surroundings, *, as_json: bool) -> str:
+def show_settings(context: LauncherContext, *, as_json: bool) -> str:
     """Returns every setting with its value and source, as a table or as JSON."""
     home = context.home
     cluster = home.cluster()
-    secret = HIDDEN if home.kept_secret() else "-"
+    secret = HIDDEN if home.stored_secret() else "-"
     ours = [
         (ID_VARIABLE, cluster.id if cluster else "-", "made once"),
         (SECRET_VARIABLE, secret, "made once, or given"),
@@ -36,7 +36,7 @@ def show_settings(context: Surroundings, *, as_json: bool) -> str:
     return table(HEADINGS, ours)
 
 
-def set_settings(context: Surroundings, assignments: Sequence[str]) -> None:
+def set_settings(context: LauncherContext, assignments: Sequence[str]) -> None:
     """Changes settings for all nodes. Each node applies them at its next start."""
     home = context.home
     with home.exclusive():

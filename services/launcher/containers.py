@@ -254,7 +254,7 @@ class DockerBackend(Backend):
         # All containers use the same data path, so the path does not identify a node.
         return True
 
-    def says_cluster(self, node: Node) -> bool:
+    def reports_cluster_id(self, node: Node) -> bool:
         container = self._containers().get(node.id)
         environ = container["Config"]["Env"] or () if container else ()
         return any(each.startswith(f"{ID_VARIABLE}=") for each in environ)

@@ -44,8 +44,8 @@ def found_in(root: Path) -> Found:
     if found.groups:
         return found
     problem = f"There is no log in {root} nor in the folder of a group in it."
-    if found.beside:
-        problem += f" To inspect a folder that was moved aside, give its path: {quoted(found.beside)}."
+    if found.unused:
+        problem += f" To inspect a folder that was moved aside, give its path: {quoted(found.unused)}."
     raise UsageError(problem)
 
 

@@ -18,7 +18,7 @@ from mufakat_cli.errors import BadUsage as UsageError
 from mufakat_cli.errors import CommandFailed as ClusterError
 from mufakat_cli.errors import Conflict, NoCluster
 
-__all__ = ["ClusterError", "Conflict", "NoCluster", "UsageError", "in_words", "reason", "unreadable"]
+__all__ = ["ClusterError", "Conflict", "NoCluster", "UsageError", "format_os_error", "reason", "unreadable"]
 
 #: Advice for the user, by errno.
 _ADVICE = {
@@ -37,7 +37,7 @@ _ADVICE = {
 }
 
 
-def in_words(error: OSError) -> str:
+def format_os_error(error: OSError) -> str:
     """Formats an OS error as one or two sentences with the file, the error and advice."""
     if isinstance(error, TimeoutError) and error.errno is None:
         return f"{error}."

@@ -24,10 +24,10 @@ from pathlib import Path
 import msgspec
 
 from mufakat_server.common.config import CLUSTER_SECRET_LENGTH_MIN
-from mufakat_server.raft.storage.cluster import kept_cluster
+from mufakat_server.raft.storage.cluster import load_cluster_id
 from mufakat_server.services.launcher.errors import ClusterError, Conflict, NoCluster, UsageError
 from mufakat_server.services.launcher.topology import TOPOLOGIES, Node, Topology
-from mufakat_server.services.process_file import look_any_release
+from mufakat_server.services.process_file import probe_any_release
 
 try:
     import fcntl
@@ -177,7 +177,7 @@ class Home:
 
     def begin(self) -> Cluster:
         """Returns a cluster for a home without cluster.json. Reuses the cluster id of existing data, if unique."""
-        ids = {id for folder in self.data_folders() if (id := kept_cluster(folder))}
+        ids = {id for folder in self.data_folders() if (id := load_cluster_id(folder))}
         return Cluster(ids.pop()) if len(ids) == 1 else new_cluster()
 
     def keep(self, cluster: Cluster) -> None:
@@ -196,11 +196,11 @@ class Home:
         if not self.cluster_path.exists() or self.cluster_path.read_text(encoding="utf-8", errors="replace") != text:
             write_file(self.cluster_path, text, mode=0o600)
         if cluster.state == DOWN:
-            self.note_down()
+            self.mark_down()
         else:
             write_file(self._state_path, cluster.state + "\n")
 
-    def note_down(self) -> None:
+    def mark_down(self) -> None:
         """Records that the cluster is down. Works on a full disk. Raises OSError."""
         self._state_path.unlink(missing_ok=True)
 
@@ -235,7 +235,7 @@ class Home:
 
     def forget(self) -> None:
         """Deletes the cluster's id, settings and secret."""
-        self.note_down()
+        self.mark_down()
         self.cluster_path.unlink(missing_ok=True)
         self._secret_path.unlink(missing_ok=True)
 
@@ -252,7 +252,7 @@ class Home:
         return cluster
 
     def _no_cluster_message(self) -> str:
-        running = [folder.parent for folder in self.data_folders() if look_any_release(folder).is_held]
+        running = [folder.parent for folder in self.data_folders() if probe_any_release(folder).is_held]
         if running:
             named = ", ".join(str(folder.relative_to(self.root)) for folder in running)
             return (
@@ -264,7 +264,7 @@ class Home:
             "MUFAKAT_HOME to its folder."
         )
 
-    def kept_secret(self) -> str:
+    def stored_secret(self) -> str:
         """Returns the stored cluster secret, or "" if there is none yet."""
         try:
             return self._secret_path.read_text(encoding="utf-8").strip()
@@ -277,7 +277,7 @@ class Home:
 
     def cluster_secret(self, environ: Mapping[str, str]) -> str:
         """Returns the cluster secret. The first call takes it from `environ` or generates it, and stores it."""
-        kept, given = self.kept_secret(), environ.get("MUFAKAT_CLUSTER_SECRET", "").strip()
+        kept, given = self.stored_secret(), environ.get("MUFAKAT_CLUSTER_SECRET", "").strip()
         if not given or given == kept:
             return kept or self.save_secret(secrets.token_urlsafe(32))
         if kept:

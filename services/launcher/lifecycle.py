@@ -45,7 +45,7 @@ class Request:
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class LauncherContext:
     """The external dependencies of the commands. Tests replace them."""
 
     home: Home
@@ -55,7 +55,7 @@ class Surroundings:
     serve_command: tuple[str, ...] = SERVE_COMMAND
 
     @classmethod
-    def of_this_shell(cls) -> "Surroundings":
+    def from_environ(cls) -> "LauncherContext":
         return cls(Home.from_environ(os.environ), os.environ)
 
     def backend(self, cluster: Cluster) -> Backend:
@@ -89,7 +89,7 @@ class Surroundings:
             settled = replace(settled, id=self.home.begin().id)
         if not cluster.id:
             self.home.keep(settled)
-        if cluster.state != DOWN and not self.home.kept_secret() and self.backend(cluster).is_running():
+        if cluster.state != DOWN and not self.home.stored_secret() and self.backend(cluster).is_running():
             raise ClusterError(
                 f"The secret of this cluster is gone from {self.home.root}, and nodes run that use it. "
                 "Restore `cluster_secret`, or run `mufakat down` and `mufakat up` to create a new secret."
@@ -98,7 +98,7 @@ class Surroundings:
         return settled
 
 
-def choose_mode(context: Surroundings, asked: str | None, last: str | None = None) -> str:
+def choose_mode(context: LauncherContext, asked: str | None, last: str | None = None) -> str:
     """Selects Docker or local mode, and prints the choice with its reason.
 
     Args:
@@ -133,7 +133,7 @@ def check_processes_possible() -> None:
         )
 
 
-def up(context: Surroundings, request: Request) -> Backend:
+def up(context: LauncherContext, request: Request) -> Backend:
     """Starts the cluster and waits until all nodes are ready."""
     home = context.home
     with home.exclusive():
@@ -146,14 +146,14 @@ def up(context: Surroundings, request: Request) -> Backend:
     nodes = [node for node in backend.topology.nodes if backend.process_of(node).is_running]
     seconds, found = wait_ready(backend, nodes)
     ids = {node.id for node in nodes}
-    removed = [member.node.id for member in found.seats if member.is_removed and member.node.id in ids]
+    removed = [member.node.id for member in found.nodes if member.is_removed and member.node.id in ids]
     echo(f"All {len(nodes) - len(removed)} nodes are ready ({seconds:.1f} s).")
     if removed:
         echo(f"{', '.join(removed)}: no longer a member. Use `mufakat member add` or `mufakat stop`.")
     return backend
 
 
-def _up_stopped(context: Surroundings, cluster: Cluster, request: Request) -> Backend:
+def _up_stopped(context: LauncherContext, cluster: Cluster, request: Request) -> Backend:
     mode = choose_mode(context, request.mode, cluster.record.mode if cluster.record else None)
     backend = _prepared(context, cluster, request, mode)
     _warn_of_other_data(context.home, cluster, backend)
@@ -161,7 +161,7 @@ def _up_stopped(context: Surroundings, cluster: Cluster, request: Request) -> Ba
     return backend
 
 
-def _prepared(context: Surroundings, cluster: Cluster, request: Request, mode: str) -> Backend:
+def _prepared(context: LauncherContext, cluster: Cluster, request: Request, mode: str) -> Backend:
     """Returns a backend that is ready to start. A new cluster falls back to local mode if the build fails."""
     record = request.record(cluster.record, mode, stored=context.home.stored_topology())
     wanted = replace(cluster, record=record, state=STARTING)
@@ -208,7 +208,7 @@ def _warn_of_other_data(home: Home, cluster: Cluster, backend: Backend) -> None:
         )
 
 
-def _up_running(context: Surroundings, cluster: Cluster, request: Request) -> Backend:
+def _up_running(context: LauncherContext, cluster: Cluster, request: Request) -> Backend:
     """Handles `up` for a cluster that is already up. Raises Conflict if the requested options differ."""
     record = cluster.record
     assert record is not None
@@ -236,7 +236,7 @@ def _up_running(context: Surroundings, cluster: Cluster, request: Request) -> Ba
         if len(missing) == len(processes):
             backend.cluster = with_free_redis_ports(backend.cluster, backend.host)
         _start(context.home, backend)
-    elif set(missing) <= (removed := {each.node.id for each in cluster_view_of(backend).seats if each.is_removed}):
+    elif set(missing) <= (removed := {each.node.id for each in cluster_view_of(backend).nodes if each.is_removed}):
         echo(f"The cluster is up already ({record}). {', '.join(sorted(removed))} is no longer a member.")
     else:
         states = ", ".join(f"{node_id} ({processes[node_id].state})" for node_id in missing)
@@ -247,7 +247,7 @@ def _up_running(context: Surroundings, cluster: Cluster, request: Request) -> Ba
     return backend
 
 
-def down(context: Surroundings, *, wipe: bool) -> None:
+def down(context: LauncherContext, *, wipe: bool) -> None:
     """Stops all nodes. With `wipe`, also deletes the cluster's data, even if the cluster is already down."""
     home = context.home
     if not home.root.is_dir():
@@ -271,7 +271,7 @@ def down(context: Surroundings, *, wipe: bool) -> None:
         backend.end_all()
         if backend.mode != "local":
             end_unknown(home, context.environ)
-        home.note_down()
+        home.mark_down()
         if not cluster.id:
             # A cluster.json from release fc3f489 always means "up", so convert it. If the disk is full, the old
             # file stays and the next `up` restarts the nodes.
@@ -287,7 +287,7 @@ def down(context: Surroundings, *, wipe: bool) -> None:
             echo(f"The data of {node.id} in {node.data_dir} is kept: the node was not started by this command.")
 
 
-def _down_unrecorded(context: Surroundings, *, wipe: bool, is_known: bool) -> None:
+def _down_unrecorded(context: LauncherContext, *, wipe: bool, is_known: bool) -> None:
     """Handles `down` when no run is recorded, by finding running nodes through their data directories.
 
     `is_known` is True if cluster.json exists: a cluster that has never run can have settings to wipe.

@@ -14,7 +14,7 @@ from mufakat_server.common.config import VARIABLE_PREFIX
 from mufakat_server.common.start_mark import start_mark
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
 from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
-from mufakat_server.services.launcher.errors import ClusterError, Conflict, in_words
+from mufakat_server.services.launcher.errors import ClusterError, Conflict, format_os_error
 from mufakat_server.services.launcher.home import Cluster, Home
 from mufakat_server.services.launcher.log_tail import LogTail
 from mufakat_server.services.launcher.printing import echo
@@ -23,7 +23,7 @@ from mufakat_server.services.launcher.redis_ports import REDIS_VARIABLE, redis_p
 from mufakat_server.services.launcher.settings import ID_VARIABLE, SECRET_VARIABLE
 from mufakat_server.services.launcher.topology import TOPOLOGIES, Node
 from mufakat_server.services.launcher.wiping import holds_anything, wipe_nodes
-from mufakat_server.services.process_file import ProcessFile, look_any_release, reserve, runs_version0
+from mufakat_server.services.process_file import ProcessFile, probe_any_release, reserve, runs_version0
 from mufakat_server.services.version0 import pid_files
 
 #: The nodes of a local cluster listen only on this address.
@@ -124,12 +124,12 @@ class LocalBackend(Backend):
                 f"{node.id} runs already: {self.data_dir(node)} is locked by its process or by another command."
             ) from error
         except OSError as error:
-            raise ClusterError(f"{node.id} cannot be started: {in_words(error)}") from error
+            raise ClusterError(f"{node.id} cannot be started: {format_os_error(error)}") from error
         try:
             environ = self.node_environ(node)
             spawn(self._command, environ=environ, folder=folder, log_path=self.log_path(node), lock=lock)
         except OSError as error:
-            raise ClusterError(f"{node.id} cannot be started: {in_words(error)}") from error
+            raise ClusterError(f"{node.id} cannot be started: {format_os_error(error)}") from error
         finally:
             lock.close()
 
@@ -140,9 +140,9 @@ class LocalBackend(Backend):
         if node not in self.topology.nodes and not node.data_dir:
             return NodeProcess(None, "elsewhere")
         try:
-            seen = look_any_release(self.data_dir(node))
+            seen = probe_any_release(self.data_dir(node))
         except OSError as error:
-            return NodeProcess(None, "unknown", in_words(error))
+            return NodeProcess(None, "unknown", format_os_error(error))
         if seen.is_held:
             # The PROCESS file may be stale and name a process other than the lock holder.
             is_current = seen.record is not None and start_mark(seen.record.pid) == seen.record.started
@@ -158,9 +158,9 @@ class LocalBackend(Backend):
     def is_own(self, node: Node, data_dir: str) -> bool:
         # A copy of this home has the same cluster id and may run on the same ports.
         is_here = node not in self.topology.nodes or data_dir == os.path.abspath(self.data_dir(node))
-        return is_here or not self.says_cluster(node)
+        return is_here or not self.reports_cluster_id(node)
 
-    def says_cluster(self, node: Node) -> bool:
+    def reports_cluster_id(self, node: Node) -> bool:
         return not runs_version0(self.data_dir(node))
 
     def stop(self, *nodes: Node) -> set[str]:
@@ -208,7 +208,7 @@ class LocalBackend(Backend):
             except TimeoutError:
                 raise
             except OSError as error:
-                problems.append(in_words(error))
+                problems.append(format_os_error(error))
                 continue
             if process is not None:
                 found[name] = process
@@ -239,7 +239,7 @@ class LocalBackend(Backend):
         data_dir = self.data_dir(node)
         # If the write fails or the node has been restarted, `status` shows the actual state.
         with contextlib.suppress(OSError, DataDirectoryInUse):
-            if look_any_release(data_dir).is_left_behind:
+            if probe_any_release(data_dir).is_left_behind:
                 lock = _reserved(data_dir)
                 try:
                     lock.leave()

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, TextIO
 
-from mufakat_cli.showing import visible
+from mufakat_cli.output import visible
 
 #: Sorts before every timestamp.
 _NEVER = datetime.min.replace(tzinfo=UTC)
@@ -36,7 +36,7 @@ _LEVEL_COLOURS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Line:
+class LogLine:
     """One line of a node's log."""
 
     node_id: str
@@ -47,19 +47,19 @@ class Line:
     written: datetime | None
 
     @classmethod
-    def of(cls, node_id: str, raw: str) -> "Line":
+    def of(cls, node_id: str, raw: str) -> "LogLine":
         fields = _object(raw)
         stamp = fields.get("timestamp") if fields is not None else raw.partition(" ")[0]
         return cls(node_id, raw, fields, _time(stamp))
 
 
-def by_time(logs: Mapping[str, Sequence[str]]) -> list[Line]:
+def by_time(logs: Mapping[str, Sequence[str]]) -> list[LogLine]:
     """Merges the logs (lines by node id) by time. Each node's lines keep their order, even if its clock jumped."""
     placed = []
     for node_id, raws in logs.items():
         latest = _NEVER
         for raw in raws:
-            line = Line.of(node_id, raw)
+            line = LogLine.of(node_id, raw)
             latest = max(latest, line.written or latest)
             placed.append((latest, line))
     placed.sort(key=lambda each: each[0])
@@ -88,7 +88,7 @@ class LogView:
         self._colours = colours
         self._stream = stream or sys.stdout
 
-    def show(self, lines: Iterable[Line]) -> None:
+    def show(self, lines: Iterable[LogLine]) -> None:
         """Prints the lines. Raises BrokenPipeError if the reader has closed the pipe."""
         encoding = self._stream.encoding or "utf-8"
         for line in lines:
@@ -96,7 +96,7 @@ class LogView:
             print(text.encode(encoding, "backslashreplace").decode(encoding), file=self._stream)
         self._stream.flush()
 
-    def render(self, line: Line) -> str:
+    def render(self, line: LogLine) -> str:
         """Formats one log line. The result has several lines if it includes a traceback."""
         if self._as_json:
             return _as_json(line)
@@ -146,7 +146,7 @@ def _clock(time: datetime | None) -> str:
     return time.astimezone(UTC).replace(tzinfo=None).isoformat(" ", "milliseconds")
 
 
-def _as_json(line: Line) -> str:
+def _as_json(line: LogLine) -> str:
     if line.fields is None:
         return json.dumps({"node": line.node_id, "event": line.raw})
     if line.fields.get("node") == line.node_id:

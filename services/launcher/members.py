@@ -15,7 +15,7 @@ from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.calls import Calls, first_response
 from mufakat_server.services.launcher.cluster_view import ClusterMember, cluster_view_of
 from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError
-from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.printing import echo, table
 from mufakat_server.services.launcher.probe import ask_health, of_cluster
 from mufakat_server.services.launcher.processes import is_port_free
@@ -33,7 +33,7 @@ HEADINGS = ("GROUP", "MEMBER", "ADDRESS", "ROLE", "LEADER")
 
 
 @dataclass(frozen=True, slots=True)
-class Whom:
+class Target:
     """The `--node` and `--group` options of a membership command."""
 
     #: host:port of a node of any cluster. If empty, the local cluster is used.
@@ -52,7 +52,7 @@ class Endpoints:
     access: Access
 
 
-def list_members(context: Surroundings, target: Whom) -> str:
+def list_members(context: LauncherContext, target: Target) -> str:
     """Returns a table with the members of each group."""
     rows: list[tuple[str, ...]] = []
     for endpoints in _all_endpoints(context, target):
@@ -65,7 +65,7 @@ def list_members(context: Surroundings, target: Whom) -> str:
     return table(HEADINGS, rows)
 
 
-def add_member(context: Surroundings, target: Whom, node_id: str, address: str) -> None:
+def add_member(context: LauncherContext, target: Target, node_id: str, address: str) -> None:
     """Adds a server, which is a learner until it has caught up. Without an address, starts it on this host."""
     _check_id(node_id)
     if address:
@@ -84,7 +84,7 @@ def add_member(context: Surroundings, target: Whom, node_id: str, address: str) 
         _adopt(context, node_id)
 
 
-def remove_member(context: Surroundings, target: Whom, node_id: str) -> None:
+def remove_member(context: LauncherContext, target: Target, node_id: str) -> None:
     """Removes a server, and stops it if `add_member` started it."""
     _check_id(node_id)
     # After an interrupted command, the node may still run although it is not a member.
@@ -99,7 +99,7 @@ def remove_member(context: Surroundings, target: Whom, node_id: str) -> None:
         echo(f"{node_id} was removed. Stop it if it is still running.")
 
 
-def scale(context: Surroundings, group: str, count: int) -> None:
+def scale(context: LauncherContext, group: str, count: int) -> None:
     """Adds nodes, or removes added nodes, one at a time until the group has `count` voters.
 
     An interrupted call can be repeated. A new node starts as a learner, so it never delays the group.
@@ -113,9 +113,9 @@ def scale(context: Surroundings, group: str, count: int) -> None:
         )
     # If all nodes host the same groups, a new node joins all of these groups.
     is_separated = len({node.groups for node in backend.topology.nodes}) > 1
-    target = Whom(group=group if is_separated else None)
+    target = Target(group=group if is_separated else None)
     groups = [group] if is_separated else backend.topology.groups()
-    for member in cluster_view_of(backend, group).seats:
+    for member in cluster_view_of(backend, group).nodes:
         # Clean up after an interrupted command: an added node may be a member of no group, or of only some.
         if member.node.id not in backend.topology.added or _stop_added(context, member.node.id):
             continue
@@ -158,7 +158,7 @@ def _managed(backend: Backend, node_id: str) -> Node | None:
     return next((node for node in backend.topology.nodes if node.id == node_id), None)
 
 
-def _check_hosts_group(context: Surroundings, target: Whom, node_id: str) -> None:
+def _check_hosts_group(context: LauncherContext, target: Target, node_id: str) -> None:
     """Raises UsageError if the node is managed by the launcher but does not host the requested group."""
     known = _managed(context.require_backend(), node_id)
     if known is not None and target.group is not None and target.group not in known.groups:
@@ -166,7 +166,7 @@ def _check_hosts_group(context: Surroundings, target: Whom, node_id: str) -> Non
         raise UsageError(f"{node_id} hosts {groups}, not {target.group!r}. Add another node to that group.")
 
 
-def _stop_added(context: Surroundings, node_id: str) -> bool:
+def _stop_added(context: LauncherContext, node_id: str) -> bool:
     """Stops and forgets a node that `add_member` started and that is in no group. Returns True if it did so."""
     home = context.home
     with home.exclusive():
@@ -175,7 +175,7 @@ def _stop_added(context: Surroundings, node_id: str) -> bool:
         node = _managed(backend, node_id)
         if node is None or node.data_dir or node_id not in backend.topology.added:
             return False
-        member = cluster_view_of(backend).seat(node_id)
+        member = cluster_view_of(backend).find(node_id)
         if member is not None and member.memberships and not member.is_removed:
             return False
         backend.dismiss(node)
@@ -184,7 +184,7 @@ def _stop_added(context: Surroundings, node_id: str) -> bool:
     return True
 
 
-def _start_locally(context: Surroundings, target: Whom, node_id: str) -> str:
+def _start_locally(context: LauncherContext, target: Target, node_id: str) -> str:
     """Starts a node with this id on this host, on the next free port. Returns its address."""
     home = context.home
     if target.address:
@@ -234,7 +234,7 @@ def _ports(backend: Backend, node: Node) -> tuple[int, ...]:
     return tuple(filter(None, (node.client_port, node.peer_port, redis_port(backend.cluster, node))))
 
 
-def _adopt(context: Surroundings, node_id: str) -> None:
+def _adopt(context: LauncherContext, node_id: str) -> None:
     """Records a member that was started manually on this host, so that `down` stops it too."""
     with context.home.exclusive():
         cluster = context.home.require_cluster()
@@ -242,7 +242,7 @@ def _adopt(context: Surroundings, node_id: str) -> None:
         if _managed(backend, node_id) is not None:
             return
         for _ in poll(LEARN_SECONDS_MAX):
-            member = cluster_view_of(backend).seat(node_id)
+            member = cluster_view_of(backend).find(node_id)
             if member is None or member.node.host not in LOOPBACK_HOSTS:
                 return
             if member.node.data_dir:
@@ -250,7 +250,7 @@ def _adopt(context: Surroundings, node_id: str) -> None:
                 return
 
 
-def _change(context: Surroundings, target: Whom, node_id: str, action: str, **fields: str) -> bool:
+def _change(context: LauncherContext, target: Target, node_id: str, action: str, **fields: str) -> bool:
     """Adds or removes a member. Returns False if the membership was already as requested."""
     candidates = list(_all_endpoints(context, target, node_id))
     if len(candidates) > 1:
@@ -263,7 +263,7 @@ def _change(context: Surroundings, target: Whom, node_id: str, action: str, **fi
     return bool(answer.get("changed", True))
 
 
-def _all_endpoints(context: Surroundings, target: Whom, node_id: str = "") -> Iterator[Endpoints]:
+def _all_endpoints(context: LauncherContext, target: Target, node_id: str = "") -> Iterator[Endpoints]:
     """Yields the nodes to send a request to: the node of `--node`, or the local cluster's responding nodes."""
     if target.address:
         address, access = access_to(target.address, context.environ)
@@ -273,19 +273,19 @@ def _all_endpoints(context: Surroundings, target: Whom, node_id: str = "") -> It
     calls, view = Calls(backend), cluster_view_of(backend)
     if target.group is not None:
         backend.topology.members(target.group)
-        hosts = [member for member in view.seats if target.group in member.node.groups]
+        hosts = [member for member in view.nodes if target.group in member.node.groups]
         yield _endpoints(calls, hosts, target.group, node_id)
         return
     # Yield one entry per set of hosted groups. For a known member, yield only the entry of its own set.
     kinds = dict.fromkeys(node.groups for node in backend.topology.nodes)
-    own = [member.node.groups for member in view.seats if member.node.id == node_id and member.node.groups in kinds]
+    own = [member.node.groups for member in view.nodes if member.node.id == node_id and member.node.groups in kinds]
     for groups in own or kinds:
-        yield _endpoints(calls, [member for member in view.seats if member.node.groups == groups], None, node_id)
+        yield _endpoints(calls, [member for member in view.nodes if member.node.groups == groups], None, node_id)
 
 
 def _endpoints(calls: Calls, members: list[ClusterMember], group: str | None, node_id: str) -> Endpoints:
-    errors = [member.told for member in members if isinstance(member.told, str) and member.process.is_running]
-    reachable = [member for member in members if member.answer is not None]
+    errors = [member.status for member in members if isinstance(member.status, str) and member.process.is_running]
+    reachable = [member for member in members if member.report is not None]
     if not reachable and errors:
         raise ClusterError(errors[0])
     # Try the node that is being removed last, because it may have exited.

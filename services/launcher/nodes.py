@@ -8,7 +8,7 @@ from mufakat_server.services.launcher.backend import Backend, NodeProcess
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.errors import ClusterError
 from mufakat_server.services.launcher.home import DOWN, UP, Cluster, Home
-from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.probe import GroupReport
 from mufakat_server.services.launcher.topology import Node
@@ -21,7 +21,7 @@ NEW_LEADER_SECONDS_MAX = 30.0
 LEADER_POLL_SECONDS = 0.01
 
 
-def start_nodes(context: Surroundings, node_ids: Sequence[str]) -> None:
+def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     """Starts the given nodes, unless they are running, and waits until they respond.
 
     If the cluster was down, it is marked as up, with only these nodes running.
@@ -59,17 +59,17 @@ def _known_cluster(home: Home) -> Cluster:
     return cluster if cluster is not None and cluster.record is not None else home.require_cluster()
 
 
-def stop_nodes(context: Surroundings, node_ids: Sequence[str]) -> None:
+def stop_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     """Stops nodes gracefully. Each node finishes its work and transfers its leadership."""
     _end_nodes(context, node_ids, is_kill=False)
 
 
-def kill_nodes(context: Surroundings, node_ids: Sequence[str]) -> None:
+def kill_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     """Kills nodes with SIGKILL."""
     _end_nodes(context, node_ids, is_kill=True)
 
 
-def _end_nodes(context: Surroundings, node_ids: Sequence[str], *, is_kill: bool) -> None:
+def _end_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_kill: bool) -> None:
     backend = context.require_backend()
     with context.home.exclusive():
         nodes = _find_nodes(backend, node_ids)
@@ -95,7 +95,7 @@ def _find_nodes(backend: Backend, node_ids: Sequence[str]) -> list[Node]:
     wanted = dict.fromkeys(node_ids)
     topology = backend.topology
     if set(wanted) - {node.id for node in topology.nodes}:
-        topology = topology.with_added(tuple(member.node for member in cluster_view_of(backend).seats))
+        topology = topology.with_added(tuple(member.node for member in cluster_view_of(backend).nodes))
     return [topology.node(node_id) for node_id in wanted]
 
 
@@ -109,14 +109,14 @@ def _pid(process: NodeProcess) -> str:
     return f" (pid {process.pid})" if process.pid else ""
 
 
-def kill_leader(context: Surroundings, group: str) -> None:
+def kill_leader(context: LauncherContext, group: str) -> None:
     """Kills the leader of a group, then prints the new leader and the duration of the election."""
     backend = context.require_backend()
     found, view = find_during_election(lambda view: view.leaders(group), backend, group)
     if not found:
         raise ClusterError(f"The group {group!r} has no leader now. `mufakat status` shows why.")
     leader_id, led = max(found.items(), key=_term)
-    member = view.seat(leader_id)
+    member = view.find(leader_id)
     assert member is not None
     with context.home.exclusive():
         killed_at = time.monotonic()

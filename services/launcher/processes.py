@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from mufakat_server.common.start_mark import start_mark
-from mufakat_server.services.process_file import INHERITED_VARIABLE, PROCESS_NAME, ProcessFile, look_any_release
+from mufakat_server.services.process_file import INHERITED_VARIABLE, PROCESS_NAME, ProcessFile, probe_any_release
 
 POLL_SECONDS = 0.01
 
@@ -66,7 +66,7 @@ class Process:
         return True
 
     def _holds(self, data_dir: Path) -> bool:
-        seen = look_any_release(data_dir)
+        seen = probe_any_release(data_dir)
         # If another process has taken the lock, the PROCESS file names that process, or will soon.
         return seen.is_held and (seen.record is None or seen.record.started == self.started)
 
@@ -85,7 +85,7 @@ def holder(data_dir: Path) -> Process | None:
         OSError: the directory cannot be read.
     """
     until = time.monotonic() + NAME_SECONDS_MAX
-    while (seen := look_any_release(data_dir)).is_held:
+    while (seen := probe_any_release(data_dir)).is_held:
         if seen.record is not None:
             process = Process(seen.record.pid, seen.record.started, data_dir)
             if process.is_alive():
@@ -106,15 +106,15 @@ def _find_lock_holder(data_dir: Path) -> Process | None:
     """Finds the holder of the lock through /proc (Linux only)."""
     path = data_dir / PROCESS_NAME
     # Check twice, to skip commands that hold the lock only briefly to test it or pass it on.
-    found = _who_has_locked(path)
+    found = _lock_holders(path)
     time.sleep(POLL_SECONDS)
-    found &= _who_has_locked(path)
+    found &= _lock_holders(path)
     found.discard(os.getpid())
     marks = {pid: mark for pid in sorted(found) if (mark := start_mark(pid))}
     return next((Process(pid, mark, data_dir) for pid, mark in marks.items()), None)
 
 
-def _who_has_locked(path: Path) -> set[int]:
+def _lock_holders(path: Path) -> set[int]:
     found = set()
     for descriptor in Path("/proc").glob("[0-9]*/fd/*"):
         with contextlib.suppress(OSError):

@@ -10,7 +10,7 @@ from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.calls import Calls
 from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView
 from mufakat_server.services.launcher.errors import ClusterError
-from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.topology import Node
 from mufakat_server.services.launcher.waiting import (
@@ -23,7 +23,7 @@ from mufakat_server.services.launcher.waiting import (
 )
 
 
-def repair_node(context: Surroundings, node_id: str) -> None:
+def repair_node(context: LauncherContext, node_id: str) -> None:
     """Repairs one node, and waits until it is a voter in each group again.
 
     An interrupted repair can be repeated: the membership change comes first, so the node keeps reporting the damage
@@ -65,7 +65,7 @@ def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember
 
     def ready_voters(view: ClusterView) -> list[ClusterMember]:
         others = [member for member in view.voters(group) if member.node.id != damaged.id]
-        return [each for each in others if each.answer and (state := each.answer.groups.get(group)) and state.ready]
+        return [each for each in others if each.report and (state := each.report.groups.get(group)) and state.ready]
 
     def majority(view: ClusterView) -> int:
         return len(view.voters(group)) // 2 + 1
@@ -85,8 +85,8 @@ def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember
 
 def _readd(calls: Calls, backend: Backend, node: Node, group: str, helper: ClusterMember) -> None:
     """Removes the node and adds it again, so that the group accepts a new data directory for it."""
-    assert helper.answer is not None
-    reached_at = helper.answer.addresses.get(node.id)
+    assert helper.report is not None
+    reached_at = helper.report.addresses.get(node.id)
     calls.ask(helper.node, "/admin/members", {"remove": {"id": node.id, "group": group}})
     added = {"id": node.id, "address": reached_at or f"{backend.host}:{node.client_port}", "group": group}
     calls.ask(helper.node, "/admin/members", {"add": added})

@@ -8,7 +8,7 @@ import shutil
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
-from mufakat_cli.showing import in_bytes
+from mufakat_cli.output import in_bytes
 from mufakat_server.common.clock import wall_us
 from mufakat_server.common.parsers import parse_cluster
 from mufakat_server.raft.group_identity import made_us

@@ -4,7 +4,7 @@ import json
 import shlex
 from typing import Any
 
-from mufakat_cli.showing import in_bytes
+from mufakat_cli.output import in_bytes
 from mufakat_cli.version import differing
 from mufakat_server.common.parsers import join_address
 from mufakat_server.services.launcher.access import access
@@ -27,9 +27,9 @@ def state_of(member: ClusterMember, group: str = "") -> str:
     or not of `group`. stopped: stopped on request. dead: killed or crashed. away: not managed by this launcher, and
     not responding. unknown: the data directory cannot be read.
     """
-    if member.answer is None and member.process.state == "elsewhere":
+    if member.report is None and member.process.state == "elsewhere":
         return "away"
-    if not member.process.is_running and member.answer is None:
+    if not member.process.is_running and member.report is None:
         return member.process.state
     if member.is_removed or (group and member.memberships.get(group) == "none"):
         return "removed"
@@ -46,7 +46,7 @@ def status_json(backend: Backend | None, view: ClusterView | None) -> str:
     content = {
         "mode": record.mode if record else None,
         "topology": record.topology if record else None,
-        "nodes": [_json_row(backend, member) for member in view.seats] if backend and view else [],
+        "nodes": [_json_row(backend, member) for member in view.nodes] if backend and view else [],
         "cluster": (backend.cluster.id or None) if backend else None,
         "port_offset": record.port_offset if record else None,
         "authentication": _has_authentication(backend) if backend else None,
@@ -55,7 +55,7 @@ def status_json(backend: Backend | None, view: ClusterView | None) -> str:
 
 
 def _json_row(backend: Backend, member: ClusterMember) -> dict[str, Any]:
-    report, groups = member.answer, member.node.groups
+    report, groups = member.report, member.node.groups
     return {
         "id": member.node.id,
         "groups": list(groups),
@@ -77,7 +77,7 @@ def _json_row(backend: Backend, member: ClusterMember) -> dict[str, Any]:
 
 
 def _of_group(member: ClusterMember, group: str) -> GroupReport | None:
-    return member.answer.groups.get(group) if member.answer else None
+    return member.report.groups.get(group) if member.report else None
 
 
 def _group_fields(member: ClusterMember, group: str, *names: str) -> dict[str, Any]:
@@ -88,7 +88,7 @@ def _group_fields(member: ClusterMember, group: str, *names: str) -> dict[str, A
 
 def status_text(backend: Backend, view: ClusterView) -> str:
     """Returns a headline, a table with one row per node and group, and notes."""
-    rows = [_row(backend, member, group) for member in view.seats for group in member.node.groups]
+    rows = [_row(backend, member, group) for member in view.nodes for group in member.node.groups]
     parts = (_headline(backend, view), table(HEADINGS, rows), *_remarks(backend, view))
     return "\n".join(parts)
 
@@ -109,8 +109,8 @@ def _headline(backend: Backend, view: ClusterView) -> str:
 def _remarks(backend: Backend, view: ClusterView) -> list[str]:
     """Returns the notes below the table, such as reasons why nodes are not ready, and the free disk space."""
     remarks = []
-    for member in view.seats:
-        reasons = member.reasons() if member.process.is_running or member.answer else {}
+    for member in view.nodes:
+        reasons = member.reasons() if member.process.is_running or member.report else {}
         remarks += [f"{member.node.id}{', ' + group if group else ''}: {why}" for group, why in reasons.items()]
         if member.is_removed and member.process.is_running:
             remarks.append(f"{member.node.id} is no longer a member; `mufakat stop {member.node.id}` ends it.")
@@ -120,7 +120,7 @@ def _remarks(backend: Backend, view: ClusterView) -> list[str]:
             remarks.append(f"{member.node.id} is a member that was not started from here.")
     remarks += release_remarks(backend, view)
     remarks += version_remarks(view)
-    reports = [member.answer for member in view.seats if member.answer]
+    reports = [member.report for member in view.nodes if member.report]
     if addresses := [report.redis for report in reports if report.redis]:
         scheme = "rediss" if access(backend.cluster.settings).is_encrypted else "redis"
         remarks.append(f"Redis's clients: {scheme}://{addresses[0]}")
@@ -145,13 +145,13 @@ def release_remarks(backend: Backend, view: ClusterView) -> list[str]:
 
 def _versions(view: ClusterView) -> dict[str, str]:
     """Returns the release version of each node that reports one."""
-    return {member.node.id: member.answer.version for member in view.seats if member.answer and member.answer.version}
+    return {member.node.id: member.report.version for member in view.nodes if member.report and member.report.version}
 
 
 def version_remarks(view: ClusterView) -> list[str]:
     """Returns a note for each group that cannot raise its log version yet, with the members that block it."""
     remarks = []
-    for group in dict.fromkeys(group for member in view.seats for group in member.memberships):
+    for group in dict.fromkeys(group for member in view.nodes for group in member.memberships):
         members = view.members(group)
         reports = {member.node.id: _of_group(member, group) for member in members}
         newest = max((report.known for report in reports.values() if report), default=0)
@@ -168,7 +168,7 @@ def version_remarks(view: ClusterView) -> list[str]:
 def _authentication(backend: Backend, view: ClusterView) -> str:
     """Returns "on" or "off", and mentions a changed setting that takes effect after a restart."""
     words = {True: "on", False: "off"}
-    reports = [member.answer.authentication for member in view.seats if member.answer]
+    reports = [member.report.authentication for member in view.nodes if member.report]
     states = sorted({words[report] for report in reports if report is not None})
     kept = words[_has_authentication(backend)]
     now = " and ".join(states) or kept
@@ -180,7 +180,7 @@ def _has_authentication(backend: Backend) -> bool:
 
 
 def _pid(member: ClusterMember) -> int | None:
-    return member.process.pid or (member.answer.pid if member.answer and member.process.state == "running" else None)
+    return member.process.pid or (member.report.pid if member.report and member.process.state == "running" else None)
 
 
 def _address(backend: Backend, member: ClusterMember) -> str:

@@ -9,7 +9,7 @@ from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend
 from mufakat_server.services.launcher.calls import Calls
 from mufakat_server.services.launcher.cluster_view import ClusterView, cluster_view_of
 from mufakat_server.services.launcher.errors import ClusterError
-from mufakat_server.services.launcher.log_view import Line, LogView
+from mufakat_server.services.launcher.log_view import LogLine, LogView
 from mufakat_server.services.launcher.printing import ProgressLine
 from mufakat_server.services.launcher.probe import PROBE_TIMEOUT_SECONDS
 from mufakat_server.services.launcher.topology import Node
@@ -67,7 +67,7 @@ def check_running(backend: Backend, nodes: Sequence[Node]) -> None:
     ended = [node for node in nodes if not processes[node.id].is_running]
     if ended:
         view, lines = LogView([ended[0].id]), backend.log_tail(ended[0], TAIL_LINES)
-        tail = "\n".join(f"  {view.render(Line.of(ended[0].id, line))}" for line in lines)
+        tail = "\n".join(f"  {view.render(LogLine.of(ended[0].id, line))}" for line in lines)
         names = ", ".join(node.id for node in ended)
         raise ClusterError(
             f"{names} ended while starting. `mufakat logs {ended[0].id}` shows why, `mufakat start "
@@ -89,7 +89,7 @@ def wait_ready(
     try:
         for waited in poll(timeout_seconds):
             found = cluster_view_of(backend)
-            asked = [member for member in found.seats if member.node.id in ids]
+            asked = [member for member in found.nodes if member.node.id in ids]
             waiting = {each.node.id: _words(why) for each in asked if not each.is_removed and (why := each.reasons())}
             if not waiting:
                 return waited, found
@@ -131,7 +131,7 @@ def wait_votes(backend: Backend, node_id: str, groups: Sequence[str]) -> float:
     waiting = list(groups)
     try:
         for waited in poll(VOTES_SECONDS_MAX):
-            member = cluster_view_of(backend).seat(node_id)
+            member = cluster_view_of(backend).find(node_id)
             waiting = [name for name in groups if member is None or member.memberships.get(name, "voter") != "voter"]
             if not waiting:
                 return waited
@@ -159,7 +159,7 @@ def find_during_election(
     for _ in poll(ELECTION_SECONDS_MAX):
         view = cluster_view_of(backend, group)
         found = look(view)
-        running = sum(member.answer is not None or member.process.is_running for member in view.seats)
+        running = sum(member.report is not None or member.process.is_running for member in view.nodes)
         if len(found) >= needed(view) or running < needed(view):
             break
     return found, view

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from mufakat_server.common.parsers import GROUPS
-from mufakat_server.services.launcher.errors import ClusterError, in_words
+from mufakat_server.services.launcher.errors import ClusterError, format_os_error
 
 #: Maximum number of failures that the error message lists.
 NAMED_MAX = 3
@@ -40,7 +40,7 @@ def _empty(folder: Path, depth: int, problems: list[str]) -> bool:
     except FileNotFoundError:
         return False
     except OSError as error:
-        problems.append(in_words(error))
+        problems.append(format_os_error(error))
         return False
     is_empty = True
     for entry in entries:
@@ -67,6 +67,6 @@ def _remove(path: Path, remove: Callable[[Path], None], problems: list[str]) -> 
         remove(path)
     except OSError as error:
         if os.path.lexists(path):
-            problems.append(in_words(error))
+            problems.append(format_os_error(error))
             return False
     return True

@@ -11,26 +11,26 @@ from msgspec import UNSET
 
 from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.ranking import Place, first_behind, place_of, written
+from mufakat_server.services.api.ranking import Cursor, first_after, format_cursor, parse_cursor
 from mufakat_server.services.lock.answers import Listed, ListedLock, Totals, in_seconds
 from mufakat_server.services.lock.bodies import ListQuery
 from mufakat_server.services.lock.replicated.machine import LockMachine
 
 #: Number of keys that are read in one batch, and at most for one page of a search.
-TOGETHER = 500
+SLICE_SIZE = 500
 LOOKED_AT_MAX = 100_000
 
 
 async def page_of(call: Call, asked: ListQuery) -> Listed:
     """Returns the requested page. Raises `ApiError` (400) if `after` is not a valid cursor."""
-    cursor = None if asked.sort == "name" else place_of(asked.after)
+    cursor = None if asked.sort == "name" else parse_cursor(asked.after)
     machine: LockMachine = await call.linearizable()
     if cursor is None:
         keys, after = await _by_key(machine, asked)
     else:
-        first = await first_behind(cursor, _sort_keys(machine, asked), asked.limit + 1)
+        first = await first_after(cursor, _sort_keys(machine, asked), asked.limit + 1)
         keys = [key for _, key in first[: asked.limit]]
-        after = written(first[asked.limit - 1]) if len(first) > asked.limit else None
+        after = format_cursor(first[asked.limit - 1]) if len(first) > asked.limit else None
     now_ms = call.node().cluster_time_ms()
     # Build the rows one at a time: building 1,000 at once would block the event loop.
     rows = (row for key in keys for row in machine.summaries([key]))
@@ -58,15 +58,15 @@ async def _by_key(machine: LockMachine, asked: ListQuery) -> tuple[list[str], st
 
 def _keys(machine: LockMachine, asked: ListQuery) -> Iterator[list[str]]:
     """Yields the keys that follow `after`, in batches. Locks may be added or removed between two batches."""
-    after, count = asked.after, TOGETHER if asked.contains else asked.limit + 1
+    after, count = asked.after, SLICE_SIZE if asked.contains else asked.limit + 1
     while keys := machine.page(asked.prefix, after, count):
         yield keys
         after = keys[-1]
 
 
-def _sort_keys(machine: LockMachine, asked: ListQuery) -> Iterator[list[Place]]:
+def _sort_keys(machine: LockMachine, asked: ListQuery) -> Iterator[list[Cursor]]:
     """Yields the sort key of each matching lock that has waiters, in batches."""
     after = ""
-    while lengths := machine.wait_list_lengths(asked.prefix, after, TOGETHER):
+    while lengths := machine.wait_list_lengths(asked.prefix, after, SLICE_SIZE):
         yield [(-length, key) for key, length in lengths if asked.contains in key]
         after = lengths[-1][0]

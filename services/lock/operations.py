@@ -61,7 +61,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     waits = context.parts[LockWaits] = LockWaits(node, context.waiter_prefix, context.background)
     context.parts[Deadlocks] = Deadlocks(node)
     node.count_waiting = lambda: waits.waiting
-    context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), waits.withdrawing)])
+    context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), waits.cancelling)])
     context.metrics.locks_held.watch(lambda: [((), waits.machine.statistics().locks_held)])
     context.metrics.lock_waiters.watch(lambda: [((), waits.machine.statistics().waiters)])
 

@@ -9,11 +9,11 @@ from typing import TYPE_CHECKING, Any
 from mufakat_server.common.config import Settings
 from mufakat_server.common.disk_space import DiskSpace
 from mufakat_server.common.history import History
-from mufakat_server.common.loop_budget import BODY_BYTES_PER_TURN, Turns
+from mufakat_server.common.loop_budget import BODY_BUDGET_BYTES, LoopBudget
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.common.runtime import Background
 from mufakat_server.raft.cluster_id import ClusterId
-from mufakat_server.raft.flow_control import Sharing
+from mufakat_server.raft.flow_control import NodeQuotas
 from mufakat_server.services.node.encryption import Encryption
 from mufakat_server.services.node.environment import SYSTEM, Environment
 
@@ -53,17 +53,17 @@ class NodeContext:
     #: Samples of this node's metrics from the last minutes.
     history: History = field(init=False)
     #: The state that all client quotas of this node have in common.
-    sharing: Sharing = field(init=False)
+    sharing: NodeQuotas = field(init=False)
     #: Tasks that outlive the request that started them.
     background: Background = field(default_factory=Background)
     #: Spreads the decoding of large request bodies over iterations of the event loop.
-    body_turns: Turns = field(default_factory=lambda: Turns(BODY_BYTES_PER_TURN))
+    body_budget: LoopBudget = field(default_factory=lambda: LoopBudget(BODY_BUDGET_BYTES))
     _waiter_numbers: "count[int]" = field(default_factory=count)
 
     def __post_init__(self) -> None:
         self.node_id = self.settings.node_id
         self.history = History(self.environment.clock_ms())
-        self.sharing = Sharing(self.settings.proposals_max, self.settings.proposals_bytes_max)
+        self.sharing = NodeQuotas(self.settings.proposals_max, self.settings.proposals_bytes_max)
 
     @property
     def data_dir(self) -> str:

@@ -13,7 +13,7 @@ from mufakat_server.services.node.context import NodeContext
 logger = get_logger("services.node.data_watch")
 
 
-def tell_recovered(
+def log_recovery(
     group: str, directory: Path, recovered: Recovered, metrics: Metrics, *, files: Files
 ) -> None:
     """Logs the damage that the storage layer tolerated at startup: a bad snapshot or a torn last write."""
@@ -48,5 +48,9 @@ async def watch_data(context: NodeContext) -> None:
     directories = [data_dir, *(data_dir / group for group in context.nodes)]
     environment = context.environment
     await watch_disk(
-        directories, tell=on_space, on_missing=on_missing, look=environment.look_at_disk, threads=environment.threads
+        directories,
+        report=on_space,
+        on_missing=on_missing,
+        look=environment.look_at_disk,
+        threads=environment.threads,
     )

@@ -7,7 +7,7 @@ node.
 
 import asyncio
 
-from mufakat_server.raft.core.types import NOBODY
+from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.node import RaftNode
 
 #: Announced, with the error for the waiters, after every `LEADERLESS_SECONDS` without a leader.
@@ -17,12 +17,12 @@ LEADERLESS_SECONDS = 3.0
 POLL_SECONDS = 0.5
 
 
-async def let_waiters_go(node: RaftNode) -> None:
+async def watch_leaderless(node: RaftNode) -> None:
     """Background task that announces `LEADERLESS_TOPIC`."""
     without_s = 0.0
     while True:
         await asyncio.sleep(POLL_SECONDS)
-        without_s = 0.0 if node.core.state.leader != NOBODY else without_s + POLL_SECONDS
+        without_s = 0.0 if node.core.state.leader != NO_NODE else without_s + POLL_SECONDS
         if without_s >= LEADERLESS_SECONDS:
             without_s = 0.0
             node.applier.announce(LEADERLESS_TOPIC, node.why_no_leader())

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from mufakat_server.common.logs import get_logger
 from mufakat_server.raft.core.types import Entry, EntryKind
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.replicated.envelope import SHARED, unpack_command
+from mufakat_server.services.replicated.envelope import BATCH_OP, unpack_command
 
 logger = get_logger("services.node.entries")
 
@@ -36,7 +36,7 @@ def command_in(entry: Entry) -> str:
     if entry.kind is not EntryKind.COMMAND:
         return "none: the cluster time advanced"
     name, values, *_ = unpack_command(entry.data)
-    if name != SHARED:
+    if name != BATCH_OP:
         return str(name)
     names = Counter(unpack_command(each)[0] for each in values)
     return ", ".join(f"{count} {name}" for name, count in names.items())

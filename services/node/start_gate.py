@@ -9,7 +9,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from mufakat_server.common.loop_budget import WOKEN_PER_TURN_MAX
+from mufakat_server.common.loop_budget import WAKEUP_BUDGET
 from mufakat_server.raft.errors import Overloaded, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
 from mufakat_server.raft.startup_read import CURRENT_TOPIC
@@ -67,7 +67,7 @@ class StartGate:
             self._opened.set()
             self._on_open()
             return
-        for _ in range(min(len(self._waiting), WOKEN_PER_TURN_MAX)):
+        for _ in range(min(len(self._waiting), WAKEUP_BUDGET)):
             future, _timer = self._waiting.popitem(last=False)
             if not future.done():
                 future.set_result(None)

@@ -17,7 +17,7 @@ from mufakat_server.raft.core.types import NodeId
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.storage.files import Files
-from mufakat_server.raft.storage.incarnation import keep_beginning
+from mufakat_server.raft.storage.incarnation import save_initial_version
 from mufakat_server.services.replicated.envelope import encode_command, join_commands
 from mufakat_server.services.replicated.machine import RAISED_TOPIC, machine_of
 from mufakat_server.services.replicated.versions import AFTER_VERSION_0, RaiseVersion
@@ -35,7 +35,7 @@ def attach_versions(node: RaftNode, version_of: Callable[[NodeId], int | None]) 
     node.versions.known = machine_of(node).known
     node.versions.begins = machine_of(node).begins
     node.versions.in_force = lambda: machine_of(node).version
-    node.versions.said = version_of
+    node.versions.reported = version_of
     node.proposals.join = join_commands
     _let_agree(node)
 
@@ -47,12 +47,12 @@ def attach_versions(node: RaftNode, version_of: Callable[[NodeId], int | None]) 
 
 async def begin_version0(node: RaftNode, directory: Path, files: Files) -> None:
     """Prepares an empty replica to join a group whose log began with version 0. Raises OSError."""
-    await asyncio.to_thread(keep_beginning, directory, VERSION_0, files=files)
+    await asyncio.to_thread(save_initial_version, directory, VERSION_0, files=files)
     machine_of(node).begin_version0()
     node.versions.begins = VERSION_0
 
 
-async def keep_raised(node: RaftNode) -> None:
+async def raise_versions(node: RaftNode) -> None:
     """Background task that, on the leader, raises the log version to the highest one that all members support."""
     while True:
         maybe_raise(node)

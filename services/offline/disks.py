@@ -59,8 +59,10 @@ def load_disk(contents: Recovered, group: str) -> Disk:
     """
     base = contents.snapshot or SnapshotMeta()
     path = str(contents.directory)
-    is_noted = (contents.directory.absolute().parent / PROCESS_NAME).exists()
-    begins = beginning_of(contents.directory, contents.snapshot, is_noted=is_noted, files=contents.files)
+    has_process_file = (contents.directory.absolute().parent / PROCESS_NAME).exists()
+    begins = beginning_of(
+        contents.directory, contents.snapshot, has_process_file=has_process_file, files=contents.files
+    )
     if contents.snapshot is not None:
         machine = loaded_machine(group, contents.chunks(), path, begins=begins)
     else:

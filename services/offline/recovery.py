@@ -23,7 +23,7 @@ from mufakat_server.raft.group_identity import restored_life
 from mufakat_server.raft.storage.side_directories import (
     RECOVERED_SUFFIX,
     RECOVERING_SUFFIX,
-    give_to_owner_of,
+    copy_ownership,
     new_stamp,
     publish,
     put_aside,
@@ -31,7 +31,7 @@ from mufakat_server.raft.storage.side_directories import (
     unfinished_recovery,
 )
 from mufakat_server.services.offline.disks import Disk
-from mufakat_server.services.offline.restore import Leap, write_beginning
+from mufakat_server.services.offline.restore import CounterJump, write_initial_log
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +56,7 @@ def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
     """
     # Use a random value instead of a backup's checksum, so that no restore can claim the same identity.
     life = restored_life(secrets.randbits(32))
-    jump = Leap.since(disk.written_us, life)
+    jump = CounterJump.since(disk.written_us, life)
     disk.machine.inner.skip_numbers(jump.skipped, jump.floor)
     addresses = tuple(pair for pair in disk.meta.configuration.addresses if pair[0] == node)
     members = Configuration((node,), addresses=addresses, life=life)
@@ -76,8 +76,8 @@ def carry_out(recovery: Recovery) -> Path:
     stamp = new_stamp(directory, RECOVERING_SUFFIX, RECOVERED_SUFFIX)
     temporary = directory.with_name(directory.name + RECOVERING_SUFFIX + stamp)
     try:
-        write_beginning(temporary, recovery.meta, recovery.chunks, term=recovery.disk.hard_state.term)
-        give_to_owner_of(directory, temporary)
+        write_initial_log(temporary, recovery.meta, recovery.chunks, term=recovery.disk.hard_state.term)
+        copy_ownership(directory, temporary)
         aside = put_aside(directory, RECOVERED_SUFFIX, stamp=stamp)
     except BaseException:
         if directory.exists():

@@ -32,7 +32,7 @@ from mufakat_server.raft.storage import CorruptSnapshot, StorageError, open_stor
 from mufakat_server.raft.storage.backup import Backup, backup_chunks, verify_backup
 from mufakat_server.raft.storage.incarnation import INCARNATION_NAME
 from mufakat_server.raft.storage.reading import read_directory
-from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, give_to_owner_of, publish, real
+from mufakat_server.raft.storage.side_directories import RESTORING_SUFFIX, copy_ownership, publish, real
 from mufakat_server.services.offline.disks import loaded_machine
 from mufakat_server.services.operations.catalogue import SERVICES
 
@@ -65,14 +65,14 @@ class RestorableGroup:
 
 
 @dataclass(frozen=True, slots=True)
-class Leap:
+class CounterJump:
     """Advances a counter past every value that a client may have received."""
 
     skipped: int
     floor: int
 
     @classmethod
-    def since(cls, taken_us: int, life: str) -> "Leap":
+    def since(cls, taken_us: int, life: str) -> "CounterJump":
         """Returns the jump from `taken_us` (the time of the state, microseconds since 1970) to the time in `life`.
 
         Raises:
@@ -126,7 +126,7 @@ def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> Resto
             f"{life} began at {_utc(made_us(life))}, and this node may have voted or acknowledged writes since; "
             "start it with an empty data directory, and it will join the group"
         )
-    jump = Leap.since(backup.head.taken_ms * 1_000, life)
+    jump = CounterJump.since(backup.head.taken_ms * 1_000, life)
     index = jump.index(backup.meta.index)
     name = backup.head.group
     if name not in SERVICES:
@@ -175,8 +175,8 @@ def write_group(
     try:
         for temporary in temporaries:
             shutil.rmtree(temporary, ignore_errors=True)
-            write_beginning(temporary, meta, group.chunks)
-            give_to_owner_of(temporary.parent, temporary)
+            write_initial_log(temporary, meta, group.chunks)
+            copy_ownership(temporary.parent, temporary)
         before_publishing()
     except BaseException:
         for temporary in temporaries:
@@ -189,7 +189,7 @@ def write_group(
     return meta
 
 
-def write_beginning(directory: Path, meta: SnapshotMeta, chunks: Sequence[bytes], *, term: Term = 0) -> None:
+def write_initial_log(directory: Path, meta: SnapshotMeta, chunks: Sequence[bytes], *, term: Term = 0) -> None:
     """Durably creates a data directory that starts at this snapshot. The term is at least the snapshot's term.
 
     Raises:

@@ -11,12 +11,12 @@ from mufakat_server.services.api.table import Table
 from mufakat_server.services.cache import operations as cache_operations
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.lock import operations as lock_operations
-from mufakat_server.services.lock.local.absent_nodes import clear_lines
+from mufakat_server.services.lock.local.absent_nodes import drop_absent_waiters
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations import elections, history, limits, maintenance, members, scrape, status
 from mufakat_server.services.queue import operations as queue_operations
-from mufakat_server.services.queue.local.leader_tasks import do_chores
+from mufakat_server.services.queue.local.leader_tasks import run_leader_tasks
 from mufakat_server.services.queue.moves.operations import queue as queue_table
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.replicated.machine import (
@@ -55,9 +55,9 @@ class Service:
 
 SERVICES: dict[str, Service] = {
     "lock": Service(
-        LockMachine, Version0LockMachine, lock_operations.lock, lock_operations.attach, clear_lines
+        LockMachine, Version0LockMachine, lock_operations.lock, lock_operations.attach, drop_absent_waiters
     ),
-    "queue": Service(QueueMachine, Version0QueueMachine, queue_table, queue_operations.attach, do_chores),
+    "queue": Service(QueueMachine, Version0QueueMachine, queue_table, queue_operations.attach, run_leader_tasks),
     "cache": Service(
         CacheMachine, Version0CacheMachine, cache_operations.cache, cache_operations.attach, has_leases=True
     ),

@@ -26,7 +26,7 @@ from mufakat_server.services.operations.scrape import RequestSeries, request_ser
 TOO_MANY_REQUESTS = 429
 
 #: The `counts` of an empty histogram.
-NOTHING = [0] * (len(SECONDS_BOUNDS) + 1)
+EMPTY_COUNTS = [0] * (len(SECONDS_BOUNDS) + 1)
 
 operations = Operations()
 
@@ -67,13 +67,13 @@ async def history(call: Call, body: HistoryQuery) -> ToldHistory:
     )
 
 
-async def keep_history(context: NodeContext, table: Table) -> None:
+async def record_history(context: NodeContext, table: Table) -> None:
     """Background task that takes a sample at the end of each interval."""
     watch_node(context, table)
     clock_ms = context.environment.clock_ms
     while True:
         await asyncio.sleep((context.history.due_ms - clock_ms()) / 1000)
-        context.history.look(clock_ms())
+        context.history.take_sample(clock_ms())
 
 
 def watch_node(context: NodeContext, table: Table) -> None:
@@ -118,7 +118,7 @@ class Requests:
     def reads(self, group: str) -> list[int]:
         """Returns the combined histogram `counts` of the group's read-only requests."""
         found = [histogram.counts for operation, _, histogram in self._of(group) if operation.right == "reader"]
-        return [sum(counts) for counts in zip(NOTHING, *found, strict=True)]
+        return [sum(counts) for counts in zip(EMPTY_COUNTS, *found, strict=True)]
 
     def _of(self, group: str) -> Sequence[RequestSeries]:
         known = len(self._by_http) + len(self._by_stream)

@@ -73,7 +73,7 @@ async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
 
     The backup includes every write that was acknowledged before the request.
     """
-    call.check_own_hand()
+    call.check_same_origin()
     group = single_group(call, body.group)
     copies = _copies(call.context)
     if copies.locked():
@@ -104,7 +104,7 @@ async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
 )
 async def state_hash(call: Call, body: OneGroup) -> StateHash:
     """Hash this node's state of a group, to compare nodes that run the same release."""
-    call.check_own_hand()
+    call.check_same_origin()
     group = single_group(call, body.group)
     copies = _copies(call.context)
     if copies.locked():

@@ -13,10 +13,10 @@ from prometheus_client.core import Metric
 from prometheus_client.exposition import choose_encoder
 
 from mufakat_server.common.metric_families import CounterFamily, GaugeFamily, Histogram, Row
-from mufakat_server.common.metrics import RPC_OPERATIONS, Found, Metrics, Scrape
+from mufakat_server.common.metrics import RPC_OPERATIONS, Metrics, Sample, Scrape
 from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST
 from mufakat_server.common.names import Name, check_name
-from mufakat_server.raft.core.types import NOBODY, NodeId
+from mufakat_server.raft.core.types import NO_NODE, NodeId
 from mufakat_server.raft.observers import Observers
 from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.api.answers import Answer
@@ -92,7 +92,7 @@ def watch_nodes(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
     """Exports the Raft metrics of each replica. `nodes` is read at scrape time."""
     columns = _columns(metrics)
 
-    def read(_: Collection[str]) -> Iterable[Found]:
+    def read(_: Collection[str]) -> Iterable[Sample]:
         stalls = 0
         for group, node in nodes.items():
             status = node.status()
@@ -118,7 +118,7 @@ def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Calla
         (metrics.raft_applied_index, lambda each: each.applied_index),
         (metrics.raft_elections_total, lambda each: each.core.elections),
         (metrics.raft_leader_changes_total, lambda each: each.core.leader_changes),
-        (metrics.mufakat_has_leader, lambda each: each.core.leader != NOBODY),
+        (metrics.mufakat_has_leader, lambda each: each.core.leader != NO_NODE),
         (metrics.mufakat_apply_lag_entries, lambda each: each.lag),
         (metrics.mufakat_log_memory_bytes, lambda each: each.log_memory_bytes),
         (metrics.mufakat_log_disk_bytes, lambda each: each.log_bytes),
@@ -202,7 +202,7 @@ def watch_requests(metrics: Metrics, table: Table) -> None:
     Only `"ok": false` responses need their own counter (`Metrics.declined`), because they also have status 200.
     """
 
-    def read(_: Collection[str]) -> Iterable[Found]:
+    def read(_: Collection[str]) -> Iterable[Sample]:
         family = metrics.mufakat_requests_total
         for operation, status, histogram in request_series(metrics, table):
             yield family, (operation.name, outcome_of(status)), sum(histogram.counts)

@@ -41,7 +41,7 @@ from mufakat_server.services.queue.replicated.limits import (
     WAIT_MS_MAX,
 )
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, READY
-from mufakat_server.services.queue.replicated.queries import STATES, Cursor, place_of
+from mufakat_server.services.queue.replicated.queries import STATES, Cursor, parse_cursor
 
 QUEUE_DEFAULT = "default"
 
@@ -441,7 +441,7 @@ def purge_of(body: PurgeBody, *, name_bytes_max: int) -> Purge:
 
 def cursor_after(body: PeekQuery) -> Cursor | None:
     """Returns the cursor in `after`, or None for the first page. Raises ApiError 400 if the cursor is invalid."""
-    path = place_of(body.after, body.state)
+    path = parse_cursor(body.after, body.state)
     if path is None and body.after:
         raise bad_request("The parameter `after` must be the `next` of a page of the same `state`.")
     return path

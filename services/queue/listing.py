@@ -8,7 +8,7 @@ from msgspec import UNSET, Meta, Struct
 
 from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.ranking import Place, first_behind, place_of, written
+from mufakat_server.services.api.ranking import Cursor, first_after, format_cursor, parse_cursor
 from mufakat_server.services.queue.answers import Listed, QueueState, Totals
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.limits import DELIVERY_BYTES_MAX, LIST_MAX
@@ -17,7 +17,7 @@ from mufakat_server.services.queue.replicated.state import Queue, labels_bytes
 from mufakat_server.services.queue.replicated.store import QueueStore
 
 #: Number of queues in one slice of the scan.
-TOGETHER = 200
+SLICE_SIZE = 200
 
 
 class ListQuery(Struct, forbid_unknown_fields=True):
@@ -46,21 +46,21 @@ _NUMBERS: dict[str, Callable[[QueueStore, Queue], int]] = {
 async def page_of(call: Call, query: ListQuery) -> Listed:
     """Returns one page of queues. Raises ApiError 400 if `after` is invalid."""
     is_by_name = query.sort == "name"
-    after = (0, query.after) if is_by_name else place_of(query.after, is_most_first=query.sort != "oldest")
+    after = (0, query.after) if is_by_name else parse_cursor(query.after, is_most_first=query.sort != "oldest")
     store: QueueStore = (await call.linearizable()).store
     totals = Totals()
-    first = await first_behind(after, _places(store, query, totals), query.limit + 1)
+    first = await first_after(after, _sort_keys(store, query, totals), query.limit + 1)
     shown = _limit_size(store, first[: query.limit])
     rows = queries.rows(store, [name for _, name in shown], call.node().cluster_time_ms())
     last = shown[-1] if len(first) > len(shown) else None
     return Listed(
         queues=[row async for row in in_slices(msgspec.convert(row, QueueState) for row in rows)],
-        next=None if last is None else last[1] if is_by_name else written(last),
+        next=None if last is None else last[1] if is_by_name else format_cursor(last),
         totals=totals if query.totals else UNSET,
     )
 
 
-def _limit_size(store: QueueStore, keys: list[Place]) -> list[Place]:
+def _limit_size(store: QueueStore, keys: list[Cursor]) -> list[Cursor]:
     """Shortens the page so that the response is not too large. Queues can have long labels."""
     size = 0
     for number, (_, name) in enumerate(keys):
@@ -71,14 +71,14 @@ def _limit_size(store: QueueStore, keys: list[Place]) -> list[Place]:
     return keys
 
 
-def _places(store: QueueStore, query: ListQuery, totals: Totals) -> Iterator[list[Place]]:
+def _sort_keys(store: QueueStore, query: ListQuery, totals: Totals) -> Iterator[list[Cursor]]:
     """Yields the sort key and name of each matching queue, in slices. Also adds the queues to `totals`."""
     number_of = _NUMBERS[query.sort]
     queues = list(store.queues.values())
-    for begin in range(0, len(queues), TOGETHER):
+    for begin in range(0, len(queues), SLICE_SIZE):
         found = [
             queue
-            for queue in queues[begin : begin + TOGETHER]
+            for queue in queues[begin : begin + SLICE_SIZE]
             if query.contains in queue.name and queue.name.startswith(query.prefix)
         ]
         if query.totals:

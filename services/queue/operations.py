@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Raw
 
 from mufakat_server.common.logs import get_logger
-from mufakat_server.common.metrics import Found
+from mufakat_server.common.metrics import Sample
 from mufakat_server.common.names import check_name
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.api.answers import NotKept, check, done_of, to_answer
@@ -51,17 +51,17 @@ from mufakat_server.services.queue.answers import (
     with_raw_payloads,
 )
 from mufakat_server.services.queue.config_bodies import ConfigBody, configure_of
-from mufakat_server.services.queue.local.consuming import UndeliveredMessages, consume, named_in, store_of
+from mufakat_server.services.queue.local.consuming import UndeliveredMessages, consume, consumer_args, store_of
 from mufakat_server.services.queue.local.dates import replicate_dated
-from mufakat_server.services.queue.local.metrics import Deliveries, count_deliveries, count_put, measure
+from mufakat_server.services.queue.local.metrics import Deliveries, count_deliveries, count_enqueued, measure
 from mufakat_server.services.queue.local.subscribing import (
     AbandonedDeliveries,
     attach_delivery,
     subscribe,
     update_unacked,
 )
-from mufakat_server.services.queue.local.sweeping import swept
-from mufakat_server.services.queue.local.waiting import WaitingRoom
+from mufakat_server.services.queue.local.sweeping import run_sweep
+from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.replicated import commands, queries
 from mufakat_server.services.replicated.machine import machine_of
 
@@ -77,14 +77,14 @@ queue = Operations(GROUP)
 
 def attach(context: NodeContext, node: RaftNode) -> None:
     """Creates the local queue state of a node and registers the queue metrics."""
-    wait_lists = context.parts[WaitingRoom] = WaitingRoom(node)
+    wait_lists = context.parts[WaitLists] = WaitLists(node)
     node.count_waiting = lambda: wait_lists.waiting
-    unheard = context.parts[UndeliveredMessages] = UndeliveredMessages(node, context.background)
+    undelivered = context.parts[UndeliveredMessages] = UndeliveredMessages(node, context.background)
     abandoned = context.parts[AbandonedDeliveries] = AbandonedDeliveries(node, context.background)
-    context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(unheard) + len(abandoned))])
+    context.metrics.mufakat_withdrawals_waiting.watch(lambda: [((GROUP,), len(undelivered) + len(abandoned))])
     deliveries = context.parts[Deliveries] = Deliveries()
 
-    def read(named: Collection[str]) -> Iterable[Found]:
+    def read(named: Collection[str]) -> Iterable[Sample]:
         for queue, count in deliveries.rows(named):
             yield context.metrics.mufakat_queue_delivered_total, (queue,), count
         yield from measure(context.metrics, store_of(node), wait_lists, named, node.cluster_time_ms())
@@ -135,7 +135,7 @@ async def _enqueue(
     done: type[Done],
 ) -> Done | NotKept:
     answer = done_of(await _replicate_new(call, command, messages), done)
-    count_put(call, len(messages))
+    count_enqueued(call, len(messages))
     return answer
 
 
@@ -171,7 +171,7 @@ async def deq(call: Call, body: bodies.DeqBody) -> Delivered | DeliveredMany | N
     """
     _check_consumer(call, body)
     visibility_ms = bodies.milliseconds(body.visibility)
-    fields = named_in(call, body.consumer)
+    fields = consumer_args(call, body.consumer)
     command = commands.Dequeue(
         body.queue, body.max, visibility_ms, waits=body.wait > 0, several=body.several_per_group, **fields
     )
@@ -239,7 +239,7 @@ async def ack(
         command = bodies.ack_then_of(body, _bounds(call))
         answer = to_answer(await _replicate_new(call, command, body.then), Acknowledged, NotCurrent)
         if answer.ok:
-            count_put(call, len(body.then))
+            count_enqueued(call, len(body.then))
         update_unacked(call, command)
         return answer
     result = await _tracked(call, bodies.ack_of(body))
@@ -340,7 +340,7 @@ async def redrive(call: Call, body: bodies.RedriveBody) -> Moved | NotKept:
     """
     _check_queue(call, body.queue)
     ids = tuple(map(bodies.message_id_of, body.msg_ids or ()))
-    result = await swept(call, commands.Redrive(body.queue, ids=ids), "moved")
+    result = await run_sweep(call, commands.Redrive(body.queue, ids=ids), "moved")
     if result["ok"]:
         left = store_of(call.node()).queues.get(body.queue)
         result["dead"] = 0 if left is None else len(left.dead)
@@ -356,7 +356,7 @@ async def purge(call: Call, body: bodies.PurgeBody) -> Purged | NotKept:
     The client's address is logged. Retries work as for a redrive.
     """
     command = bodies.purge_of(body, name_bytes_max=call.context.settings.name_bytes_max)
-    result = await swept(call, command, "purged")
+    result = await run_sweep(call, command, "purged")
     logger.warning("queue purged", queue=body.queue, state=body.state, asked_from=call.asked_from, result=result)
     return done_of(result, Purged)
 
@@ -368,7 +368,7 @@ async def delete(call: Call, body: bodies.DeleteBody) -> Deleted | InFlight | No
     The client's address is logged. Retries work as for a redrive.
     """
     _check_queue(call, body.queue)
-    result = await swept(call, commands.Delete(body.queue, body.force), "purged")
+    result = await run_sweep(call, commands.Delete(body.queue, body.force), "purged")
     logger.warning("queue deleted", queue=body.queue, force=body.force, asked_from=call.asked_from, result=result)
     return to_answer(result, Deleted, InFlight)
 

@@ -8,7 +8,7 @@ This is optimistic concurrency control. Commands read this node's replica, which
 versions of all keys that they read. If a version has changed, the commands run again.
 
 A command waits if it reads a key that a pending commit of this node changes. Commands on other keys may overtake
-it. So clients of the same node never conflict. `services.redis.turns` prevents starvation between nodes.
+it. So clients of the same node never conflict. `services.redis.retry_priority` prevents starvation between nodes.
 """
 
 import asyncio
@@ -30,10 +30,10 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.late_replies import LateReplies
 from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.redis.retry_priority import RetryPriority
 from mufakat_server.services.redis.scripts.lua import Interpreter
 from mufakat_server.services.redis.sender import Sender
 from mufakat_server.services.redis.staging import CHANGED, RowNotRead, StagedChanges
-from mufakat_server.services.redis.turns import RetryPriority
 
 #: Maximum number of small commits in progress. A second commit keeps the nodes busy; more would only shrink
 #: batches.

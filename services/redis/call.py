@@ -38,7 +38,7 @@ class RedisCall(Call):
     def asked_from(self) -> str | None:
         return self._asked_from
 
-    def has_gone(self) -> bool:
+    def is_disconnected(self) -> bool:
         return self.is_gone
 
     def replicate(

@@ -74,7 +74,7 @@ class RedisConnection(asyncio.Protocol):
         #: The protocol error after which no more input is parsed.
         self._broken: RedisError | None = None
         #: Set while writing is paused. Completes when the client has read enough of its replies.
-        self._taking: asyncio.Future[None] | None = None
+        self._drained: asyncio.Future[None] | None = None
         #: Returns the next push message.
         self._next_push: Callable[[], Any] | None = None
 
@@ -102,8 +102,8 @@ class RedisConnection(asyncio.Protocol):
         self._is_fast_path_open = False
         if self.session is not None:
             self.session.call.is_gone = True
-        if self._taking is not None and not self._taking.done():
-            self._taking.set_result(None)
+        if self._drained is not None and not self._drained.done():
+            self._drained.set_result(None)
         if self._is_serving:
             # As in Redis, the commands that were already received still run.
             self._is_lost = True
@@ -118,12 +118,12 @@ class RedisConnection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self._is_fast_path_open = False
-        self._taking = asyncio.get_running_loop().create_future()
+        self._drained = asyncio.get_running_loop().create_future()
 
     def resume_writing(self) -> None:
-        if self._taking is not None and not self._taking.done():
-            self._taking.set_result(None)
-        self._taking = None
+        if self._drained is not None and not self._drained.done():
+            self._drained.set_result(None)
+        self._drained = None
         self._push_if_idle()
         if self.session is not None:
             self._update_fast_path(self.session)
@@ -163,7 +163,7 @@ class RedisConnection(asyncio.Protocol):
             self._push_now()
 
     def _push_now(self) -> None:
-        if self._taking is None:
+        if self._drained is None:
             build_message, self._next_push = self._next_push, None
             message = None if build_message is None else build_message()
             if message is not None:
@@ -186,9 +186,9 @@ class RedisConnection(asyncio.Protocol):
         command or reading replies) and a counter that rises with progress, or None if it waits for neither."""
         if self.transport is None or self.session is None:
             return None
-        if self._taking is not None or self.transport.is_closing():
+        if self._drained is not None or self.transport.is_closing():
             return "replies", -self.transport.get_write_buffer_size()
-        if not self._is_serving and self._requests.is_under_way:
+        if not self._is_serving and self._requests.has_input:
             return "command", self._requests.total_bytes
         return None
 
@@ -205,8 +205,8 @@ class RedisConnection(asyncio.Protocol):
         """Decides whether the next `GET` may take the fast path. Called when no command is left."""
         self._is_fast_path_open = (
             not self._is_serving
-            and self._taking is None
-            and not self._requests.is_under_way
+            and self._drained is None
+            and not self._requests.has_input
             and not session.is_ending
             and session.can_read_directly
         )
@@ -228,7 +228,7 @@ class RedisConnection(asyncio.Protocol):
             if (
                 len(arguments) != 2
                 or arguments[0] not in _GET
-                or self._taking is not None
+                or self._drained is not None
                 or self._turn_commands >= COMMANDS_PER_TURN
             ):
                 return arguments
@@ -259,7 +259,7 @@ class RedisConnection(asyncio.Protocol):
             return
         self._is_serving = True
         batch, following = self._collect_batch(session, arguments)
-        if batch and following is None and self._taking is None and self._broken is None:
+        if batch and following is None and self._drained is None and self._broken is None:
             self._run_batch(session, transport, batch)
         else:
             self.task = asyncio.create_task(self._serve(session, transport, batch, following), name=TASK_NAME)
@@ -326,8 +326,8 @@ class RedisConnection(asyncio.Protocol):
                     self._push_now()
                 if self._reply_bytes > WRITTEN_BYTES_MAX:
                     self._write()
-                if self._taking is not None:
-                    await self._taking
+                if self._drained is not None:
+                    await self._drained
                 if self._turn_commands >= COMMANDS_PER_TURN or self._turn_bytes >= BYTES_PER_TURN:
                     self._turn_commands = self._turn_bytes = 0
                     await asyncio.sleep(0)

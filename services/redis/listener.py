@@ -8,7 +8,7 @@ import asyncio
 from collections import Counter
 from itertools import count
 
-from mufakat_server.common.listener import LOOK_SECONDS, Limits, Progress, counted_address, follow
+from mufakat_server.common.listener import CHECK_SECONDS, Limits, Progress, check_rate, counted_address
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache import GROUP
@@ -81,7 +81,7 @@ class RedisListener:
         """Periodically disconnects stalled clients and refreshes the Sentinel state, until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(CHECK_SECONDS)
             self._sentinel.look()
             for connection in tuple(self._open):
                 self._look_at(connection, loop.time())
@@ -133,7 +133,7 @@ class RedisListener:
             del self._by_address[address]
 
     def _look_at(self, connection: RedisConnection, now: float) -> None:
-        seen, is_too_slow = follow(self._progress.pop(connection, None), connection.progress(), now, self.limits)
+        seen, is_too_slow = check_rate(self._progress.pop(connection, None), connection.progress(), now, self.limits)
         if seen is not None:
             self._progress[connection] = seen
         if is_too_slow:

@@ -66,7 +66,7 @@ def _choice(pattern: bytes, at: int) -> tuple[bytes, int]:
     return b"[%b%b]" % (b"^" if is_negated else b"", chosen), at + 1
 
 
-def beginning_of(pattern: bytes) -> bytes:
+def prefix_of(pattern: bytes) -> bytes:
     """Returns the literal prefix of the pattern, which all matching keys start with."""
     found = re.match(rb"[^*?\[\\]*", pattern)
     return found[0] if found else b""

@@ -7,7 +7,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from mufakat_server.common.descriptors import Shares
+from mufakat_server.common.descriptors import ConnectionQuotas
 from mufakat_server.common.logs import get_logger
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.http.listeners import listen_to
@@ -19,13 +19,13 @@ logger = get_logger("services.redis.port")
 
 
 @asynccontextmanager
-async def serve_redis(context: NodeContext, shares: Shares) -> AsyncIterator[None]:
+async def serve_redis(context: NodeContext, quotas: ConnectionQuotas) -> AsyncIterator[None]:
     """Serves Redis clients inside the `async with` block, if the port is configured."""
     settings = context.settings
     if not settings.redis_port or GROUP not in context.nodes:
         yield
         return
-    listener = RedisListener(context, shares.clients)
+    listener = RedisListener(context, quotas.clients)
     looking = asyncio.create_task(listener.look(), name="check Redis clients")
     port = None
     try:
@@ -33,7 +33,7 @@ async def serve_redis(context: NodeContext, shares: Shares) -> AsyncIterator[Non
             listener,
             settings.listen_host,
             settings.redis_port,
-            backlog=shares.backlog,
+            backlog=quotas.backlog,
             tls=context.encryption.clients,
             is_plain_served=settings.tls_optional,
         )

@@ -67,13 +67,13 @@ class Requests:
         self.total_bytes = 0
 
     @property
-    def is_under_way(self) -> bool:
+    def has_input(self) -> bool:
         """True if the parser holds a partial command, or a command that `next` has not returned yet."""
         return self._command is not None or bool(self._waiting or self._parsed) or self._at < len(self._data)
 
     def feed(self, data: bytes) -> None:
         self.total_bytes += len(data)
-        if not self.is_under_way and (parsed := self._split_commands(data)):
+        if not self.has_input and (parsed := self._split_commands(data)):
             self._parsed = parsed
             return
         if self._skipped:
@@ -222,7 +222,7 @@ def key_of_read(data: bytes) -> str:
     requests = Requests(2 * READ_BYTES_MAX)
     requests.feed(data)
     command = requests.next()
-    if requests.is_under_way or not command or len(command) != 2 or command[0] not in (b"GET", b"get"):
+    if requests.has_input or not command or len(command) != 2 or command[0] not in (b"GET", b"get"):
         return ""
     try:
         return command[1].decode()

@@ -21,7 +21,7 @@ from mufakat_server.services.redis.replies import Push, RedisError
 from mufakat_server.services.replicated.limits import text_bytes
 
 #: Maximum memory of a node's tracking table, and overhead per key and client.
-NOTED_BYTES_MAX = 64 << 20
+TRACKED_BYTES_MAX = 64 << 20
 NOTE_OVERHEAD_BYTES = 400
 #: Maximum memory of one client's unsent invalidations. Beyond it, one message invalidates the client's whole cache.
 CHANGED_BYTES_MAX = 64 * 1024
@@ -110,7 +110,7 @@ class Tracking:
         #: Timers that invalidate keys when they expire. The state machine removes expired keys only later.
         self._expiry_timers: dict[str, asyncio.TimerHandle] = {}
         #: Functions that cancel the event subscriptions, which exist only while there are tracked clients.
-        self._listening: list[Callable[[], None]] = []
+        self._unsubscribe: list[Callable[[], None]] = []
 
     def begin(self, client: TrackedClient, prefixes: tuple[str, ...]) -> None:
         """Starts tracking a client: all keys with one of the `prefixes`, or without prefixes the keys that it
@@ -121,8 +121,8 @@ class Tracking:
             self._broadcasts.add(client)
         client.prefixes = prefixes
         self._clients.add(client)
-        if not self._listening:
-            self._listening = [
+        if not self._unsubscribe:
+            self._unsubscribe = [
                 self._node.subscribe(TRANSITION_TOPIC, self._on_transitions),
                 self._node.subscribe(RESTORED_TOPIC, self._on_lost),
                 self._node.subscribe(LEADERLESS_TOPIC, self._on_lost),
@@ -134,9 +134,9 @@ class Tracking:
         # Discard unsent invalidations, because the client may no longer understand push messages.
         client.take_message()
         if not self._clients:
-            for leave in self._listening:
+            for leave in self._unsubscribe:
                 leave()
-            self._listening.clear()
+            self._unsubscribe.clear()
         self._drop(client)
 
     def note(self, client: TrackedClient, versions: Mapping[str, int]) -> None:
@@ -155,7 +155,7 @@ class Tracking:
                 if line is not None and line.expires_at is not None and key not in self._expiry_timers:
                     left_s = (line.expires_at - self._node.cluster_time_ms()) / 1000
                     self._expiry_timers[key] = asyncio.get_running_loop().call_later(left_s, self._invalidate, key, 0)
-        while self._bytes > NOTED_BYTES_MAX:
+        while self._bytes > TRACKED_BYTES_MAX:
             self._invalidate(next(iter(self._readers)), 0)
 
     def _invalidate(self, key: str, index: int) -> None:

@@ -20,9 +20,9 @@ from mufakat_server.services.replicated.machine import machine_of
 Item = TypeVar("Item")
 
 #: Maximum number of items in one entry. With names of maximum length, they fill half of the maximum command size.
-WITHDRAWN_PER_ENTRY_MAX = 500
+CANCELLED_PER_ENTRY_MAX = 500
 #: Maximum number of pending items. Above it, the oldest is dropped, and a timeout or the leader must clean up.
-WITHDRAWALS_MAX = 100_000
+PENDING_MAX = 100_000
 #: Pause before a retry.
 RETRY_S = 0.2
 
@@ -55,7 +55,7 @@ class Cancellations(Generic[Item]):
         #: The pending items by name, in order of arrival.
         self._items: dict[Hashable, Item] = {}
         self._running: asyncio.Task[None] | None = None
-        node.before_leaving.append(self.flush)
+        node.shutdown_hooks.append(self.flush)
 
     def __len__(self) -> int:
         return len(self._items)
@@ -63,7 +63,7 @@ class Cancellations(Generic[Item]):
     def add(self, name: Hashable, item: Item) -> None:
         """Schedules a cancellation. It replaces a pending cancellation with the same name."""
         self._items[name] = item
-        if len(self._items) > WITHDRAWALS_MAX:
+        if len(self._items) > PENDING_MAX:
             del self._items[next(iter(self._items))]
         if self._running is None:
             self._running = self._background.start("cancel", self._run())
@@ -83,7 +83,7 @@ class Cancellations(Generic[Item]):
 
     async def _run(self) -> None:
         try:
-            await self._withdraw_all()
+            await self._cancel_all()
         finally:
             # A done callback would run too late: an item added before the callback would never be proposed.
             self._running = None
@@ -99,14 +99,14 @@ class Cancellations(Generic[Item]):
             batch.append((name, item))
         return batch
 
-    async def _withdraw_all(self) -> None:
+    async def _cancel_all(self) -> None:
         while self._items:
             is_version0 = machine_of(self._node).version == VERSION_0
-            batch = self._oldest(1 if is_version0 else WITHDRAWN_PER_ENTRY_MAX)
+            batch = self._oldest(1 if is_version0 else CANCELLED_PER_ENTRY_MAX)
             items = tuple(item for _, item in batch)
             command = self._version0_of(items[0]) if is_version0 else self._command_of(items)
             try:
-                await propose(self._node, command, parting=True)
+                await propose(self._node, command, is_cleanup=True)
             except RaftError as error:
                 if error is self._node.closed:
                     logger.info("node left with pending cancellations", command=command.OP, count=len(self._items))

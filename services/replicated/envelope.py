@@ -29,8 +29,8 @@ if TYPE_CHECKING:
 PER_ATTEMPT_FIELDS = frozenset({"waiter", "node", "boot", "consumer", "wall_ms", "began_ms", "since_ms", "next_ms"})
 
 #: The `op` of an entry that batches several commands, and the log version that introduced it.
-SHARED = "shared"
-SHARED_SINCE = 7
+BATCH_OP = "shared"
+BATCH_SINCE = 7
 
 
 class Command(Protocol):
@@ -45,7 +45,7 @@ def propose(
     *,
     key: str | None = None,
     fingerprint: bytes | None = None,
-    parting: bool = False,
+    is_cleanup: bool = False,
     on_undelivered: Callable[[dict[str, Any]], None] | None = None,
 ) -> Coroutine[Any, Any, dict[str, Any]]:
     """Proposes `command`. The coroutine returns the state machine's result after this node has applied the entry.
@@ -60,9 +60,9 @@ def propose(
     if newest[type(command)] > version and since(command) > version:
         raise NotKnownToAll()
     data = encode_command(command, idempotency_key=key, fingerprint=fingerprint)
-    shares = version >= SHARED_SINCE and node.machine.inner.may_share(command)
+    shares = version >= BATCH_SINCE and node.machine.inner.can_batch(command)
     # Hot path: return the coroutine instead of awaiting it.
-    return node.propose(data, parting=parting, on_undelivered=on_undelivered, shares=shares)
+    return node.propose(data, is_cleanup=is_cleanup, on_undelivered=on_undelivered, shares=shares)
 
 
 def encode_command(
@@ -82,7 +82,7 @@ def encode_command(
 
 def join_commands(commands: Sequence[bytes]) -> bytes:
     """Combines several results of `encode_command` into one log entry."""
-    return pack_known((SHARED, commands, None, None))
+    return pack_known((BATCH_OP, commands, None, None))
 
 
 #: Decodes a log entry to `(op, fields, idempotency key, fingerprint)`.

@@ -35,7 +35,7 @@ ANSWER_BYTES_MAX = 5 << 20
 FORGOTTEN_PER_ENTRY_MAX = 64
 #: Maximum number of rows evicted for one new row. This is enough for the largest response. Only a lowered limit can
 #: need more; later entries then continue.
-ROOM_PER_ENTRY_MAX = 20_000
+EVICTED_PER_ENTRY_MAX = 20_000
 #: Reasons of temporary rejections. These results are not stored, so a retry can succeed.
 NOT_DONE = frozenset({"quota", "overloaded"})
 #: The reason in the result of a waiting request that was cancelled.
@@ -95,7 +95,7 @@ class IdempotencyTable:
         """Stores the response for a key, and evicts the oldest rows if the table exceeds its limits."""
         self._put(key, Row(fingerprint, _packed(answer), time_ms, waiter))
         keys_max, bytes_max = self._limit["idempotency_keys_max"], self._limit["idempotency_bytes_max"]
-        for _ in range(ROOM_PER_ENTRY_MAX):
+        for _ in range(EVICTED_PER_ENTRY_MAX):
             if len(self._rows) <= keys_max and self.bytes <= bytes_max:
                 return
             self.forget(next(iter(self._rows)))

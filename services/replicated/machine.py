@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
 from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext
-from mufakat_server.services.replicated.envelope import SHARED, Command, unpack_command
+from mufakat_server.services.replicated.envelope import BATCH_OP, Command, unpack_command
 from mufakat_server.services.replicated.idempotency import LIMITS, NOT_DONE, IdempotencyTable, answer_of
 from mufakat_server.services.replicated.limits import Limits, SetLimits
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion, UnknownCommand, UnknownVersion, newest
@@ -41,11 +41,11 @@ class ServiceMachine(Protocol):
 
     def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]: ...
 
-    def may_share(self, command: Any) -> bool:
+    def can_batch(self, command: Any) -> bool:
         """Returns True if the command may be batched with others in one entry, judged by the proposing node's
         state. Such a command must be cheap, because an entry is applied without interruption."""
 
-    def kept(self, answer: dict[str, Any]) -> dict[str, Any]:
+    def to_store(self, answer: dict[str, Any]) -> dict[str, Any]:
         """Returns the part of a result that must be stored so that `repeat` can rebuild it."""
 
     def repeat(
@@ -135,7 +135,7 @@ class ReplicatedMachine:
     def apply(self, context: ApplyContext, command: bytes) -> Any:
         context.version = self.version
         op, values, key, fingerprint = unpack_command(command)
-        if op == SHARED:
+        if op == BATCH_OP:
             return self._apply_each(context, values)
         try:
             decoded = self._commands[op](*values)
@@ -198,7 +198,7 @@ class ReplicatedMachine:
         if answer.get("reason") in NOT_DONE or (answer.get("waiting") and waiter is None):
             # Nothing was done and a retry may succeed, so leave the key unused.
             return
-        stored = self.inner.kept(answer)
+        stored = self.inner.to_store(answer)
         self.idempotency.keep(key, fingerprint, stored, waiter=waiter, time_ms=context.time_ms)
 
     def advance(self, context: ApplyContext) -> None:
@@ -246,7 +246,7 @@ class ReplicatedMachine:
         self.version = FIRST_VERSION
         cast(Version0Machine, before).hand_over(context or ApplyContext(0, 0), self.inner)
         self.idempotency.take_over(answers)
-        self.limits.make_room(self.idempotency.used())
+        self.limits.raise_to_fit(self.idempotency.used())
 
     def _empty_state(self, version: int) -> tuple[IdempotencyTable, ServiceMachine]:
         """Returns an empty idempotency table and an empty state machine for a log version."""

@@ -20,8 +20,8 @@ import mufakat.sync
 from mufakat.testing import GROUPS, WAIT_SECONDS_MAX, ClusterFailed, Failover, SimulatedCluster
 from mufakat_server.services.queue.local import consuming
 from mufakat_server.services.simulation.node import Node
-from mufakat_server.services.simulation.python import clocks_of, replaced, seeded_random, threads_of
 from mufakat_server.services.simulation.skipping import Skipping
+from mufakat_server.services.simulation.stdlib_patches import clocks_of, replaced, seeded_random, threads_of
 from mufakat_server.services.simulation.world import World, open_world
 
 Result = TypeVar("Result")

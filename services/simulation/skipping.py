@@ -39,11 +39,11 @@ TASKS = {
     "PeerLink._keep_connected",
     "PeerLink._post",
     "carry_out_moves",
-    "clear_lines",
+    "drop_absent_waiters",
     "fire_schedules",
-    "keep_history",
-    "keep_raised",
-    "let_waiters_go",
+    "record_history",
+    "raise_versions",
+    "watch_leaderless",
     "measure_loop_lag",
     "report_dates",
     "review_schedules",
@@ -53,7 +53,7 @@ TASKS = {
 CALLS = {
     "aiohttp.helpers._weakref_handle",
     "aiohttp.web_protocol.RequestHandler._process_keepalive",
-    "mufakat_server.common.listener.Listener._look_at_all",
+    "mufakat_server.common.listener.Listener._check_all",
     "mufakat._websocket.WebSocketLink._check_timeouts",
     "mufakat_server.raft.alarm.Alarm._on_timer",
     "mufakat_server.raft.transport.stream.Stream._ping",
@@ -136,8 +136,8 @@ class Skipping:
             leader.core.cluster_time.base_ms += by_ms
             # Update the followers as heartbeats would have done, so that the next leader continues from this time.
             for each in self._awake(leader.group):
-                if each.core.cluster_time.heard_term == leader.core.state.term:
-                    each.core.cluster_time.heard_ms += by_ms
+                if each.core.cluster_time.received_term == leader.core.state.term:
+                    each.core.cluster_time.received_ms += by_ms
         self._loop.skip(by_ms * 1000, self._may_be_late)
 
     def _awake(self, group: str) -> list[RaftNode]:

@@ -292,7 +292,7 @@ class World:
 
 
 @contextmanager
-def logs_told_to(world: World) -> Iterator[None]:
+def captured_logs(world: World) -> Iterator[None]:
     """Redirects the log messages of nodes to the world. Messages of the application are not affected."""
     before = structlog.get_config()
 
@@ -316,7 +316,7 @@ def open_world(world: World) -> Iterator[World]:
     enabled = gc.isenabled()
     gc.disable()
     try:
-        with logs_told_to(world):
+        with captured_logs(world):
             world.start()
             world.until_all_serve()
             yield world

@@ -42,7 +42,7 @@ async def delete_message_batch(call: SqsCall, params: shapes.DeleteMessageBatch)
 
 async def _delete(call: SqsCall, queue: Queue, deliveries: Sequence[tuple[int, str]]) -> None:
     """Deletes messages without an idempotency key. A repeat changes nothing, and stored responses use memory."""
-    check(await call.replicate_anew(AckBatch(tuple(deliveries))))
+    check(await call.replicate_without_key(AckBatch(tuple(deliveries))))
     held = store_of(call.node()).messages
     # These messages are no longer in flight, but were not delivered again. So their late consumer may still delete
     # them.
@@ -54,7 +54,7 @@ async def _delete(call: SqsCall, queue: Queue, deliveries: Sequence[tuple[int, s
         and message.receipt == int(receipt)
     )
     if late:
-        check(await call.replicate_anew(Cancel(late)))
+        check(await call.replicate_without_key(Cancel(late)))
 
 
 async def change_message_visibility(call: SqsCall, params: shapes.ChangeMessageVisibility) -> None:
@@ -90,7 +90,7 @@ async def _change_visibility(call: SqsCall, queue: Queue, handle: str, seconds: 
     message_id, receipt = _delivery(call, queue, handle)
     visibility_ms = visibility_ms_of(seconds)
     command = Extend(message_id, receipt, visibility_ms) if seconds != 0 else Nack(message_id, receipt)
-    result = await call.replicate_anew(command)
+    result = await call.replicate_without_key(command)
     check(result)
     if not result["ok"]:
         message = "The message is not in flight: its visibility ended, or it was deleted. Receive it again."

@@ -6,7 +6,7 @@ from mufakat_server.services.api.answers import check
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.queue.bodies import message_id_of
 from mufakat_server.services.queue.moves.commands import CancelMove, Move
-from mufakat_server.services.queue.moves.state import Moving, Trouble
+from mufakat_server.services.queue.moves.state import FailureReason, MoveRecord
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.state import Queue
 from mufakat_server.services.sqs import shapes
@@ -18,7 +18,7 @@ PER_SECOND_MAX = 500
 #: Maximum number of tasks in one listing.
 RESULTS_MAX = 10
 
-_FAILURE: dict[Trouble, str] = {
+_FAILURE: dict[FailureReason, str] = {
     "no_source": "CouldNotDetermineMessageSource",
     "queue_gone": "AWS.SimpleQueueService.NonExistentQueue",
     "queue_full": "OverLimit",
@@ -78,7 +78,7 @@ def _named(queues: Mapping[str, Queue], field: str, arn: str) -> str:
     return name
 
 
-def _task_entry(move: Moving) -> shapes.ListMessageMoveTasksResultEntry:
+def _task_entry(move: MoveRecord) -> shapes.ListMessageMoveTasksResultEntry:
     said = move.said
     return shapes.ListMessageMoveTasksResultEntry(
         task_handle=str(move.id) if move.state == "running" else None,

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import msgspec
 from msgspec import inspect
 
-from mufakat_server.common.parse_errors import refusal_of
+from mufakat_server.common.parse_errors import describe_decode_error
 from mufakat_server.services.sqs.errors import SqsError, from_decode_error
 from mufakat_server.services.sqs.shapes import AnyShape, Shape
 from mufakat_server.services.sqs.texts import as_xml
@@ -56,7 +56,9 @@ class QueryRequest:
         try:
             return msgspec.convert(_read(inspect.type_info(kind), asked), kind, strict=False)
         except msgspec.ValidationError as error:
-            raise from_decode_error(error, refusal_of(error, kind, noun="parameter", whole="request")) from error
+            raise from_decode_error(
+                error, describe_decode_error(error, kind, noun="parameter", whole="request")
+            ) from error
 
     def answer(self, result: Shape | None, request_id: str) -> bytes:
         name = self.operation

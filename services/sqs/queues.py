@@ -7,7 +7,7 @@ from typing import Any
 
 from mufakat_server.services.api.answers import check
 from mufakat_server.services.queue.local.consuming import store_of
-from mufakat_server.services.queue.local.sweeping import swept
+from mufakat_server.services.queue.local.sweeping import run_sweep
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import ChangeDelay, Configure, Delete, Purge
 from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
@@ -80,7 +80,7 @@ async def create_queue(call: SqsCall, params: shapes.CreateQueue) -> shapes.Crea
     queues = (await call.linearizable()).store.queues
     if name not in queues:
         command = new_queue(name, attributes, tags, queues, _now_s(call))
-        result = await call.replicate_anew(command)
+        result = await call.replicate_without_key(command)
         check(result)
     # Another client may have created the queue concurrently, so always compare the attributes.
     queue = await _read_queue(call, name)
@@ -113,7 +113,7 @@ def _normalized_policy(text: str) -> dict[str, str] | None:
 async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
     name = queue_of_url(params.queue_url)
     command = Delete(name, force=True)
-    result = await swept(call, command, "purged")
+    result = await run_sweep(call, command, "purged")
     check(result)
     if not result["deleted"]:
         raise _no_such_queue(name)
@@ -121,13 +121,13 @@ async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
     # that queue, too, unless this request is a retry of a completed request.
     call.key = None
     while "replayed" not in result and name in store_of(call.node()).queues:
-        result = await swept(call, command, "purged")
+        result = await run_sweep(call, command, "purged")
         check(result)
 
 
 async def purge_queue(call: SqsCall, params: shapes.PurgeQueue) -> None:
     queue = await find_queue(call, params.queue_url)
-    check(await swept(call, Purge(queue.name, (READY, DELAYED, IN_FLIGHT)), "purged"))
+    check(await run_sweep(call, Purge(queue.name, (READY, DELAYED, IN_FLIGHT)), "purged"))
 
 
 async def get_queue_url(call: SqsCall, params: shapes.GetQueueUrl) -> shapes.GetQueueUrlResult:
@@ -178,11 +178,11 @@ async def set_queue_attributes(call: SqsCall, params: shapes.SetQueueAttributes)
     new_s = int(params.attributes.get("DelaySeconds", old_s))
     # Amazon applies the new delay of a FIFO queue to the messages that are already in it.
     if new_s != old_s and queue.name.endswith(FIFO) and machine_of(call.node()).version >= ChangeDelay.SINCE:
-        check(await swept(call, ChangeDelay(queue.name, old_s * 1_000, new_s * 1_000), "changed"))
+        check(await run_sweep(call, ChangeDelay(queue.name, old_s * 1_000, new_s * 1_000), "changed"))
 
 
 async def _configure(call: SqsCall, command: Configure) -> None:
-    check_queue_result(command.queue, await call.replicate_anew(command))
+    check_queue_result(command.queue, await call.replicate_without_key(command))
 
 
 # Tags

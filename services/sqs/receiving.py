@@ -7,7 +7,7 @@ from typing import Any
 
 from mufakat_server.raft.errors import NoLeader, NoQuorum, OutcomeUnknown
 from mufakat_server.services.api.answers import check
-from mufakat_server.services.queue.local.consuming import consume, named_in, store_of
+from mufakat_server.services.queue.local.consuming import consume, consumer_args, store_of
 from mufakat_server.services.queue.local.metrics import count_deliveries
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import Dequeue
@@ -42,7 +42,7 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
     call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()
     command = Dequeue(
         queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=keeps_order,
-        wall_ms=call.context.environment.wall_ms(), **named_in(call, None),
+        wall_ms=call.context.environment.wall_ms(), **consumer_args(call, None),
     )  # fmt: skip
     result = await _consume_with_retries(call, command, wait_s)
     check(result)
@@ -65,7 +65,7 @@ async def _consume_with_retries(call: SqsCall, command: Dequeue, wait_s: int) ->
         try:
             return await consume(call, command, max(0.0, give_up - now()))
         except (NoLeader, NoQuorum, OutcomeUnknown):
-            if now() + RETRY_SECONDS > give_up or call.has_gone():
+            if now() + RETRY_SECONDS > give_up or call.is_disconnected():
                 raise
         await asyncio.sleep(RETRY_SECONDS)
 

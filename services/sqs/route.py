@@ -11,9 +11,9 @@ from aiohttp import hdrs, web
 from multidict import istr
 
 from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
-from mufakat_server.common.middleware import unforeseen
+from mufakat_server.common.middleware import unexpected_error
 from mufakat_server.services.http.guard import Guard, check_right, role_of
-from mufakat_server.services.http.routes import tell, write
+from mufakat_server.services.http.routes import deliver, write
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue import GROUP
 from mufakat_server.services.sqs.call import SqsCall
@@ -68,7 +68,7 @@ class SqsResource(web.DynamicResource):
             raise
         except Exception as error:
             route = request.match_info.route.resource or self
-            refusal = as_sqs(error) or from_api(unforeseen(error, route.canonical))
+            refusal = as_sqs(error) or from_api(unexpected_error(error, route.canonical))
             # SDKs report the code of the query protocol to applications, even if they use the JSON protocol.
             headers["x-amzn-query-error"] = f"{refusal.query_code};{refusal.fault}"
             return web.Response(
@@ -98,7 +98,7 @@ class SqsResource(web.DynamicResource):
                 call.undo()
             raise
         if call.undo is not None:
-            await tell(call, partial(write, request, response))
+            await deliver(call, partial(write, request, response))
         return response
 
     async def _read(self, request: web.Request) -> bytes:
@@ -110,7 +110,7 @@ class SqsResource(web.DynamicResource):
         except web.RequestPayloadError as error:
             raise SqsError("MalformedInput", "The body ended early; send it again whole.") from error
         if len(body) > SHORT_BODY_BYTES_MAX:
-            await self._context.body_turns.wait(len(body))
+            await self._context.body_budget.wait(len(body))
         return body
 
     def _role_of(self, request: web.Request, body: bytes) -> str | None:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from mufakat_server.services.queue.local.metrics import count_put
+from mufakat_server.services.queue.local.metrics import count_enqueued
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import EnqueueBatch, More, NewFields
 from mufakat_server.services.queue.replicated.state import Queue
@@ -67,7 +67,7 @@ async def _enqueue(call: SqsCall, name: str, prepared: Sequence[PreparedMessage]
     fingerprint = EnqueueBatch(messages, tuple(each.fingerprint for each in prepared))
     answer = await call.replicate_at(call.node(), command, fingerprint)
     check_queue_result(name, answer)
-    count_put(call, len(prepared))
+    count_enqueued(call, len(prepared))
     results = []
     for each, message_id in zip(prepared, answer["msg_ids"], strict=True):
         result = each.result | {"message_id": uuid_of(call, message_id)}

@@ -13,7 +13,12 @@ from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.group_identity import is_restored
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
 from mufakat_server.raft.storage.files import Files, RealFiles
-from mufakat_server.raft.storage.incarnation import LIFE_NAME, VERSION_NAME, keep_beginning, kept_beginning
+from mufakat_server.raft.storage.incarnation import (
+    LIFE_NAME,
+    VERSION_NAME,
+    load_initial_version,
+    save_initial_version,
+)
 from mufakat_server.raft.storage.recovery import segment_sequences
 
 
@@ -28,7 +33,7 @@ def mark_version0_logs(data_dir: Path, *, files: Files | None = None) -> None:
     names = files.names(data_dir)
     for name in GROUPS:
         if name in names and _is_unmarked(files, data_dir / name):
-            keep_beginning(data_dir / name, VERSION_0, files=files)
+            save_initial_version(data_dir / name, VERSION_0, files=files)
 
 
 def beginning_of(
@@ -36,7 +41,7 @@ def beginning_of(
     snapshot: SnapshotMeta | None,
     *,
     fresh: bool = False,
-    is_noted: bool = True,
+    has_process_file: bool = True,
     files: Files | None = None,
 ) -> int:
     """Returns the version that the log in a group's folder began with.
@@ -44,7 +49,7 @@ def beginning_of(
     Args:
         snapshot: the snapshot that the log starts from.
         fresh: True if the folder had no log when it was opened.
-        is_noted: True if the data directory has the file PROCESS.
+        has_process_file: True if the data directory has the file PROCESS.
 
     Raises:
         CorruptStorage: the file with the version is damaged.
@@ -54,9 +59,9 @@ def beginning_of(
     if snapshot is not None and is_restored(snapshot.configuration.life):
         # Only later releases can restore a backup. PROCESS may be missing because no node has run here yet.
         return FIRST_VERSION
-    if not is_noted and _is_unmarked(files, directory):
+    if not has_process_file and _is_unmarked(files, directory):
         return VERSION_0
-    return kept_beginning(directory, fresh=fresh, files=files)
+    return load_initial_version(directory, fresh=fresh, files=files)
 
 
 def _is_unmarked(files: Files, directory: Path) -> bool:

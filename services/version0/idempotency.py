@@ -74,7 +74,7 @@ def apply_once(
         settle(context)
         waiter = getattr(command, "waiter", "") if answer.get("waiting") else None
         if answer.get("reason") not in NOT_DONE and waiter != "":
-            table.keep(key, fingerprint, inner.kept(answer), waiter=waiter, time_ms=context.time_ms)
+            table.keep(key, fingerprint, inner.to_store(answer), waiter=waiter, time_ms=context.time_ms)
         return answer
     table.hits += 1
     stored = answer_of(row) if row.waiter is None else {**answer_of(row), "waiter": row.waiter}

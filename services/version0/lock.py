@@ -19,7 +19,7 @@ from mufakat_server.services.lock.replicated.machine import LockMachine, cancell
 from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
-from mufakat_server.services.lock.replicated.wait_lists import TOLD_TOPIC, Told, granted
+from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome, granted
 from mufakat_server.services.lock.replicated.waiters import new_waiter, refuse_deadlock
 
 #: The format version of the snapshot records, and the number of fields of a hold and of a waiter in them.
@@ -36,7 +36,7 @@ class Version0Tables(LockTables):
     def name_of(self, waiter: Waiter) -> str:
         return waiter.id
 
-    def place_of(self, key: str, owner: str) -> Waiter | None:
+    def waiter_of(self, key: str, owner: str) -> Waiter | None:
         """Returns the owner's first waiter for the key, or None."""
         return next((waiter for waiter in self.waits.get(owner, {}).values() if waiter.key == key), None)
 
@@ -80,7 +80,7 @@ class Version0LockMachine(LockMachine):
         for waiter in timeouts:
             self._notify_timeout(context, waiter, waiter.listeners)
 
-    def kept(self, answer: Answer) -> Answer:
+    def to_store(self, answer: Answer) -> Answer:
         """Returns the result in the form that `fc3f489` stores."""
         return {name: value for name, value in answer.items() if name not in LATER}
 
@@ -90,8 +90,8 @@ class Version0LockMachine(LockMachine):
         if waiter in self._tables.waiters:
             self._again.setdefault(waiter, []).append(command.waiter)
         elif waiter is not None:
-            event = Told(command.waiter, command.key, command.owner, cancelled())
-            context.events.append((TOLD_TOPIC, event))
+            event = WaitOutcome(command.waiter, command.key, command.owner, cancelled())
+            context.events.append((OUTCOME_TOPIC, event))
         return with_later_fields(stored)
 
     # Commands
@@ -165,7 +165,7 @@ class Version0LockMachine(LockMachine):
     def _notify(self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
         """Emits the result for the waiter's only request and for its retries."""
         for id in (waiter.id, *self._again.pop(waiter.id, ())):
-            context.events.append((TOLD_TOPIC, Told(id, waiter.key, waiter.owner, answer)))
+            context.events.append((OUTCOME_TOPIC, WaitOutcome(id, waiter.key, waiter.owner, answer)))
         context.decided.append((waiter.id, answer))
 
     def is_waiting(self, key: str, owner: str, waiter: str) -> bool:
@@ -178,8 +178,8 @@ class Version0LockMachine(LockMachine):
             self._tables.remove_waiter(waiter)
             for id in self._again.pop(waiter.id, ()):
                 # This event makes the node propose the retry again, so that it joins the waiter.
-                context.events.append((TOLD_TOPIC, Told(id, waiter.key, waiter.owner, cancelled())))
+                context.events.append((OUTCOME_TOPIC, WaitOutcome(id, waiter.key, waiter.owner, cancelled())))
         tables = to.take_over(self._tables)
         for waiter in waiting:
             tables.restore_waiter(waiter)
-        to.limits.make_room(to.used())
+        to.limits.raise_to_fit(to.used())

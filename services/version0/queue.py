@@ -120,7 +120,7 @@ class Version0QueueMachine(QueueMachine):
     def next_due_ms(self) -> int | None:
         return self.store.calendar.next_due_ms()
 
-    def kept(self, answer: Answer) -> Answer:
+    def to_store(self, answer: Answer) -> Answer:
         """Returns the result unchanged: version 0 stores the payloads, too."""
         return answer
 

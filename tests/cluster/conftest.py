@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.services.launcher.lifecycle import Request, Surroundings, up
+from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, up
 from tests.cluster.tools import STUB, Cluster, cluster_in, free_port_offset, running_cluster
 
 
 @pytest.fixture
-def surroundings(tmp_path: Path) -> Iterator[Surroundings]:
+def surroundings(tmp_path: Path) -> Iterator[LauncherContext]:
     """An empty cluster home directory that is set up to start stub nodes."""
     with cluster_in(tmp_path / "home", serve_command=STUB, detect=lambda: "this is a test") as made:
         yield made
@@ -23,7 +23,7 @@ def request_combined() -> Request:
 
 
 @pytest.fixture
-def stubs(surroundings: Surroundings, request_combined: Request) -> Surroundings:
+def stubs(surroundings: LauncherContext, request_combined: Request) -> LauncherContext:
     """A cluster home directory with three running stub nodes."""
     up(surroundings, request_combined)
     return surroundings

@@ -56,7 +56,7 @@ def test_lost_group_is_restored_from_its_backup(combined, tmp_path):
 def check_refusals(cluster: Cluster, file: Path) -> None:
     """Checks that a failed backup keeps the old file, and that a restore never overwrites existing data."""
     before = file.read_bytes()
-    with pytest.raises(UsageError, match="carries the group 'locks'"):
+    with pytest.raises(UsageError, match="hosts the group 'locks'"):
         take_backup(cluster.surroundings, "locks", file)
     with pytest.raises(ClusterError, match="answered 400"):
         take_backup(cluster.surroundings, "locks", file, address=f"127.0.0.1:{cluster.ports()[0]}")
@@ -105,8 +105,8 @@ def test_second_restore_reuses_no_numbers_and_rejects_an_old_disk(combined, tmp_
     for kind in numbers[0]:
         assert numbers[1][kind] > numbers[0][kind] + 100_000, kind
     assert list(refused) == ["queue"]
-    assert refused["queue"].startswith("its data is of another life of the group (r")
-    assert "stop node3, move its folder of the group queue away and start it again" in refused["queue"]
+    assert refused["queue"].startswith("its data has a different group identity (r")
+    assert "stop node3, move its folder of the group queue away and restart it" in refused["queue"]
 
 
 def are_alike(ports: list[int], group: str) -> bool:
@@ -122,7 +122,7 @@ def not_ready(cluster: Cluster, node: str) -> dict[str, str] | None:
     except OSError:
         return None
     same = status == 503 and readiness["reasons"] == told["not_ready"]
-    return told["not_ready"] if same and "another life" in told["not_ready"].get("queue", "") else None
+    return told["not_ready"] if same and "different group identity" in told["not_ready"].get("queue", "") else None
 
 
 def numbers_given(cluster: Cluster) -> dict[str, int]:
@@ -151,7 +151,7 @@ def test_single_node_can_be_restored_into_a_directory(tmp_path, capsys):
         restore_node(file, tmp_path / "n2", "n1")
     told = re.search(r"with `--life (\S+)`", capsys.readouterr().out)
     restore_node(file, tmp_path / "n2", cluster, life=told[1])
-    with pytest.raises(ClusterError, match="not what a restore of this very backup has named"):
+    with pytest.raises(ClusterError, match="not the `--life` value of a restore of this backup"):
         restore_node(file, tmp_path / "n3", cluster, life="l1")
 
     snapshots = [path.read_bytes() for name in ("n1", "n2") for path in (tmp_path / name / "lock").glob("*.snapshot")]

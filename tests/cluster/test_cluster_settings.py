@@ -14,7 +14,7 @@ from mufakat_server.services.cli.main import main
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.configuring import set_settings, show_settings
 from mufakat_server.services.launcher.errors import Conflict, UsageError
-from mufakat_server.services.launcher.lifecycle import Surroundings, down, up
+from mufakat_server.services.launcher.lifecycle import LauncherContext, down, up
 from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
 from mufakat_server.services.launcher.settings import OWN_VARIABLES, SHARED
 from mufakat_server.services.launcher.status import status_text
@@ -24,7 +24,7 @@ TOKENS = "admin:an-admin-token"
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
-Shell = Callable[..., Surroundings]
+Shell = Callable[..., LauncherContext]
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
         yield lambda **variables: replace(made, environ={**made.environ, **variables})
 
 
-def environ_of(shell: Surroundings, node_id: str) -> dict[str, str]:
+def environ_of(shell: LauncherContext, node_id: str) -> dict[str, str]:
     """Returns the environment of a node's running process."""
     pid = shell.require_backend().processes()[node_id].pid
     pairs = Path(f"/proc/{pid}/environ").read_text().split("\0")
@@ -75,8 +75,8 @@ def test_conflicting_variable_is_rejected_and_both_sources_are_named(shell, requ
 
     here, path = "in this shell's environment", shell().home.cluster_path
     text = str(raised.value)
-    assert f"MUFAKAT_SNAPSHOT_ENTRIES is 600 {here}, but 500 for this cluster, by {path}." in text
-    assert f"MUFAKAT_CACHE_LEASE_MS is 700 {here}, but 600 (the default) for this cluster, by {path}." in text
+    assert f"MUFAKAT_SNAPSHOT_ENTRIES is 600 {here}, but 500 for this cluster, see {path}." in text
+    assert f"MUFAKAT_CACHE_LEASE_MS is 700 {here}, but 600 (the default) for this cluster, see {path}." in text
     assert "`mufakat config set MUFAKAT_CACHE_LEASE_MS`" in text
 
 
@@ -90,7 +90,7 @@ def test_secrets_are_hidden_in_errors_and_in_the_settings_list(shell, request_co
     for text in (str(raised.value), shown):
         assert "an-admin-token" not in text
         assert "another-token" not in text
-        assert shell().home.kept_secret() not in text
+        assert shell().home.stored_secret() not in text
     assert "MUFAKAT_AUTH_TOKENS is (set; not shown) in this shell's environment" in str(raised.value)
 
 
@@ -106,7 +106,7 @@ def test_first_up_stores_the_secret_and_later_commands_cannot_replace_it(shell, 
 
     for node_id in ("node1", "node2"):
         environ = environ_of(shell(), node_id)
-        assert shell().home.kept_secret() == secret == environ["MUFAKAT_CLUSTER_SECRET"]
+        assert shell().home.stored_secret() == secret == environ["MUFAKAT_CLUSTER_SECRET"]
         assert ("MUFAKAT_JOIN" in environ, environ["MUFAKAT_NODE_ID"]) == (False, node_id)
 
 
@@ -115,7 +115,7 @@ def test_config_set_takes_effect_at_the_next_start_of_a_node(shell, request_comb
 
     set_settings(shell(MUFAKAT_AUTH_TOKENS=TOKENS), ["snapshot-entries=700", "MUFAKAT_AUTH_TOKENS"])
 
-    assert "from its next start on" in capsys.readouterr().out
+    assert "at its next start" in capsys.readouterr().out
     assert environ_of(shell(), "node1")["MUFAKAT_SNAPSHOT_ENTRIES"] == "500"
     stop_nodes(shell(), ["node1"])
     start_nodes(shell(), ["node1"])
@@ -136,7 +136,7 @@ def test_switching_peer_tls_advises_a_full_restart_unless_tls_is_optional(
         assert "`mufakat down`, then `mufakat up`" in capsys.readouterr().out
 
     set_settings(shell(), [*certificates, "TLS_OPTIONAL=true"])
-    assert "one after another" in capsys.readouterr().out
+    assert "one node at a time" in capsys.readouterr().out
 
 
 def test_empty_value_restores_the_default(shell):
@@ -156,7 +156,7 @@ def test_empty_value_restores_the_default(shell):
         (["SNAPSHOT_ENTRISE=5"], "no setting MUFAKAT_SNAPSHOT_ENTRISE. Do you mean MUFAKAT_SNAPSHOT_ENTRIES?"),
         (["MAXMEMORY=5"], "no setting MUFAKAT_MAXMEMORY. `mufakat config show` lists them"),
         (["SNAPSHOT_ENTRIES=many"], "MUFAKAT_SNAPSHOT_ENTRIES: 'many' is not a whole number"),
-        (["SNAPSHOT_ENTRIES=1"], "below the least allowed"),
+        (["SNAPSHOT_ENTRIES=1"], "below the minimum"),
         (["NODE_ID=node9"], "MUFAKAT_NODE_ID cannot be set for a cluster"),
         (["CLUSTER_ID=not an id"], "MUFAKAT_CLUSTER_ID: "),
         (["HEARTBEAT_MS=300"], "MUFAKAT_ELECTION_TIMEOUT_MIN_MS"),
@@ -168,7 +168,7 @@ def test_invalid_settings_are_not_stored(shell, assignments, sentence):
     with pytest.raises(UsageError, match=sentence):
         set_settings(shell(), assignments)
 
-    assert (shell().home.cluster(), shell().home.kept_secret()) == (None, "")
+    assert (shell().home.cluster(), shell().home.stored_secret()) == (None, "")
 
 
 def test_secret_and_cluster_id_can_only_change_while_the_cluster_is_down(shell, request_combined):
@@ -195,7 +195,7 @@ def test_status_shows_the_authentication_of_the_running_nodes(shell, request_com
     shown = status_text(shell().require_backend(), cluster_view_of(backend))
 
     assert "authentication off (on once the nodes are started again)" in shown
-    assert "Whoever reaches a port may do anything" in shown
+    assert "every client has full access" in shown
 
 
 def test_every_setting_is_either_per_node_or_cluster_wide():

@@ -106,7 +106,7 @@ def test_compose_output_is_hidden_and_elapsed_time_is_shown(backend, tmp_path, c
 
     output, errors = capfd.readouterr()
     # A busy host may print several progress lines.
-    assert re.fullmatch(r"(Making the containers \(\d+ s\)\n)+", output), output
+    assert re.fullmatch(r"(Creating the containers \(\d+ s\)\n)+", output), output
     assert errors == ""
     assert (tmp_path / "home" / "compose-up.log").read_text().splitlines()[-1] == "line 499"
 
@@ -172,7 +172,7 @@ def test_containers_of_fc3f489_are_recognized_by_their_environment(backend, envi
     """They report no cluster id, and must be distinguished from containers that a user started with compose."""
     monkeypatch.setattr(DockerBackend, "_containers", lambda _: {"node1": {"Config": {"Env": environ}}})
 
-    assert backend.says_cluster(backend.topology.node("node1")) == says
+    assert backend.reports_cluster_id(backend.topology.node("node1")) == says
 
 
 def test_prebuilt_image_is_used_without_a_build(backend, docker):

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_cli import asking
+from mufakat_cli import connection as asking
 from mufakat_server.common.start_mark import start_mark
 from mufakat_server.services.launcher.calls import Calls
 from mufakat_server.services.launcher.errors import Conflict
-from mufakat_server.services.launcher.lifecycle import Request, Surroundings, down, up
+from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, down, up
 from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.launcher.processes import holder
 from mufakat_server.services.launcher.topology import COMBINED, Node
@@ -50,7 +50,7 @@ def start(home: Path, node: Node, settings: Mapping[str, str]) -> int:
 
 
 @pytest.fixture
-def offset(surroundings: Surroundings) -> int:
+def offset(surroundings: LauncherContext) -> int:
     """Starts a cluster in the layout of fc3f489 and returns its port offset."""
     offset, home = free_port_offset("combined"), surroundings.home.root
     nodes = COMBINED.shifted(offset).nodes
@@ -105,7 +105,7 @@ def test_down_stops_the_old_cluster_and_up_resumes_it(surroundings, offset, caps
     after = up(replace(surroundings, environ={**surroundings.environ, "MUFAKAT_SNAPSHOT_ENTRIES": "700"}), Request())
 
     assert str(after.cluster.record) == f"combined, local mode, ports moved by {offset}"
-    assert home.kept_secret() == SECRET
+    assert home.stored_secret() == SECRET
     assert (home.root / "combined" / "node1" / "data" / "lock" / "0000000000000001.wal").exists()
     assert {"MUFAKAT_SNAPSHOT_ENTRIES": "700"} == home.require_cluster().settings
     with pytest.raises(Conflict, match="MUFAKAT_SNAPSHOT_ENTRIES is 800"):

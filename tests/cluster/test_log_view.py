@@ -7,7 +7,7 @@ import re
 import pytest
 
 from mufakat_server.services.launcher.log_tail import TAIL_BYTES, LogTail
-from mufakat_server.services.launcher.log_view import Line, LogView, by_time, wants_colours
+from mufakat_server.services.launcher.log_view import LogLine, LogView, by_time, wants_colours
 
 
 def raw(second: float, event: str, **fields: object) -> str:
@@ -17,7 +17,7 @@ def raw(second: float, event: str, **fields: object) -> str:
 
 
 def rendered(line: str, node_id: str = "node1", **options: bool) -> str:
-    return LogView(["node1", "queue2"], **options).render(Line.of(node_id, line))
+    return LogView(["node1", "queue2"], **options).render(LogLine.of(node_id, line))
 
 
 @pytest.mark.parametrize(
@@ -84,7 +84,7 @@ def test_characters_that_the_terminal_cannot_encode_are_escaped():
     output = io.BytesIO()
     stream = io.TextIOWrapper(output, encoding="ascii")
 
-    LogView(["a"], stream=stream).show([Line.of("a", raw(1, "x", who="Jürgen"))])
+    LogView(["a"], stream=stream).show([LogLine.of("a", raw(1, "x", who="Jürgen"))])
 
     assert b"who=J\\xfcrgen" in output.getvalue()
 

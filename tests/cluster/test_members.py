@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.raft.storage.cluster import kept_cluster
+from mufakat_server.raft.storage.cluster import load_cluster_id
 from mufakat_server.services.launcher.access import call as ask_once
 from mufakat_server.services.launcher.cluster_view import ClusterMember, cluster_view_of
-from mufakat_server.services.launcher.lifecycle import Request, Surroundings, down, up
+from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, down, up
 from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.launcher.status import state_of
-from mufakat_server.services.process_file import look
+from mufakat_server.services.process_file import probe_lock
 from tests.cluster.tools import Cluster, ask, call, mufakat, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -94,7 +94,7 @@ def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined)
     assert {each["term"] for each in health["groups"].values()} == {0}
 
     assert mufakat(home, "member", "remove", wiped).exit_code == 0
-    wait_until(lambda: "no member of the group" in reasons(port))
+    wait_until(lambda: "not a member of the group" in reasons(port))
     assert mufakat(home, "member", "add", wiped, f"127.0.0.1:{port}").exit_code == 0
 
     wait_until(lambda: reasons(port) == "")
@@ -117,7 +117,7 @@ def test_added_node_is_managed_like_the_original_nodes(combined, capsys):
     assert state_of(seat(surroundings, "node4")) == "running"
 
     down(surroundings, wipe=False)
-    assert not any(look(folder).is_held for folder in home.data_folders())
+    assert not any(probe_lock(folder).is_held for folder in home.data_folders())
     up(surroundings, request)
 
     assert seat(surroundings, "node1").is_removed
@@ -138,7 +138,7 @@ def test_manually_started_member_is_found_and_stopped(combined):
     surroundings, port = combined.surroundings, max(combined.ports()) + 1
     home = surroundings.home
     with newcomer(combined, port):
-        wait_until(lambda: "no member of the group" in reasons(port))
+        wait_until(lambda: "not a member of the group" in reasons(port))
         mistaken = mufakat(home, "member", "add", "node5", f"127.0.0.1:{port}").output
         assert f"answers at 127.0.0.1:{port}, and not node5." in mistaken
         assert mufakat(home, "member", "remove", "node5").exit_code == 0
@@ -146,16 +146,16 @@ def test_manually_started_member_is_found_and_stopped(combined):
         wait_until(lambda: set(seat(surroundings, "node4").memberships.values()) == {"voter"})
         # The node learns the cluster id from its leader and stores it.
         cluster, data_dir = home.require_cluster(), home.root / "node4"
-        wait_until(lambda: kept_cluster(data_dir) == cluster.id)
+        wait_until(lambda: load_cluster_id(data_dir) == cluster.id)
         assert [node.data_dir for node in cluster.added_here()] == [str(data_dir)]
-        assert seat(surroundings, "node4").process.pid == look(data_dir).record.pid
+        assert seat(surroundings, "node4").process.pid == probe_lock(data_dir).record.pid
 
         down(surroundings, wipe=False)
 
-        assert not look(data_dir).is_held
+        assert not probe_lock(data_dir).is_held
 
 
-def seat(surroundings: Surroundings, node_id: str) -> ClusterMember:
-    found = cluster_view_of(surroundings.require_backend()).seat(node_id)
+def seat(surroundings: LauncherContext, node_id: str) -> ClusterMember:
+    found = cluster_view_of(surroundings.require_backend()).find(node_id)
     assert found is not None
     return found

@@ -113,8 +113,8 @@ def test_node_stores_its_cluster_id_and_refuses_to_start_with_another(tmp_path):
     node = Node(tmp_path, cluster_id="c-2")
     assert node.process.wait(timeout=30) == 1
     log = node.log.read_text()
-    assert "is of the cluster c-1, and MUFAKAT_CLUSTER_ID says c-2" in log
-    assert "set MUFAKAT_CLUSTER_ID to c-1 or leave it out" in log
+    assert "belongs to cluster c-1, but MUFAKAT_CLUSTER_ID is c-2" in log
+    assert "set MUFAKAT_CLUSTER_ID to c-1 or unset it" in log
     assert "Traceback" not in log
 
 
@@ -126,7 +126,7 @@ def test_sighup_reopens_the_log_file(tmp_path):
         node.wait_ready()
         log.rename(renamed)
         node.process.send_signal(signal.SIGHUP)
-        wait_until(lambda: log.exists() and "log file opened anew" in log.read_text())
+        wait_until(lambda: log.exists() and "log file reopened" in log.read_text())
         before = renamed.read_text()
 
         node.process.terminate()
@@ -145,7 +145,7 @@ def test_sighup_stops_a_node_only_if_its_terminal_was_closed(tmp_path):
     try:
         node.wait_ready()
         node.process.send_signal(signal.SIGHUP)
-        wait_until(lambda: "no log file that SIGHUP" in node.log.read_text())
+        wait_until(lambda: "no log file to reopen" in node.log.read_text())
 
         os.close(ours)
         node.process.send_signal(signal.SIGHUP)
@@ -204,8 +204,8 @@ def test_node_reserves_file_descriptors_for_its_own_use(tmp_path):
         assert written == [200] * 20
         assert status == 200
         assert descriptors <= FEW_DESCRIPTORS - 40
-        assert "the limit of open files is low: fewer clients are served than are set" in text
-        assert 1 <= text.count("connections are turned away") < 10
+        assert "the limit of open files is low: fewer connections are allowed than configured" in text
+        assert 1 <= text.count("connections are rejected") < 10
         node.process.send_signal(signal.SIGTERM)
         assert node.process.wait(timeout=30) == 0
     finally:

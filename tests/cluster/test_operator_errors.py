@@ -15,19 +15,19 @@ from pathlib import Path
 
 import pytest
 
-from mufakat_server.raft.storage.cluster import keep_cluster
+from mufakat_server.raft.storage.cluster import save_cluster_id
 from mufakat_server.services.launcher import access, home, waiting
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.configuring import set_settings
-from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError, in_words
+from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError, format_os_error
 from mufakat_server.services.launcher.home import STARTING, UP, Home, Record, new_cluster
 from mufakat_server.services.launcher.lifecycle import Request, down, up
-from mufakat_server.services.launcher.members import Whom, add_member
+from mufakat_server.services.launcher.members import Target, add_member
 from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.launcher.processes import is_port_free
 from mufakat_server.services.launcher.status import status_text
 from mufakat_server.services.launcher.topology import Node
-from mufakat_server.services.process_file import look
+from mufakat_server.services.process_file import probe_lock
 from tests.cluster.tools import STUB, ask, call, cluster_in, free_port_offset, mufakat, running, states, wait_until
 
 #: A script that runs `up` with stub nodes and sends a signal to itself. Arguments: the home directory, the port
@@ -94,17 +94,17 @@ def test_up_completes_an_interrupted_up(surroundings, request_combined, capsys):
     up(surroundings, request_combined)
 
     assert {"running"} == set(states(surroundings).values())
-    assert "did not come to its end" in capsys.readouterr().out
+    assert "did not finish" in capsys.readouterr().out
 
 
 def test_up_restarts_the_nodes_left_by_an_interrupted_down(stubs, request_combined, capsys):
     before = stubs.require_backend().processes()["node1"].pid
-    stubs.home.note_down()
+    stubs.home.mark_down()
 
     after = up(stubs, request_combined).processes()["node1"].pid
 
     assert before != after
-    assert "node1 ran still from before and was stopped" in capsys.readouterr().out
+    assert "node1 was still running and was stopped" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize("command", ["up", "start"])
@@ -180,7 +180,7 @@ def test_up_without_a_cluster_record_takes_the_cluster_id_from_the_data(stubs, r
     before = stubs.home.require_cluster()
     down(stubs, wipe=False)
     data = folder_of(stubs, "node1") / "data"
-    keep_cluster(data, before.id)
+    save_cluster_id(data, before.id)
     (data / "lock").mkdir()
     (data / "lock" / "1.wal").touch()
     stubs.home.cluster_path.unlink()
@@ -205,7 +205,7 @@ def test_lost_secret_is_not_replaced_while_nodes_run(stubs, request_combined):
     stop_nodes(stubs, ["node1"])
     (stubs.home.root / "cluster_secret").unlink()
 
-    with pytest.raises(ClusterError, match="Bring `cluster_secret` back"):
+    with pytest.raises(ClusterError, match="Restore `cluster_secret`"):
         start_nodes(stubs, ["node1"])
 
     down(stubs, wipe=False)
@@ -250,7 +250,7 @@ def test_write_error_names_the_file(stubs, monkeypatch):
     with pytest.raises(OSError) as raised:
         set_settings(stubs, ["SNAPSHOT_ENTRIES=700"])
 
-    words = in_words(raised.value)
+    words = format_os_error(raised.value)
     assert words == f"{stubs.home.cluster_path}: No space left on device. Free some space, then try again."
     assert stubs.home.cluster() == before
     assert not list(stubs.home.root.glob("*.new"))
@@ -264,12 +264,12 @@ def test_unreadable_data_directory_does_not_affect_other_nodes(stubs):
     data.symlink_to("data")
 
     shown = status_text(backend, cluster_view_of(backend))
-    with pytest.raises(ClusterError, match=r"All others are ended.*node1/data.*Too many levels of symbolic links"):
+    with pytest.raises(ClusterError, match=r"all others are stopped.*node1/data.*Too many levels of symbolic links"):
         down(stubs, wipe=False)
 
     assert backend.process_of(backend.topology.node("node1")).state == "unknown"
     assert "Too many levels of symbolic links" in shown
-    assert not any(look(folder_of(stubs, id) / "data").is_held for id in ("node2", "node3"))
+    assert not any(probe_lock(folder_of(stubs, id) / "data").is_held for id in ("node2", "node3"))
 
 
 # Wiping
@@ -356,7 +356,7 @@ def test_copy_on_the_same_ports_is_not_mistaken_for_the_original_node(stubs, req
         backend = stubs.backend(stubs.home.cluster())
         monkeypatch.setattr(backend, "processes", copy.require_backend().processes)
 
-        assert "is a copy of node1 that runs on" in str(cluster_view_of(backend).seat("node1").told)
+        assert "is a copy of node1 that runs on" in str(cluster_view_of(backend).find("node1").status)
 
 
 def test_other_cluster_on_the_same_ports_is_detected_and_gets_no_token(
@@ -372,7 +372,7 @@ def test_other_cluster_on_the_same_ports_is_detected_and_gets_no_token(
         theirs = stubs.home.require_cluster().id
         for settings in ({}, {"MUFAKAT_AUTH_TOKENS": "admin:abcdefgh1"}):
             ours.home.keep(replace(cluster, record=record, settings=settings))
-            told = cluster_view_of(ours.require_backend()).seat("node1").told
+            told = cluster_view_of(ours.require_backend()).find("node1").status
             assert f"is node1 of the cluster {theirs}, and not node1 of this one ({cluster.id})" in str(told)
 
         with pytest.raises(ClusterError, match="has no leader"):
@@ -387,7 +387,7 @@ def test_home_path_may_contain_parent_references(tmp_path, request_combined):
     with cluster_in(tmp_path / "here" / ".." / "home", serve_command=STUB) as surroundings:
         found = cluster_view_of(up(surroundings, request_combined))
 
-    assert ["node1", "node2", "node3"] == [seat.answer.id for seat in found.seats if seat.answer]
+    assert ["node1", "node2", "node3"] == [seat.report.id for seat in found.nodes if seat.report]
 
 
 # Members
@@ -396,11 +396,11 @@ def test_home_path_may_contain_parent_references(tmp_path, request_combined):
 def test_invalid_member_id_or_address_is_rejected_before_any_write(stubs):
     for member in ("../evil", "node 4", ""):
         told = mufakat(stubs.home, "member", "add", member)
-        assert "is no node id" in told.output and told.exit_code == 2
+        assert "is not a node id" in told.output and told.exit_code == 2
     for address in ("127.0.0..1:8000", "x" * 70 + ":8000", "a..b:1"):
         for arguments in (["member", "add", "node4", address], ["member", "list", "--node", address]):
             told = mufakat(stubs.home, *arguments)
-            assert "is no address" in told.output and told.exit_code == 2
+            assert "is not a valid address" in told.output and told.exit_code == 2
 
     assert stubs.home.require_cluster().added_here() == ()
 
@@ -408,8 +408,8 @@ def test_invalid_member_id_or_address_is_rejected_before_any_write(stubs):
 def test_node_cannot_be_added_to_a_group_that_it_does_not_host(surroundings):
     surroundings.home.keep(replace(new_cluster(), record=Record("local", "separated"), state=UP))
 
-    with pytest.raises(UsageError, match="queue1 carries queue, not 'lock'"):
-        add_member(surroundings, Whom(group="lock"), "queue1", "127.0.0.1:9000")
+    with pytest.raises(UsageError, match="queue1 hosts queue, not 'lock'"):
+        add_member(surroundings, Target(group="lock"), "queue1", "127.0.0.1:9000")
 
 
 def test_added_nodes_follow_the_port_offset_and_belong_to_one_topology():

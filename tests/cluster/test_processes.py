@@ -17,8 +17,8 @@ from mufakat_server.services.launcher.errors import Conflict
 from mufakat_server.services.launcher.home import Home
 from mufakat_server.services.launcher.lifecycle import down
 from mufakat_server.services.launcher.nodes import kill_nodes, stop_nodes
-from mufakat_server.services.launcher.processes import _who_has_locked, holder
-from mufakat_server.services.process_file import PROCESS_NAME, look, reserve, take_process
+from mufakat_server.services.launcher.processes import _lock_holders, holder
+from mufakat_server.services.process_file import PROCESS_NAME, probe_lock, reserve, take_process
 from tests.cluster.tools import mufakat, running, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -55,7 +55,7 @@ def test_node_with_a_corrupt_process_file_is_found_by_its_lock(stubs, monkeypatc
         path.write_text(note.format(pid=reader.pid))
 
         shown = json.loads(mufakat(stubs.home, "status", "--json").output)["nodes"][0]
-        found, locking = holder(path.parent), _who_has_locked(path)
+        found, locking = holder(path.parent), _lock_holders(path)
         down(stubs, wipe=False)
 
         assert (shown["pid"], shown["state"], found.pid, locking) == (pid, "running", pid, {pid})
@@ -126,15 +126,15 @@ def test_process_file_is_exclusive_and_keeps_the_record_after_a_crash(tmp_path):
     first.note("node1")
     with pytest.raises(DataDirectoryInUse):
         reserve(tmp_path)
-    assert look(tmp_path).record.pid == os.getpid()
+    assert probe_lock(tmp_path).record.pid == os.getpid()
 
     first.close()
-    ended = look(tmp_path)
+    ended = probe_lock(tmp_path)
     again = reserve(tmp_path)
     taken = take_process(str(tmp_path), str(again.descriptor))
 
     assert (ended.is_held, ended.record.node) == (False, "node1")
-    assert (look(tmp_path).is_held, look(tmp_path).record) == (True, None)
+    assert (probe_lock(tmp_path).is_held, probe_lock(tmp_path).record) == (True, None)
     assert taken.descriptor == again.descriptor
     again.close()
 
@@ -144,7 +144,7 @@ def test_invalid_inherited_descriptor_is_ignored(tmp_path, inherited):
     """The environment variable may be left over from another process."""
     taken = take_process(str(tmp_path), inherited)
 
-    assert look(tmp_path).is_held
+    assert probe_lock(tmp_path).is_held
     taken.close()
 
 

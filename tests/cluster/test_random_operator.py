@@ -48,7 +48,7 @@ def stray(tmp_path: Path) -> Iterator[World]:
         "node1 does not run (stopped).",
         "node1 runs already (pid 1).",
         "node1 runs (pid 1) and answers on 127.0.0.1:8001.",
-        "The cluster is down (combined, local mode). What it stored is kept.",
+        "The cluster is down (combined, local mode). Its data is kept.",
         "/nowhere/lock.backup: group lock at index 12, 14 bytes",
         "Restored on node1, node2, node3. Start the cluster.",
         "All 3 nodes are ready (1.0 s).",

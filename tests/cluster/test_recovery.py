@@ -61,7 +61,7 @@ def test_cluster_recovers_all_data_from_the_last_of_three_disks(combined, tmp_pa
     shutil.move(tmp_path / "old", data_of(combined, "node3"))
     start_nodes(combined.surroundings, ["node3"])
     refused = wait_until(
-        lambda: {g: why for g, why in reasons(combined, "node3").items() if "another life" in why} or None
+        lambda: {g: why for g, why in reasons(combined, "node3").items() if "different group identity" in why} or None
     )
     kill_nodes(combined.surroundings, ["node3"])
     shutil.rmtree(data_of(combined, "node3"))

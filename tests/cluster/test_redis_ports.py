@@ -10,7 +10,7 @@ from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.configuring import set_settings
 from mufakat_server.services.launcher.errors import UsageError
 from mufakat_server.services.launcher.home import Cluster, Record, new_cluster
-from mufakat_server.services.launcher.lifecycle import Surroundings, down, up
+from mufakat_server.services.launcher.lifecycle import LauncherContext, down, up
 from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
 from mufakat_server.services.launcher.redis_ports import redis_port, redis_site, with_free_redis_ports
 from mufakat_server.services.launcher.status import status_text
@@ -26,9 +26,9 @@ def ports(cluster: Cluster) -> dict[str, int]:
     return {node.id: port for node in cluster.nodes().nodes if (port := redis_port(cluster, node))}
 
 
-def served(surroundings: Surroundings) -> list[str | None]:
+def served(surroundings: LauncherContext) -> list[str | None]:
     """Returns the Redis address that each node reports."""
-    return [seat.answer.redis for seat in cluster_view_of(surroundings.require_backend()).seats if seat.answer]
+    return [seat.report.redis for seat in cluster_view_of(surroundings.require_backend()).nodes if seat.report]
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from mufakat_server.services.launcher.compose_files import compose_files
 from mufakat_server.services.launcher.errors import UsageError
 from mufakat_server.services.launcher.home import Home
 from mufakat_server.services.launcher.local import LocalBackend
-from mufakat_server.services.launcher.members import NODES_MAX, Whom, remove_member, scale
+from mufakat_server.services.launcher.members import NODES_MAX, Target, remove_member, scale
 from mufakat_server.services.launcher.topology import TOPOLOGIES, Node
 from tests.cluster.load import missing_lines, missing_messages, writers
 from tests.cluster.tools import running, wait_until
@@ -53,7 +53,7 @@ def test_node_left_by_an_interrupted_scale_is_stopped(combined, monkeypatch):
 
     scale(surroundings, "queue", 4)
     scale_interrupted(3, LocalBackend, "dismiss")
-    remove_member(surroundings, Whom(), "node4")
+    remove_member(surroundings, Target(), "node4")
     assert len(running(surroundings.home)) == 3
 
 
@@ -62,7 +62,7 @@ def test_scaling_down_removes_a_node_that_is_in_only_some_groups(combined):
     """An interrupted command can leave such a node. It would count in the quorums of those groups forever."""
     surroundings = combined.surroundings
     scale(surroundings, "queue", 4)
-    members._change(surroundings, Whom(group="queue"), "node4", "remove")
+    members._change(surroundings, Target(group="queue"), "node4", "remove")
 
     scale(surroundings, "queue", 3)
 

@@ -220,7 +220,7 @@ def test_status_lists_the_program_versions_if_they_differ(stubs, monkeypatch):
     one = shown()
     assert ", version stub, " in one.splitlines()[0]
     # After `git pull`, for example, the nodes still run the version with which they started.
-    assert f"This program is {VERSION}. A node has that from its next start on." in one
+    assert f"This program is {VERSION}. Each node will run this version after its next start." in one
     monkeypatch.setattr(status, "VERSION", "stub")
     assert 1 == shown().count("stub")
 

@@ -26,7 +26,7 @@ from mufakat_server.services.cli.main import main
 from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.home import Home, Record, new_cluster
-from mufakat_server.services.launcher.lifecycle import Request, Surroundings, up
+from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, up
 from mufakat_server.services.launcher.processes import holder, is_port_free, kill_all
 from mufakat_server.services.launcher.redis_ports import redis_port
 from mufakat_server.services.launcher.status import state_of
@@ -87,9 +87,9 @@ def wait_until(condition: Callable[[], Any], *, timeout_seconds: float = WITHIN_
 
 
 @contextmanager
-def cluster_in(folder: Path, environ: Mapping[str, str] | None = None, **options: Any) -> Iterator[Surroundings]:
+def cluster_in(folder: Path, environ: Mapping[str, str] | None = None, **options: Any) -> Iterator[LauncherContext]:
     """Yields the surroundings for a cluster in `folder`, with `PATH` and `environ`. Kills all its nodes on exit."""
-    surroundings = Surroundings(Home(folder), {"PATH": "/usr/bin:/bin", **(environ or {})}, **options)
+    surroundings = LauncherContext(Home(folder), {"PATH": "/usr/bin:/bin", **(environ or {})}, **options)
     try:
         yield surroundings
     finally:
@@ -105,7 +105,7 @@ def kill_nodes_of(home: Home) -> None:
 class Cluster:
     """A cluster of real nodes that belongs to one test."""
 
-    surroundings: Surroundings
+    surroundings: LauncherContext
     backend: Backend
     port_offset: int
 
@@ -208,9 +208,9 @@ def wait_raised(port: int) -> None:
     wait_until(is_raised)
 
 
-def states(surroundings: Surroundings) -> dict[str, str]:
+def states(surroundings: LauncherContext) -> dict[str, str]:
     """Returns the state of each node, as shown by `mufakat status`."""
-    return {seat.node.id: state_of(seat) for seat in cluster_view_of(surroundings.require_backend()).seats}
+    return {seat.node.id: state_of(seat) for seat in cluster_view_of(surroundings.require_backend()).nodes}
 
 
 def running(home: Home) -> list[str]:

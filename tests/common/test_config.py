@@ -149,7 +149,7 @@ def test_listening_on_another_nodes_address_is_rejected():
     """A settings file that was copied from another host must not start a second node with the same id."""
     environ = {"MUFAKAT_CLUSTER": THREE, "MUFAKAT_CLUSTER_SECRET": SECRET, "MUFAKAT_LISTEN_HOST": "host2"}
 
-    with pytest.raises(SettingsError, match=r"MUFAKAT_NODE_ID: is node1, but .* host2:8001, where node2 is"):
+    with pytest.raises(SettingsError, match=r"MUFAKAT_NODE_ID: is node1, but .* host2:8001, the address of node2"):
         load_settings({**environ, "MUFAKAT_CLIENT_PORT": "8001"})
 
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.common.descriptors import OWN_DESCRIPTORS, raise_limit, share
+from mufakat_server.common.descriptors import OWN_DESCRIPTORS, divide_limit, raise_limit
 
 resource = pytest.importorskip("resource")
 
@@ -10,7 +10,7 @@ resource = pytest.importorskip("resource")
 @pytest.mark.parametrize("limit", [150, 256, 1_024, 4_096, 20_000, 1 << 20])
 def test_all_quotas_fit_into_the_limit(limit: int) -> None:
     """Clients must be rejected before the descriptors run out, even during a burst of connections."""
-    shares = share(limit, 10_000)
+    shares = divide_limit(limit, 10_000)
 
     parts = (shares.clients, shares.spare, shares.peers, shares.relays, shares.backlog)
     assert OWN_DESCRIPTORS + sum(parts) <= limit
@@ -18,12 +18,12 @@ def test_all_quotas_fit_into_the_limit(limit: int) -> None:
 
 
 def test_clients_get_the_configured_quota_if_the_limit_allows_it() -> None:
-    assert share(20_000, 10_000).clients == 10_000
-    assert share(1_024, 10_000).clients == 624
+    assert divide_limit(20_000, 10_000).clients == 10_000
+    assert divide_limit(1_024, 10_000).clients == 624
 
 
 def test_a_very_low_limit_still_allows_one_client() -> None:
-    assert share(32, 10_000).clients == 1
+    assert divide_limit(32, 10_000).clients == 1
 
 
 def test_the_process_raises_its_soft_limit() -> None:

@@ -18,7 +18,7 @@ class Watched:
         self.task = asyncio.create_task(
             watch_disk(
                 directories,
-                tell=self.told.append,
+                report=self.told.append,
                 on_missing=self.missing.append,
                 interval_seconds=0.001,
                 **options,

@@ -20,7 +20,7 @@ def test_each_interval_adds_a_sample_and_the_oldest_are_dropped() -> None:
 
     for number in range(1, SAMPLES_MAX + 6):
         # The loop wakes slightly late each time, but the delays must not accumulate.
-        history.look(number * INTERVAL_MS + number % 90)
+        history.take_sample(number * INTERVAL_MS + number % 90)
 
     assert history.columns() == {"count": list(range(6, SAMPLES_MAX + 6))}
     assert history.columns(2) == {"count": [SAMPLES_MAX + 4, SAMPLES_MAX + 5]}
@@ -31,10 +31,10 @@ def test_a_stall_leaves_a_gap() -> None:
     """The values during the stall are unknown, and the time axis of a chart must stay correct."""
     history = History(0)
     counting(history)
-    history.look(INTERVAL_MS)
+    history.take_sample(INTERVAL_MS)
 
-    history.look(4 * INTERVAL_MS + 10)
-    history.look(5 * INTERVAL_MS)
+    history.take_sample(4 * INTERVAL_MS + 10)
+    history.take_sample(5 * INTERVAL_MS)
 
     assert history.columns() == {"count": [1, None, None, None, 3]}
 
@@ -43,7 +43,7 @@ def test_a_very_long_gap_is_limited_to_the_history_size() -> None:
     history = History(0)
     counting(history)
 
-    history.look(10**10 * INTERVAL_MS)
+    history.take_sample(10**10 * INTERVAL_MS)
 
     assert history.columns() == {"count": [None] * SAMPLES_MAX}
 
@@ -52,7 +52,7 @@ def test_no_sample_is_taken_before_the_interval_ends() -> None:
     history = History(0)
     counting(history)
 
-    history.look(INTERVAL_MS // 3)
+    history.take_sample(INTERVAL_MS // 3)
 
     assert history.columns() == {"count": []}
 

@@ -142,13 +142,13 @@ MALFORMED = {
     "a bad length": (b"POST /read HTTP/1.1\r\n" + HEAD + b"Content-Length: -3\r\n\r\n", "check its headers"),
     "a bad chunk": (
         b"POST /read HTTP/1.1\r\n" + HEAD + b"Transfer-Encoding: chunked\r\n\r\nzz\r\nabc\r\n0\r\n\r\n",
-        "not chunked as HTTP asks",
+        "invalid chunked encoding",
     ),
     "TLS": (bytes.fromhex("16030100a5010000a10303") + bytes(200), "not HTTPS"),
     "HTTP/2": (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "HTTP/1.1, not HTTP/2"),
-    "an unknown method": (b"BREW /livez HTTP/1.1\r\n" + HEAD + b"\r\n", "not a method"),
-    "no HTTP": (b"\x00\x01\x02\x03\r\n\r\n", "not a method"),
-    "a bad version": (b"GET /livez HTTP/7.7\r\n" + HEAD + b"\r\n", "The first line is not one of HTTP"),
+    "an unknown method": (b"BREW /livez HTTP/1.1\r\n" + HEAD + b"\r\n", "method is invalid"),
+    "no HTTP": (b"\x00\x01\x02\x03\r\n\r\n", "method is invalid"),
+    "a bad version": (b"GET /livez HTTP/7.7\r\n" + HEAD + b"\r\n", "The request line is invalid"),
     "a bad header": (b"GET /livez HTTP/1.1\r\n" + HEAD + b"Secret: a\x00b\r\n\r\n", "check its headers"),
 }  # fmt: skip
 
@@ -187,7 +187,7 @@ async def test_a_malformed_later_chunk_gets_an_error_response(parts: tuple[bytes
         rest = await sender.ended()
 
     assert (first, headers["connection"], rest) == ("HTTP/1.1 400 Bad Request", "close", b"")
-    assert "not chunked" in answer["detail"]
+    assert "invalid chunked encoding" in answer["detail"]
     assert len(served.errors) == 1
 
 

@@ -184,7 +184,7 @@ def test_a_renamed_log_file_is_reopened(tmp_path: Path) -> None:
     reopen_log_file()
     get_logger("x").info("after")
 
-    assert (events(renamed), events(path)) == (["before"], ["log file opened anew", "after"])
+    assert (events(renamed), events(path)) == (["before"], ["log file reopened", "after"])
 
 
 def test_a_failed_reopen_is_logged_to_the_old_file(tmp_path: Path) -> None:
@@ -195,7 +195,7 @@ def test_a_failed_reopen_is_logged_to_the_old_file(tmp_path: Path) -> None:
 
     reopen_log_file()
 
-    assert events(renamed) == ["the log file cannot be opened anew: the lines go where they went"]
+    assert events(renamed) == ["cannot reopen the log file; logging continues in the old file"]
 
 
 class Disk:
@@ -235,7 +235,7 @@ def test_a_full_disk_only_loses_log_lines(
     assert json.loads(lines[0])["event"] == "before"
     assert len(lines[1]) == 20
     lost, after, later = (json.loads(line) for line in lines[2:])
-    assert lost["event"] == "5 lines of this log were lost: the disk took none"
+    assert lost["event"] == "5 lines of this log were lost: writing to the disk failed"
     assert (after["event"], later["event"]) == ("after", "later")
     assert capfd.readouterr() == ("", "")
 

@@ -42,7 +42,7 @@ def test_an_unusable_certificate_or_key_file_gives_a_clear_error(authority: Auth
     wrong = {
         "no such file": TlsFiles("/no/such", good.key),
         "has no certificate in pem form": TlsFiles(empty, good.key),
-        "is the key of another certificate": TlsFiles(good.cert, other.key),
+        "does not match the certificate": TlsFiles(good.cert, other.key),
         "needs a password": TlsFiles(good.cert, locked),
         "has no private key in pem form": TlsFiles(good.cert, good.cert),
     }
@@ -60,13 +60,13 @@ def test_a_node_does_not_start_with_another_nodes_certificate(authority: Authori
 
     with pytest.raises(TlsError, match="not valid for 'node2'"):
         Tls(mine, mutual_name="node2")
-    with pytest.raises(TlsError, match="does not do"):
+    with pytest.raises(TlsError, match="failed verification"):
         Tls(TlsFiles(mine.cert, mine.key, foreign.ca), mutual_name="node1")
 
 
 def test_a_node_does_not_start_with_a_wildcard_certificate(authority: Authority) -> None:
     """Peers identify a node by the exact names in its certificate, so the node would be isolated."""
-    with pytest.raises(TlsError, match=r"has to name a\.example\.org itself"):
+    with pytest.raises(TlsError, match=r"must contain the exact name a\.example\.org"):
         Tls(authority.issue("*.example.org"), mutual_name="a.example.org")
 
 

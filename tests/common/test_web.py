@@ -15,7 +15,7 @@ from yarl import URL
 from mufakat_server.common import names
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.logs import SparseLog
-from mufakat_server.common.loop_budget import BODY_BYTES_PER_TURN, Turns
+from mufakat_server.common.loop_budget import BODY_BUDGET_BYTES, LoopBudget
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.common.middleware import request_middleware, shown_path
 from mufakat_server.common.names import check_name, check_spelling
@@ -57,7 +57,7 @@ class LowerLayerError(Exception):
 
 
 async def post_thing(request):
-    thing = await read_body(request, Thing, Turns(BODY_BYTES_PER_TURN))
+    thing = await read_body(request, Thing, LoopBudget(BODY_BUDGET_BYTES))
     check_name(thing.key, "key")
     return json_response({"ok": True, "key": thing.key, "value": thing.value})
 
@@ -130,20 +130,20 @@ JSON = {"Content-Type": "application/json"}
     ("body", "named"),
     [
         (b"key=a", "it looks like a form"),
-        (b'{"key": "a",}', "trailing comma in object at byte 12; leave out the comma behind the last item."),
+        (b'{"key": "a",}', "trailing comma in object at byte 12; remove the comma after the last item."),
         (b'{"key": "a", "value": NaN}', "`NaN` is not JSON, which has no such number"),
         (b'{"key": "a", "ttl": -Infinity}', "`Infinity` is not JSON, which has no such number"),
         (b'{"key": "a", "value": True}', "at byte 22; `True` is not JSON, `true` is."),
         (b'{"key": None}', "`None` is not JSON, `null` is."),
-        (b"{'key': 'a'}", "at byte 1; names and texts stand in double quotes."),
-        (b"{key: 1}", "names and texts stand in double quotes."),
-        ('{“key”: 1}'.encode(), "names and texts stand in double quotes."),
-        (b'{"key": "None\n"}', "line ends and tabs in a text are written as"),
-        (b'{"key": "a\\d"}', "a backslash in a text is written as"),
+        (b"{'key': 'a'}", "at byte 1; names and strings need double quotes."),
+        (b"{key: 1}", "names and strings need double quotes."),
+        ('{“key”: 1}'.encode(), "names and strings need double quotes."),
+        (b'{"key": "None\n"}', "line breaks and tabs in a string are written as"),
+        (b'{"key": "a\\d"}', "a backslash in a string is written as"),
         (b'{"key": 01}', "numbers are like 5"),
         (b'{"key": +1}', "numbers are like 5"),
         (b'// no\n{"key": "a"}', "JSON has no comments."),
-        (b'{"key": "a"}{}', "send one value, and nothing behind it."),
+        (b'{"key": "a"}{}', "send one value, and nothing after it."),
         (b'{"key": }', "a name or a value is missing before it."),
         (b"\x1f\x8b\x08\x00", "it is compressed"),
         ('{"key": "a"}'.encode("utf-16-be"), "UTF-16"),
@@ -156,8 +156,8 @@ JSON = {"Content-Type": "application/json"}
         (b'{"key": "a", "value": ' + b'{"a":' * 900 + b"1" + b"}" * 901, "nested too deeply"),
         (b"[]", "The body must be an object, not a list."),
         (b"null", "The body must be an object, not null."),
-        (b'{"key": 5}', "The field `key` must be a text in quotes, not a whole number."),
-        (b'{"key": "a", "ttl": "5"}', "The field `ttl` must be a number or null, not a text."),
+        (b'{"key": 5}', "The field `key` must be a string in quotes, not a whole number."),
+        (b'{"key": "a", "ttl": "5"}', "The field `ttl` must be a number or null, not a string."),
         (b'{"key": "a", "ttl": true}', "The field `ttl` must be a number or null, not true or false."),
         (b'{"key": "a", "ttl": 0}', "The field `ttl` must be above 0."),
         (b'{"key": "a", "ttl": 3601}', "The field `ttl` must be at most 3600."),
@@ -168,17 +168,17 @@ JSON = {"Content-Type": "application/json"}
         (b'{"ttl": 5}', "The field `key` is missing; add it."),
         (b"", "The body is empty; send a JSON object. The field `key` is missing; add it."),
         (b'{"key": "a", "tll": 5}', "There is no field `tll`; did you mean `ttl`?"),
-        (b'{"key": "a", "colour": 5}', "known here are `key`, `ttl`"),
+        (b'{"key": "a", "colour": 5}', "valid names are `key`, `ttl`"),
         (b'{"key": "a", "parts": [{"key": "b"}, {"kye": "c"}]}', "no field `parts[1].kye`; did you mean `key`?"),
         (b'{"key": "a", "parts": [{}]}', "The field `parts[0].key` is missing"),
-        (b'{"key": "a", "parts": [{"key": "b", "mode": 1}]}', "The field `parts[0].mode` must be a text"),
+        (b'{"key": "a", "parts": [{"key": "b", "mode": 1}]}', "The field `parts[0].mode` must be a string"),
         (b'{"key": "a", "parts": [{"key": "b", "mode": "x"}]}', "cannot be 'x'; use `S`, `X`."),
         (b'{"key": "a", "parts": [{"key":"1"},{"key":"2"},{"key":"3"}]}', "`parts` must have at most 2 items."),
         (b'{"key": ""}', "The field `key` is empty"),
         (b'{"key": "' + b"a" * 10_240 + b'"}', "The field `key` has 10240 bytes"),
         (b'{"key": "' + "é".encode() * 129 + b'"}', "The field `key` has 258 bytes"),
-        (b'{"key": "a\\u0000b"}', "The field `key` holds a control character"),
-        (b'{"key": "\\ufeffa"}', "The field `key` holds a byte order mark (U+FEFF)"),
+        (b'{"key": "a\\u0000b"}', "The field `key` contains a control character"),
+        (b'{"key": "\\ufeffa"}', "The field `key` contains an invisible byte order mark (U+FEFF)"),
         (b'{"key": "a", "' + b"x" * 5000 + b'": 1}', "There is no field `xxx"),
     ],
 )  # fmt: skip
@@ -390,7 +390,7 @@ async def test_the_guard_runs_before_the_body_is_parsed(client):
         ("key=a&limt=5", "There is no parameter `limt`; did you mean `limit`?"),
         ("key=a&key=b", "`key` is given twice"),
         ("key=a&tag=x&tag=y&tag=z", "The parameter `tag` must have at most 2 items."),
-        ("key=a&limit=x", "The parameter `limit` must be a whole number, not a text."),
+        ("key=a&limit=x", "The parameter `limit` must be a whole number, not a string."),
         ("key=a&limit=101", "The parameter `limit` must be at most 100."),
         ("key=a&limit=" + "9" * 300, "The parameter `limit`"),
         ("key=a&wait=nan", "The parameter `wait` must be a finite number."),
@@ -423,7 +423,7 @@ async def test_a_post_with_a_query_parameter_is_rejected(client):
     """If the query were ignored, `/queue/purge?state=dead` could remove all messages."""
     response = await client.post("/thing?state=dead", json={"key": "a"})
 
-    assert (response.status, "`state` stands in the address" in (await response.json())["detail"]) == (400, True)
+    assert (response.status, "`state` is in the URL" in (await response.json())["detail"]) == (400, True)
 
 
 async def raw_exchange(client, data: bytes) -> bytes:
@@ -542,7 +542,7 @@ async def test_a_disconnect_is_detected_before_the_event_loop_reports_it(hangs_u
 
 async def test_concurrent_large_bodies_are_decoded_in_separate_loop_iterations() -> None:
     """Small requests run between them."""
-    turns, now = Turns(BODY_BYTES_PER_TURN), 0
+    turns, now = LoopBudget(BODY_BUDGET_BYTES), 0
 
     class Whole:
         """A fake request with a body that has already arrived."""
@@ -560,7 +560,7 @@ async def test_concurrent_large_bodies_are_decoded_in_separate_loop_iterations()
         await read_body(Whole(size), Thing, turns)
         return now
 
-    tasks = [asyncio.create_task(decoded_at(size)) for size in (*[BODY_BYTES_PER_TURN] * 5, 0, 0)]
+    tasks = [asyncio.create_task(decoded_at(size)) for size in (*[BODY_BUDGET_BYTES] * 5, 0, 0)]
     while not all(task.done() for task in tasks):
         await asyncio.sleep(0)
         now += 1

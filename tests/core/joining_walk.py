@@ -16,9 +16,9 @@ from random import Random
 
 from mufakat_server.raft.core import messages
 from mufakat_server.raft.core.errors import ProposalRefused
-from mufakat_server.raft.core.membership import changed, described
+from mufakat_server.raft.core.membership import changed, with_member_details
 from mufakat_server.raft.core.messages import Message
-from mufakat_server.raft.core.types import NOBODY, Entry, HardState, NodeId
+from mufakat_server.raft.core.types import NO_NODE, Entry, HardState, NodeId
 from tests.core.replica import THREE, Disk, Replica
 
 IDS = THREE.voters
@@ -180,7 +180,7 @@ class Walk:
             if asker.id not in current.members:
                 asked.configure(changed(current, add=asker.id))
             elif not bound:
-                asked.configure(described(current, asker.id, incarnation=asker.incarnation))
+                asked.configure(with_member_details(current, asker.id, incarnation=asker.incarnation))
             elif bound != asker.incarnation:
                 asked.configure(changed(current, remove=asker.id))
             elif not asker.runs and known.incarnation_of(asker.id) == asker.incarnation:
@@ -206,7 +206,7 @@ class Walk:
         if isinstance(message, ANSWERS):
             return counts
         heard = message.sender in configuration.members and counts
-        return heard or node.core.state.leader in (NOBODY, message.sender)
+        return heard or node.core.state.leader in (NO_NODE, message.sender)
 
     def look(self, node: Node) -> None:
         """Puts the node's messages in flight and checks the invariants."""

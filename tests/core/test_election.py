@@ -5,7 +5,7 @@ import pytest
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.election import FAST_RETRIES_MAX
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply
-from mufakat_server.raft.core.types import NOBODY, Configuration, HardState, Role
+from mufakat_server.raft.core.types import NO_NODE, Configuration, HardState, Role
 from tests.core.cluster import Cluster
 from tests.core.replica import (
     FIVE,
@@ -172,7 +172,7 @@ def test_non_voter_does_not_campaign_and_forgets_its_leader_after_a_timeout(conf
 
     node.run_ms(2 * MAX_MS)
 
-    assert (node.core.state.leader, node.role, node.term) == (NOBODY, Role.FOLLOWER, 1)
+    assert (node.core.state.leader, node.role, node.term) == (NO_NODE, Role.FOLLOWER, 1)
     assert node.sent() == []
 
 

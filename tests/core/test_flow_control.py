@@ -3,8 +3,8 @@
 import pytest
 
 from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, ReadIndex, ReadIndexReply
-from mufakat_server.raft.core.progress import LISTENS_MS
-from mufakat_server.raft.core.types import NOBODY
+from mufakat_server.raft.core.progress import NOTIFY_MS
+from mufakat_server.raft.core.types import NO_NODE
 from tests.core.replica import (
     Replica,
     acknowledge,
@@ -224,7 +224,7 @@ def long_settled_leader() -> Replica:
     """Returns a leader that has led long enough to know which followers have waiting clients."""
     leader = settled_leader(commit_notice_ms=5)
     for _ in range(2):
-        leader.pass_ms(LISTENS_MS // 2)
+        leader.pass_ms(NOTIFY_MS // 2)
         acknowledge_all(leader)
     return leader
 
@@ -320,7 +320,7 @@ def test_follower_with_a_pending_read_is_notified_of_the_commit_at_once() -> Non
 def test_follower_with_waiting_clients_is_notified_of_the_commit_at_once(own) -> None:
     """The follower either forwarded the command, or has consumers or lock waiters that wait for another writer."""
     leader = settled_leader(commit_notice_ms=5)
-    leader.core.propose((b"x",), leader.now_ms, asker="b" if own else NOBODY)
+    leader.core.propose((b"x",), leader.now_ms, asker="b" if own else NO_NODE)
     leader.drain()
     if not own:
         leader.core.hurry_commit("b")

@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
-from mufakat_server.raft.core.membership import described
+from mufakat_server.raft.core.membership import with_member_details
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
 from mufakat_server.raft.core.types import Configuration, HardState, Role
 from tests.core.joining_walk import PLANTED, Broken, Walk
@@ -25,9 +25,9 @@ from tests.core.replica import (
 
 
 def test_described_changes_only_the_given_fields() -> None:
-    bound = described(THREE, "b", address="host:8001", incarnation="b1", life="life")
+    bound = with_member_details(THREE, "b", address="host:8001", incarnation="b1", life="life")
 
-    moved = described(bound, "b", address="other:1", life="another")
+    moved = with_member_details(bound, "b", address="other:1", life="another")
 
     assert (moved.address_of("b"), moved.incarnation_of("b"), moved.life) == ("other:1", "b1", "life")
     assert (moved.address_of("c"), moved.incarnation_of("c")) == ("", "")
@@ -36,11 +36,15 @@ def test_described_changes_only_the_given_fields() -> None:
 def test_bound_incarnation_and_group_identity_never_change() -> None:
     """Two data directories are two servers. The first must be removed before the second is added."""
     leader = settled_leader()
-    leader.configure(described(THREE, "b", incarnation="b1", life="life"))
+    leader.configure(with_member_details(THREE, "b", incarnation="b1", life="life"))
     acknowledge_all(leader)
     current = leader.core.configuration
 
-    changes = (described(current, "b", incarnation="b2"), replace(current, life="another"), replace(current, life=""))
+    changes = (
+        with_member_details(current, "b", incarnation="b2"),
+        replace(current, life="another"),
+        replace(current, life=""),
+    )
     for wanted in changes:
         with pytest.raises(ConfigurationRefused) as refusal:
             leader.configure(wanted)
@@ -54,7 +58,7 @@ def test_binding_an_id_discards_its_earlier_acknowledgements() -> None:
     contact_ms = leader.core.progress["b"].acked_sent_ms
     leader.pass_ms(100)
 
-    leader.configure(described(THREE, "b", incarnation="b2"))
+    leader.configure(with_member_details(THREE, "b", incarnation="b2"))
 
     assert leader.core.progress["b"].match_index == 0
     assert leader.core.progress["b"].acked_sent_ms == contact_ms
@@ -66,7 +70,7 @@ def test_empty_disk_under_a_bound_id_receives_the_whole_log() -> None:
     for number in range(5):
         leader.propose(b"%d" % number)
         acknowledge_all(leader)
-    leader.configure(described(THREE, "b", incarnation="b2"))
+    leader.configure(with_member_details(THREE, "b", incarnation="b2"))
     empty = Replica("b", Configuration())
     empty.core.admit(leader.term, "a", empty.now_ms)
     empty.drain()

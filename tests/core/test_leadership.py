@@ -11,7 +11,7 @@ from mufakat_server.raft.core.messages import (
     RequestVoteReply,
     TimeoutNow,
 )
-from mufakat_server.raft.core.types import NOBODY, Configuration, Role
+from mufakat_server.raft.core.types import NO_NODE, Configuration, Role
 from tests.core.replica import (
     Replica,
     acknowledge,
@@ -116,7 +116,7 @@ def test_stalled_leader_steps_down_and_rejects_pending_reads() -> None:
     leader.core.stalled(leader.now_ms + 5_000)
     leader.receive(*map(acknowledge, requests))
 
-    assert (leader.role, leader.core.state.leader) == (Role.FOLLOWER, NOBODY)
+    assert (leader.role, leader.core.state.leader) == (Role.FOLLOWER, NO_NODE)
     assert [state.index for state in leader.read_states] == [0]
 
 

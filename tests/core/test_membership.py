@@ -11,9 +11,9 @@ from mufakat_server.raft.core.membership import (
     ConfigurationHistory,
     changed,
     decode_configuration,
-    described,
     encode_configuration,
     is_readable,
+    with_member_details,
 )
 from mufakat_server.raft.core.messages import AppendEntries, RequestVote
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState
@@ -158,7 +158,7 @@ def test_change_of_more_than_one_server_is_rejected(configuration) -> None:
         Configuration(("c", "b", "a")),
         Configuration(("a", "b", "c", "c")),
         *(Configuration(("a", "b", "c"), (id,)) for id in ("x,y", "x;y", "é", "")),
-        described(THREE, "b", address="host:1,c=evil:2"),
+        with_member_details(THREE, "b", address="host:1,c=evil:2"),
     ],
     ids=["both", "unsorted", "twice", "comma", "semicolon", "not ASCII", "empty id", "two addresses"],
 )

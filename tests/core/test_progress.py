@@ -60,8 +60,8 @@ def test_rejection_while_replicating_starts_a_probe_at_the_match_index() -> None
     progress = replicating()
     progress.on_entries_sent(1, 12, 10)
 
-    assert not progress.on_refusal(NEXT, 10, 5)
-    assert progress.on_refusal(NEXT, 12, 5)
+    assert not progress.on_rejection(NEXT, 10, 5)
+    assert progress.on_rejection(NEXT, 12, 5)
 
     assert progress.state is ProgressState.PROBE
     assert progress.next_index == 11
@@ -75,11 +75,11 @@ def test_only_the_first_rejection_after_a_lost_message_counts() -> None:
         progress.on_sent(sequence, 1_000)
         progress.on_entries_sent(sequence, 10 + sequence, 5)
 
-    answers = [progress.on_refusal(sequence, 9 + sequence, 10) for sequence in range(2, 4)]
+    answers = [progress.on_rejection(sequence, 9 + sequence, 10) for sequence in range(2, 4)]
     progress.on_sent(6, 1_000)
     progress.on_entries_sent(6, 15, 25)
     progress.on_match(10)
-    answers += [progress.on_refusal(sequence, 9 + sequence, 10) for sequence in range(4, 6)]
+    answers += [progress.on_rejection(sequence, 9 + sequence, 10) for sequence in range(4, 6)]
 
     assert answers == [True, False, False, False]
     assert progress.next_index == 16
@@ -109,11 +109,11 @@ def test_unacknowledged_entries_are_resent_after_a_broken_connection() -> None:
 def test_rejection_of_an_earlier_probe_is_ignored() -> None:
     """Known bug 29."""
     progress = probing(11)
-    progress.on_refusal(NEXT, 10, 6)
+    progress.on_rejection(NEXT, 10, 6)
     assert progress.next_index == 7
     progress.on_entries_sent(2, 7, 0)
 
-    assert not progress.on_refusal(NEXT, 10, 2)
+    assert not progress.on_rejection(NEXT, 10, 2)
 
     assert progress.next_index == 7
     assert progress.probe_sent
@@ -122,11 +122,11 @@ def test_rejection_of_an_earlier_probe_is_ignored() -> None:
 def test_probe_always_moves_back_but_never_below_the_match_index() -> None:
     """The search therefore ends for any hint."""
     progress = probing(11)
-    progress.on_refusal(NEXT, 10, 500)
+    progress.on_rejection(NEXT, 10, 500)
     assert progress.next_index == 10
 
     progress.on_match(3)
-    progress.on_refusal(NEXT, 9, 0)
+    progress.on_rejection(NEXT, 9, 0)
 
     assert progress.next_index == 4
 
@@ -151,11 +151,11 @@ def test_peer_gets_no_entries_until_it_has_stored_the_snapshot() -> None:
     progress.on_match(15)
     assert progress.state is ProgressState.SNAPSHOT
     assert not progress.may_send_entries(**WINDOW)
-    assert not progress.on_refusal(NEXT, 15, 0)
+    assert not progress.on_rejection(NEXT, 15, 0)
     progress.on_match(20)
 
     assert (progress.state, progress.next_index) == (ProgressState.PROBE, 21)
-    assert not progress.on_refusal(NEXT, 10, 0)
+    assert not progress.on_rejection(NEXT, 10, 0)
 
 
 def test_result_of_a_snapshot_transfer_decides_when_to_probe() -> None:
@@ -188,8 +188,8 @@ def test_time_of_contact_is_the_send_time_of_the_request() -> None:
     for sequence in (1, 2, 3):
         progress.on_sent(sequence, 1_000 + 100 * sequence)
 
-    progress.on_answer(2)
-    progress.on_answer(1)
+    progress.on_ack(2)
+    progress.on_ack(1)
 
     assert (progress.acked_sequence, progress.acked_sent_ms) == (2, 1_200)
 
@@ -200,7 +200,7 @@ def test_remembered_send_times_are_bounded() -> None:
     for sequence in range(1, SEND_TIMES_MAX + 51):
         progress.on_sent(sequence, 1_000 + sequence)
 
-    progress.on_answer(10)
+    progress.on_ack(10)
 
     assert len(progress._send_times) <= SEND_TIMES_MAX
     assert progress.acked_sent_ms == 1_000

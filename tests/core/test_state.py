@@ -4,8 +4,8 @@ from itertools import product
 
 import pytest
 
-from mufakat_server.raft.core.state import LEGAL_MOVES, IllegalMove, ServerState
-from mufakat_server.raft.core.types import NOBODY, HardState, Role
+from mufakat_server.raft.core.state import LEGAL_TRANSITIONS, IllegalTransition, ServerState
+from mufakat_server.raft.core.types import NO_NODE, HardState, Role
 
 
 def in_role(role: Role, term: int = 3) -> ServerState:
@@ -23,7 +23,7 @@ def in_role(role: Role, term: int = 3) -> ServerState:
 
 
 MOVES = {
-    Role.FOLLOWER: lambda state: state.become_follower(state.term, NOBODY),
+    Role.FOLLOWER: lambda state: state.become_follower(state.term, NO_NODE),
     Role.PRE_CANDIDATE: lambda state: state.become_pre_candidate(),
     Role.CANDIDATE: lambda state: state.become_candidate(),
     Role.LEADER: lambda state: state.become_leader(),
@@ -35,25 +35,25 @@ def test_every_transition_is_legal_or_raises(before, after) -> None:
     """Paper Figure 4, plus the pre-candidate of thesis 9.6."""
     state = in_role(before)
 
-    if (before, after) in LEGAL_MOVES:
+    if (before, after) in LEGAL_TRANSITIONS:
         MOVES[after](state)
         assert state.role is after
     else:
-        with pytest.raises(IllegalMove):
+        with pytest.raises(IllegalTransition):
             MOVES[after](state)
 
 
 def test_transition_table_matches_the_paper() -> None:
     """Paper Figure 4: only a candidate becomes leader, and a leader can only step down."""
-    assert {before for before, after in LEGAL_MOVES if after is Role.LEADER} == {Role.CANDIDATE}
-    assert {after for before, after in LEGAL_MOVES if before is Role.LEADER} == {Role.FOLLOWER}
+    assert {before for before, after in LEGAL_TRANSITIONS if after is Role.LEADER} == {Role.CANDIDATE}
+    assert {after for before, after in LEGAL_TRANSITIONS if before is Role.LEADER} == {Role.FOLLOWER}
 
 
 def test_error_of_an_illegal_transition_includes_the_recent_history() -> None:
     """The message alone must be enough to understand the bug."""
     state = in_role(Role.LEADER)
 
-    with pytest.raises(IllegalMove, match=r"LEADER to CANDIDATE.*CANDIDATE.*LEADER"):
+    with pytest.raises(IllegalTransition, match=r"LEADER to CANDIDATE.*CANDIDATE.*LEADER"):
         state.become_candidate()
 
 
@@ -66,7 +66,7 @@ def test_violating_an_invariant_of_the_paper_fails_an_assertion() -> None:
     following.become_follower(3, "b")
 
     for wrong in (
-        lambda: in_role(Role.FOLLOWER, term=3).become_follower(2, NOBODY),
+        lambda: in_role(Role.FOLLOWER, term=3).become_follower(2, NO_NODE),
         lambda: voted.grant_vote("c"),
         lambda: following.become_follower(3, "c"),
         *(lambda role=role: in_role(role).grant_vote("b") for role in Role if role is not Role.FOLLOWER),
@@ -83,14 +83,14 @@ def test_new_term_clears_the_vote_and_the_leader() -> None:
     state.become_follower(3, "b")
 
     state.become_pre_candidate()
-    assert (state.hard_state, state.leader) == (HardState(3, "b"), NOBODY)
+    assert (state.hard_state, state.leader) == (HardState(3, "b"), NO_NODE)
     state.become_follower(4, "c")
-    state.become_follower(5, NOBODY)
-    assert (state.hard_state, state.leader) == (HardState(5, NOBODY), NOBODY)
+    state.become_follower(5, NO_NODE)
+    assert (state.hard_state, state.leader) == (HardState(5, NO_NODE), NO_NODE)
 
     leader = in_role(Role.LEADER)
-    leader.become_follower(3, NOBODY)
-    assert (leader.hard_state, leader.leader) == (HardState(3, "a"), NOBODY)
+    leader.become_follower(3, NO_NODE)
+    assert (leader.hard_state, leader.leader) == (HardState(3, "a"), NO_NODE)
 
 
 def test_campaigns_and_leaders_are_counted() -> None:

@@ -1,11 +1,11 @@
-"""Tests that removals and promotions depend on which voters respond (raft/core/answering.py)."""
+"""Tests that removals and promotions depend on which voters respond (raft/core/voter_liveness.py)."""
 
 import pytest
 
-from mufakat_server.raft.core.answering import check_removal
 from mufakat_server.raft.core.errors import ConfigurationBusy, VotersSilent
 from mufakat_server.raft.core.messages import AppendEntries
 from mufakat_server.raft.core.types import Configuration
+from mufakat_server.raft.core.voter_liveness import check_removal
 from tests.core.replica import FIVE, THREE, Replica, acknowledge, heartbeat, leader_of, settled_leader
 
 TIMEOUT_MS = 800
@@ -33,7 +33,7 @@ def without(configuration: Configuration, removed: str) -> Configuration:
 @pytest.mark.parametrize(
     ("voters", "silent", "removed", "told"),
     [
-        ("abc", "c", "b", "without b, 2 of the voters a, c would have to answer, and c does not: start c"),
+        ("abc", "c", "b", "without b, 2 of the voters a, c must respond, but c does not: start c"),
         ("abc", "c", "a", "without a, 2 of the voters b, c"),
         ("abcde", "de", "b", "d, e do not: start d or e, or remove one of them first"),
     ],

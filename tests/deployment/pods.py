@@ -19,7 +19,7 @@ import pytest
 
 from bench.faults.namespaces import Networks, NoNamespaces
 from mufakat_server.services.launcher.access import access, call
-from mufakat_server.services.launcher.calls import ELSEWHERE
+from mufakat_server.services.launcher.calls import RETRY_STATUSES
 from tests.cluster.tools import wait_until
 from tests.deployment.manifests import ROOT, Manifest, environment, of_kind
 
@@ -130,7 +130,7 @@ class PodSite:
 
         def answer() -> dict[str, Any] | None:
             status, told = call((self.host(pod), 8000), path, body, access=self.access)
-            assert status == 200 or status in ELSEWHERE, told
+            assert status == 200 or status in RETRY_STATUSES, told
             return told if status == 200 else None
 
         found = wait_until(answer, timeout_seconds=WITHIN_SECONDS, what=f"{pod} answers {path}")

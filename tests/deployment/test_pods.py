@@ -65,7 +65,7 @@ def test_added_pod_joins_automatically_and_is_removed_only_by_a_job(site):
 def test_removed_pod_rejoins_only_with_an_empty_volume(site):
     """Otherwise a restart between the Job and `kubectl scale` would undo the removal."""
     site.start(FOURTH)
-    site.wait_says(FOURTH, "no member of the group")
+    site.wait_says(FOURTH, "not a member of the group")
     assert members(site) == dict.fromkeys(FIRST, "voter")
     site.stop(FOURTH)
 

@@ -10,7 +10,7 @@ import pytest
 
 from mufakat_server.services.launcher.engine import detect_engine
 from mufakat_server.services.launcher.home import Home, Record, new_cluster
-from mufakat_server.services.launcher.lifecycle import Request, Surroundings, down, up
+from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, down, up
 from mufakat_server.services.launcher.nodes import start_nodes
 from mufakat_server.services.launcher.waiting import wait_ready
 from tests.cluster.tools import Cluster, free_port_offset
@@ -48,7 +48,7 @@ def base_image() -> str:
 def built_image(tmp_path_factory: pytest.TempPathFactory, base_image: str) -> str:
     """Builds the image once for all clusters, as `mufakat up` does, and returns its name."""
     environ = {"PATH": os.environ["PATH"], "COMPOSE_PROJECT_NAME": PROJECT, "MUFAKAT_BASE_IMAGE": base_image}
-    surroundings = Surroundings(Home(tmp_path_factory.mktemp("built")), environ)
+    surroundings = LauncherContext(Home(tmp_path_factory.mktemp("built")), environ)
     record = Record("docker", "combined", free_port_offset("combined"))
     surroundings.backend(replace(new_cluster(), record=record)).prepare()
     return IMAGE
@@ -56,7 +56,7 @@ def built_image(tmp_path_factory: pytest.TempPathFactory, base_image: str) -> st
 
 def _running(folder: Path, image: str, topology: str) -> Iterator[Cluster]:
     environ = {"PATH": os.environ["PATH"], "COMPOSE_PROJECT_NAME": PROJECT, "MUFAKAT_IMAGE": image}
-    surroundings = Surroundings(Home(folder), environ)
+    surroundings = LauncherContext(Home(folder), environ)
     request = Request(topology, "docker", free_port_offset(topology))
     try:
         yield Cluster(surroundings, up(surroundings, request), request.port_offset)

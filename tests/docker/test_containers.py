@@ -65,7 +65,7 @@ def test_a_killed_container_stays_down_and_another_node_leads(combined, capsys):
 
     kill_leader(combined.surroundings, "lock")
 
-    dead = [seat.node.id for seat in cluster_view_of(combined.backend).seats if state_of(seat) == "dead"]
+    dead = [seat.node.id for seat in cluster_view_of(combined.backend).nodes if state_of(seat) == "dead"]
     assert len(dead) == 1
     victim = dead[0]
     assert combined.leader("lock") != victim

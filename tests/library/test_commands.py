@@ -20,13 +20,15 @@ import pytest
 from click.testing import CliRunner, Result
 
 import mufakat
-from mufakat_cli import COMMANDS, asking, showing
-from mufakat_cli.commands import DATA, All, choose
+from mufakat_cli import COMMANDS
+from mufakat_cli import connection as asking
+from mufakat_cli import output as showing
+from mufakat_cli.commands import DATA, AllCommands, choose
 from mufakat_cli.errors import CommandFailed
 from mufakat_cli.queue import Moment
-from mufakat_cli.site import Away, leader_of, seats_of
+from mufakat_cli.site import NoResponse, leader_of, members_of
 from mufakat_cli.values import value_of
-from mufakat_cli.waiting import Waiting
+from mufakat_cli.wait_graph import WaitGraph
 from tests.helpers import code_blocks
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, granted, scripted
 from tests.powershell.session import Session
@@ -74,7 +76,7 @@ SESSIONS = {
         lock release K {first}      -> 5! has ended
         lock acquire K --owner me   -> (?P<second>\d+)
         lock release K {first}      -> 3!
-        lock release K              -> 2! by the token
+        lock release K              -> 2! Give the token
         lock release K {second}     ->
     """,
     "an old receipt cannot acknowledge a newer delivery": r"""
@@ -96,12 +98,12 @@ SESSIONS = {
     "a delayed message is cancelled": r"""
         queue send K a --at 08:00   -> (?P<later>\d+)
         queue peek K --state delayed -> ID.* COMES IN +VALUE\n{later} .* (h|min|s) +a
-        queue send K b --at 2026-12-21T08:00:00+01:00 --delay 5 -> 2! do not go together
+        queue send K b --at 2026-12-21T08:00:00+01:00 --delay 5 -> 2! cannot be combined
         queue send K b              -> (?P<ready>\d+)
         queue receive K             -> {ready}:\S+ b
         queue cancel {later}        ->
-        queue cancel {ready} {later} -> 3! ^{ready}: somebody works on it, .*; {later}: it does not wait
-        queue cancel {later}        -> 5! ^{later}: it does not wait
+        queue cancel {ready} {later} -> 3! ^{ready}: a consumer is working on it .*; {later}: it is already done
+        queue cancel {later}        -> 5! ^{later}: it is already done
     """,
     "a schedule is created, replaced and deleted": r"""
         queue schedule K jobs-of-K x --cron "0 8 1 1 *" --zone Asia/Jakarta -> \d{4}-01-01T08:00:00\+07:00
@@ -123,8 +125,8 @@ SESSIONS = {
         queue send K a              -> \d+
         queue send K b              -> \d+
         queue receive K             -> \S+ a
-        queue delete K              -> 3! messages of `K`: 1. --force
-        queue delete K --force      -> 2! would be lost: 2. Nobody can be asked
+        queue delete K              -> 3! Messages of `K` in flight: 1. --force
+        queue delete K --force      -> 2! would be lost: 2. Without a terminal
         queue delete K --force --yes -> 2
         queue delete K --yes        -> 5! no queue `K`
     """,
@@ -141,10 +143,10 @@ SESSIONS = {
         queue send K b --group g    -> \d+
         queue send K c --once c     -> (?P<c>\d+)
         queue send K d --once c     -> {c}
-        queue send K x --header a   -> 2! no NAME=TEXT
+        queue send K x --header a   -> 2! not NAME=TEXT
         queue receive K --max 3     -> (?P<a>\S+) a\n(?P<sent>\S+) c
         queue set K retry_delay=60 max_deliveries=1 ->
-        queue set K retry_delay     -> 2! no SETTING=VALUE
+        queue set K retry_delay     -> 2! not SETTING=VALUE
         queue nack {a} --reason late ->
         queue peek K --state dead   -> (?s)ID.* WHY +VALUE\n.* late +a
         queue list --contains K --sort dead -> (?s)QUEUE.*DEAD.*\s+K +1 +1 +0 +1 .*
@@ -253,7 +255,7 @@ def test_wait_for_graph_is_shown_as_a_tree():
     ]
     screen = showing.console()
     with screen.capture() as captured:
-        screen.print(*Waiting(edges).trees(), sep="\n")
+        screen.print(*WaitGraph(edges).trees(), sep="\n")
 
     told = re.findall(r"^[ │├└─]*(.*?) *$", captured.get().strip(), re.MULTILINE)
 
@@ -343,13 +345,13 @@ def test_value_is_parsed_as_json_or_else_as_text(run, key, given, stored):
         ('{"limit: 5}', "it ends too early"),
         ('{"limit: 5, "name": "a"}', "line 1: expected ':'"),
         ('{limit": 5}', "line 1: object keys"),
-        ("{'limit': 5}", "line 1: names stand in double quotes"),
-        ("{name:Arya}", "line 1: names stand in double quotes, which a shell may have taken away"),
+        ("{'limit': 5}", "line 1: names need double quotes"),
+        ("{name:Arya}", "line 1: names need double quotes, which the shell may have removed"),
         ("['a', 'b']", "line 1: invalid character"),
         ("[1, 2", "it ends too early"),
         ('{"says": "the "best" one"}', "line 1: expected ',' or '}'"),
         ('{"at": 18:00}', "line 1: expected ',' or '}'"),
-        ("{“limit”: 5}", "line 1: names stand in double quotes"),
+        ("{“limit”: 5}", "line 1: names need double quotes"),
     ],
 )
 def test_malformed_json_is_rejected(run, key, tmp_path, value, wrong):
@@ -359,7 +361,7 @@ def test_malformed_json_is_rejected(run, key, tmp_path, value, wrong):
 
     refused = run("cache", "put", key, f"@{file}")
 
-    assert (2, True) == (refused.exit_code, f"{file} looks like JSON and is none ({wrong}" in refused.stderr)
+    assert (2, True) == (refused.exit_code, f"{file} looks like JSON but is invalid ({wrong}" in refused.stderr)
     assert value == value_of(value, is_text=True)
 
 
@@ -424,7 +426,7 @@ def test_file_with_an_undetectable_encoding_is_rejected(run, key, tmp_path, enco
 
     refused = run("cache", "put", key, f"@{file}")
 
-    assert (2, True) == (refused.exit_code, "is no text in UTF-8" in refused.stderr)
+    assert (2, True) == (refused.exit_code, "is not valid UTF-8" in refused.stderr)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
@@ -458,13 +460,13 @@ def test_closed_standard_input_gives_a_short_error(node):
 @pytest.mark.parametrize(
     ("arguments", "told"),
     [
-        (("lock", "acquire", "\udcff"), "no text in UTF-8"),
-        (("cache", "put", "a", "\udcff"), "no text in UTF-8"),
-        (("cache", "put", "a", "-"), "standard input is no text in UTF-8"),
+        (("lock", "acquire", "\udcff"), "not valid UTF-8"),
+        (("cache", "put", "a", "\udcff"), "not valid UTF-8"),
+        (("cache", "put", "a", "-"), "standard input is not valid UTF-8"),
         (("cache", "put", "a", "@there/is/none"), "there/is/none: No such file"),
         (("cache", "put", "a", "[" * 1_000_000 + "]" * 1_000_000), "nested too deeply"),
-        (("cache", "put", "a", "-15"), "A number below 0 stands at the end, behind `--`"),
-        (("lock", "acquire", "a", "--ttl", "inf"), "'inf' is no number of seconds above 0"),
+        (("cache", "put", "a", "-15"), "Put a negative number at the end, after `--`"),
+        (("lock", "acquire", "a", "--ttl", "inf"), "'inf' is not a number of seconds above 0"),
         (("lock", "acquire", "a", "--wait", "3601"), "at most 3600 seconds"),
         (("lock", "acquire", ""), "`key` is empty"),
         (("lock", "acquire", "a", "--owner", ""), "`client_id` is empty"),
@@ -474,8 +476,8 @@ def test_closed_standard_input_gives_a_short_error(node):
         (("lock", "acquire", "a", "--ca", "/there/is/none"), "Invalid value for --ca: "),
         (("queue", "send", "a", "b", "--key", ""), "1 to 128 printable ASCII characters"),
         (("queue", "send", "a", "b", "--delay", "99999999999"), "at most 31622400 seconds"),
-        (("queue", "send", "a", "b", "--at", "25:00"), "'25:00' is no moment such as 08:00"),
-        (("queue", "run", "a", "--idle", "1", "--", "cat"), "`--idle` stands behind it"),
+        (("queue", "send", "a", "b", "--at", "25:00"), "'25:00' is not a time such as 08:00"),
+        (("queue", "run", "a", "--idle", "1", "--", "cat"), "`--idle` comes after it"),
         (("queue", "run", "a", "--", __file__), "test_commands.py` cannot be run"),
     ],
 )
@@ -515,17 +517,17 @@ def test_unreachable_member_is_listed_in_the_status():
         members = {"voters": ["a", "b", "c"], "learners": []}
         return {"role_name": role, "term": term, "leader": leader, "commit_index": 1, **members}
 
-    told: dict[str, dict[str, Any] | Away] = {
+    told: dict[str, dict[str, Any] | NoResponse] = {
         "a": {"groups": {"lock": group("follower", 2, "b")}, "refused": {}, "not_ready": {"lock": "5 behind"}},
         "b": {"groups": {"lock": group("leader", 2, "b")}, "refused": {"cache": "damaged"}, "not_ready": {}},
-        "c": Away("does not answer"),
+        "c": NoResponse("does not answer"),
         "d": {"groups": {"lock": group("follower", 1, "c")}, "refused": {}, "not_ready": {}},
     }
 
-    seats = seats_of(told)
+    seats = members_of(told)
 
-    assert ["unready", "running", "away", "removed"] == [seat.state for seat in seats if seat.group == "lock"]
-    assert ["b"] == [seat.node for seat in seats if seat.group == "cache"]
+    assert ["unready", "running", "away", "removed"] == [member.state for member in seats if member.group == "lock"]
+    assert ["b"] == [member.node for member in seats if member.group == "cache"]
     assert "b" == leader_of(seats, "lock")
     assert None is leader_of(seats, "cache")
 
@@ -599,7 +601,7 @@ def test_each_library_error_maps_to_its_exit_code(error, code, told):
     ],
 )
 def test_mistyped_command_gets_a_suggestion(arguments, meant):
-    commands = All(click.Group(commands={"start": click.Command("start")}))
+    commands = AllCommands(click.Group(commands={"start": click.Command("start")}))
 
     refused = CliRunner().invoke(commands, arguments)
 

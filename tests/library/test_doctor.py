@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 from click.testing import CliRunner
 
-from mufakat_cli.asking import Here
 from mufakat_cli.commands import DATA
+from mufakat_cli.connection import ConnectionInfo
 from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
-from mufakat_cli.site import Away, Site
+from mufakat_cli.site import NoResponse, Site
 from mufakat_server.raft.joining import JoinRequest, _other_disk
 from tests.library.scripted import scripted
 from tests.storage.builders import segments
@@ -19,7 +19,7 @@ from tests.storage.test_dump import filled
 NODES = ("a", "b", "c")
 LOCAL = ("http://127.0.0.1:8000",)
 
-Answers = dict[str, dict[str, Any] | Away]
+Answers = dict[str, dict[str, Any] | NoResponse]
 
 
 def status(leader: str | None = "a", voters: tuple[str, ...] = NODES, **more: Any) -> dict[str, Any]:
@@ -37,7 +37,7 @@ def elections(now: float = 1_000.0, count: int = 1) -> dict[str, Any]:
 
 def findings(
     *, default: dict[str, Any] | None = None, elected: Answers | None = None, dead: int = 0,
-    addresses: tuple[str, ...] = LOCAL, groups: tuple[str, ...] = ("lock",), **nodes: dict[str, Any] | Away,
+    addresses: tuple[str, ...] = LOCAL, groups: tuple[str, ...] = ("lock",), **nodes: dict[str, Any] | NoResponse,
 ) -> str:  # fmt: skip
     """Returns the findings for a cluster that is healthy except for the given changes."""
     answers: Answers = {**dict.fromkeys(NODES, default or status()), **nodes}
@@ -49,7 +49,7 @@ def test_healthy_cluster_has_no_findings():
     assert "" == findings()
 
 
-AWAY = Away("does not answer")
+AWAY = NoResponse("does not answer")
 LEADERLESS = status(leader=None, not_ready={"lock": "no leader is known"})
 WIPED = copy.deepcopy(LEADERLESS)
 WIPED["groups"]["lock"]["last_index"] = 0
@@ -64,14 +64,14 @@ DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"
         ({"a": LEADERLESS, "b": WIPED, "c": DAMAGED}, "`lock` refuses all requests: b, c lost what was stored"),
         ({"a": LEADERLESS, "b": WIPED, "c": AWAY}, "`lock` refuses all requests: b lost what was stored"),
         ({"groups": ("lock", "queue")}, "`queue` refuses all requests: none of its nodes answers."),
-        ({"default": LEADERLESS}, "Nobody leads `lock`"),
+        ({"default": LEADERLESS}, "`lock` has no leader"),
         # The node is waiting to join, and knows no members yet.
-        ({"default": status(None, (), not_ready={"lock": "no leader is known"})}, "Nobody leads `lock`"),
+        ({"default": status(None, (), not_ready={"lock": "no leader is known"})}, "`lock` has no leader"),
         ({"b": status(not_ready={"lock": "5000 entries behind"})}, "b is not ready for `lock`: 5000 entries behind."),
         ({"b": status(disk={"free_bytes": 1 << 20, "total_bytes": 100 << 30})}, "The disk of b is nearly full"),
         ({"b": status(certificates={"peers": 90_000.0})}, "The certificate that b shows to peers ends in 1 d 1 h."),
         ({"default": status(voters=("a",))}, "a alone has `lock`"),
-        ({"addresses": ("http://10.0.0.7:8000",)}, "Whoever reaches http://10.0.0.7:8000 may do anything"),
+        ({"addresses": ("http://10.0.0.7:8000",)}, "Anyone who can reach http://10.0.0.7:8000 may do anything"),
         ({"b": status(version="1.1")}, "different releases: 1.0 on a, c; 1.1 on b."),
         ({"elected": {"a": elections(count=ELECTIONS_MANY)}}, f"`lock` had {ELECTIONS_MANY} elections"),
         ({"elected": {"a": elections(), "b": elections(1_060.0)}}, "The clock of b is 1 min ahead of that of a."),
@@ -91,8 +91,8 @@ def test_one_ready_node_proves_that_its_group_works():
 @pytest.mark.parametrize(
     ("d", "what"),
     [
-        (Away("is not at its address: x answers there"), "d is not at its address: x answers there."),
-        (status(), "d answers, but not to who leads `lock`."),
+        (NoResponse("is not at its address: x answers there"), "d is not at its address: x answers there."),
+        (status(), "d answers, but not to the leader of `lock`."),
     ],
 )
 def test_member_that_never_joined_gets_advice_on_removal(d, what):
@@ -123,10 +123,10 @@ def test_wiped_node_gets_no_advice_to_wait():
 async def test_other_node_at_a_members_address_is_detected():
     async with scripted(node_status=status()) as (_, node):
         node.nodes = ["n", "d"]
-        async with Site(Here((node.address,), None)) as site:
+        async with Site(ConnectionInfo((node.address,), None)) as site:
             (answers,) = await site.ask_all("node.status")
 
-    assert answers["d"] == Away("is not at its address: n answers there")
+    assert answers["d"] == NoResponse("is not at its address: n answers there")
     assert isinstance(answers["n"], dict)
 
 

@@ -11,9 +11,9 @@ from typing import Any
 from click.testing import CliRunner
 
 from mufakat_cli.commands import DATA
-from mufakat_cli.elections import drawn, elections_of
-from mufakat_cli.showing import console
-from mufakat_cli.site import Away
+from mufakat_cli.elections import elections_of, render_election
+from mufakat_cli.output import console
+from mufakat_cli.site import NoResponse
 from mufakat_cli.top import figures_of
 
 
@@ -32,7 +32,7 @@ def remembered(now: float, began_at: float, silence_ms: int, *steps: tuple[str, 
 
 #: The clock of `c` is an hour ahead.
 TOLD = {
-    "a": Away("does not answer"),
+    "a": NoResponse("does not answer"),
     "b": remembered(100.0, 90.0, 50, ("leader_lost", 0, "a"), ("vote", 10, "b"), ("elected", 20, "b"),
                     ("committed", 50, "b")),
     "c": remembered(3700.0, 3690.005, 60, ("leader_lost", 0, "a"), ("vote", 10, "b"), ("elected", 25, "b")),
@@ -54,7 +54,7 @@ def test_an_election_is_drawn_with_a_lane_for_each_node():
     (election,) = elections_of(TOLD, now_s=100.0)
     screen = console()
     with screen.capture() as captured:
-        screen.print(drawn(election, ["a", "b", "c"], steps_max=2))
+        screen.print(render_election(election, ["a", "b", "c"], steps_max=2))
 
     a, b, c, axis, *steps = (line.rstrip() for line in captured.get().splitlines())
 
@@ -70,7 +70,7 @@ def test_lane_of_a_restarted_node_shows_its_downtime():
     (election,) = elections_of({**TOLD, "a": back}, now_s=100.0)
     screen = console()
     with screen.capture() as captured:
-        screen.print(drawn(election, ["a"], steps_max=0))
+        screen.print(render_election(election, ["a"], steps_max=0))
 
     lane = captured.get().splitlines()[0]
 
@@ -81,7 +81,7 @@ def test_rates_are_summed_and_latency_is_the_maximum_over_nodes():
     first = {"columns": {"lock.requests_per_s": [1.0, 2.0], "lock.write_p99_ms": [9.0, 5.0], "lock.held": [3, 3]}}
     second = {"columns": {"lock.requests_per_s": [4.0], "lock.write_p99_ms": [None], "lock.held": [3], "lag": [1.0]}}
 
-    found = figures_of({"a": first, "b": second, "c": Away("does not answer")})
+    found = figures_of({"a": first, "b": second, "c": NoResponse("does not answer")})
 
     assert {"lock": {"requests_per_s": 6.0, "write_p99_ms": 5.0, "held": 3}} == found
 

@@ -46,12 +46,12 @@ def call(invoke: Callable[..., Result], key: str, monkeypatch: pytest.MonkeyPatc
     """Calls `lock run --once`. Returns `ran`, `failed`, `skipped`, or `warned` for a skip with an explanation."""
     ran: list[str] = []
 
-    async def run(self: running.Locked, held: mufakat.Held) -> int:
+    async def run(self: running.LockedCommand, held: mufakat.Held) -> int:
         ran.append("failed" if self._command == ("false",) else "ran")
         return ran.count("failed")
 
     # These tests need many calls, so they start no real commands. Other tests cover that.
-    monkeypatch.setattr(running.Locked, "_run", run)
+    monkeypatch.setattr(running.LockedCommand, "_run", run)
 
     def call(moment: str, unit: str = "day", *options: str, job: str = "true") -> str:
         result = invoke(moment, "run", "--once", unit, *options, key, "--", job)

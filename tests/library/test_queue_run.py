@@ -80,7 +80,7 @@ async def test_command_continues_if_the_delivering_node_disconnects(tmp_path):
 
 
 def test_worker_without_a_reachable_node_prints_a_one_line_error():
-    impatient = "from mufakat_cli import asking, entry; asking.TIMEOUT_SECONDS = 0.5; entry.main()"
+    impatient = "from mufakat_cli import connection, entry; connection.TIMEOUT_SECONDS = 0.5; entry.main()"
     command = ("queue", "run", "--node", "http://127.0.0.1:9", "--idle", "0.4", "q", "--", "cat")
 
     done = subprocess.run(

@@ -148,7 +148,7 @@ def test_python_clocks_follow_virtual_time_only_inside_the_simulation(nodes):
         before_s = time.monotonic()
         await asyncio.to_thread(time.sleep, 3_600)
         assert 3_600 <= time.monotonic() - before_s < 3_601
-        with pytest.raises(ValueError, match="does not come again"):
+        with pytest.raises(ValueError, match="is in the past"):
             await nodes.sleep_until(real)
 
     before_s = time.time()

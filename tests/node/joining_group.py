@@ -6,7 +6,7 @@ from typing import Any
 
 from mufakat_server.raft.joining import Joining
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.storage.incarnation import keep_life, kept_life, take_incarnation
+from mufakat_server.raft.storage.incarnation import load_life, save_life, take_incarnation
 from mufakat_server.raft.storage.recovery import segment_sequences
 from tests.node.group import Group
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles
@@ -33,7 +33,7 @@ class AdmittingGroup(Group):
         """Starts a node as `services.app` does. The node needs admission if its disk is empty."""
         files = self.files.setdefault(id, MemoryFiles())
         fresh = not segment_sequences(files.names(MEMORY_DIRECTORY))
-        life = kept_life(MEMORY_DIRECTORY, fresh=fresh, files=files)
+        life = load_life(MEMORY_DIRECTORY, fresh=fresh, files=files)
         incarnation = take_incarnation(MEMORY_DIRECTORY, fresh=fresh, files=files)
         voters = () if joins else self.ids
         node = self.start(
@@ -48,7 +48,7 @@ class AdmittingGroup(Group):
             joins_itself=joins_itself,
             ask=lambda _, address, request: self.network.ask(id, address.removesuffix(":1"), request),
             knows_lives=lambda peer: peer in self.nodes and peer not in self.earlier_version,
-            keep_life=partial(keep_life, MEMORY_DIRECTORY, files=files),
+            save_life=partial(save_life, MEMORY_DIRECTORY, files=files),
         )
         self._admissions[id] = asyncio.create_task(admission.run())
         return node

@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import AppendEntries, RequestVote
-from mufakat_server.raft.core.types import NOBODY
+from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.joining import OTHER_CLUSTER, JoinRequest
 from mufakat_server.raft.membership import ADD
 from mufakat_server.raft.peer_messages import MemberChange, MemberChangeReply
@@ -43,24 +43,26 @@ def heartbeat(sequence: int = 1) -> AppendEntries:
 )
 async def test_peer_of_another_cluster_is_rejected(ours: str, theirs: str, status: int) -> None:
     """The check is skipped if either side has no cluster id, as in earlier releases."""
-    async with listening(StubNode(leader=NOBODY), cluster=ClusterId(ours)) as client:
+    async with listening(StubNode(leader=NO_NODE), cluster=ClusterId(ours)) as client:
         assert (await vote(client, cluster=theirs)).status == status
 
 
 async def test_rejection_names_both_ids_and_is_logged_once() -> None:
-    async with listening(StubNode(leader=NOBODY), cluster=ClusterId("c-1")) as client:
+    async with listening(StubNode(leader=NO_NODE), cluster=ClusterId("c-1")) as client:
         with capture_logs() as logged:
             answers = [await vote(client, cluster="c-2") for _ in range(3)]
         detail = (await answers[0].json())["detail"]
 
-    assert "this node is of the cluster c-1, and 'b' is of 'c-2'" in detail
+    assert "this node belongs to cluster c-1, and 'b' to 'c-2'" in detail
     assert answers[0].headers[CLUSTER_HEADER] == "c-1"
-    lines = [(line["peer"], line["its"], line["ours"]) for line in logged if "it is not heard" in line["event"]]
+    lines = [
+        (line["peer"], line["its"], line["ours"]) for line in logged if "its requests are rejected" in line["event"]
+    ]
     assert lines == [("b", "c-2", "c-1")]
 
 
 async def test_every_peer_route_rejects_another_cluster() -> None:
-    async with listening(StubNode(leader=NOBODY), cluster=ClusterId("c-1")) as client:
+    async with listening(StubNode(leader=NO_NODE), cluster=ClusterId("c-1")) as client:
         for path in ("append_entries", "members", "inquiry", "admission", "install_snapshot"):
             response = await client.post(f"/raft/lock/{path}", data=b"", headers=headers_of("b", "b1", cluster="c-2"))
             assert response.status == 403
@@ -71,7 +73,7 @@ async def test_every_peer_route_rejects_another_cluster() -> None:
 @pytest.mark.parametrize("who", ["the listener", "the peer"])
 async def test_a_stream_ends_once_both_ids_are_known_and_differ(who: str) -> None:
     """Either side may learn its id while the stream is open."""
-    node, ours = StubNode(leader=NOBODY), ClusterId("c-1" if who == "the peer" else "")
+    node, ours = StubNode(leader=NO_NODE), ClusterId("c-1" if who == "the peer" else "")
     said = "" if who == "the peer" else "c-2"
     async with (
         listening(node, cluster=ours) as client,
@@ -98,13 +100,13 @@ async def test_reply_from_another_cluster_is_ignored() -> None:
     async def done(change: MemberChange) -> MemberChangeReply:
         return MemberChangeReply("done")
 
-    receiver, node = Receiver(), StubNode(leader=NOBODY)
+    receiver, node = Receiver(), StubNode(leader=NO_NODE)
     node.membership = SimpleNamespace(change_here=done)
     async with (
         listening(node, cluster=ClusterId("c-1")) as client,
         linked(client.port, receiver, cluster=ClusterId("c-2")) as link,
     ):
-        link._said_now = dict
+        link._current_headers = dict
         with capture_logs() as logged:
             link.send("lock", RequestVote("b", "a", 4, 1, 9, 3))
             with pytest.raises(ConnectionError, match="another cluster"):
@@ -116,7 +118,7 @@ async def test_reply_from_another_cluster_is_ignored() -> None:
 
 
 async def test_link_sends_its_cluster_id_on_the_stream_as_soon_as_it_learns_it() -> None:
-    node, theirs = StubNode(leader=NOBODY), ClusterId()
+    node, theirs = StubNode(leader=NO_NODE), ClusterId()
     async with (
         listening(node, cluster=ClusterId("c-1")) as client,
         linked(client.port, Receiver(), cluster=theirs) as link,
@@ -130,15 +132,15 @@ async def test_link_sends_its_cluster_id_on_the_stream_as_soon_as_it_learns_it()
         with capture_logs() as logged:
             link.send("lock", heartbeat(2))
             link.flush()
-            await eventually(lambda: any("answers do not count" in line["event"] for line in logged))
+            await eventually(lambda: any("replies are ignored" in line["event"] for line in logged))
 
     assert [message.sequence for message in node.received] == [1]
-    assert any("it is not heard" in line["event"] for line in logged)
+    assert any("its requests are rejected" in line["event"] for line in logged)
 
 
 async def test_admission_request_to_another_cluster_reports_the_mismatch(monkeypatch: pytest.MonkeyPatch) -> None:
     """`/readyz` can then name the wrong address instead of reporting that no node responds."""
-    async with listening(StubNode(leader=NOBODY), cluster=ClusterId("c-1")) as client:
+    async with listening(StubNode(leader=NO_NODE), cluster=ClusterId("c-1")) as client:
         monkeypatch.setattr(peers, "peer_url", lambda address: f"http://127.0.0.1:{client.port}")
         verdicts = []
         for ours in ("c-1", "", "c-2"):
@@ -149,7 +151,7 @@ async def test_admission_request_to_another_cluster_reports_the_mismatch(monkeyp
 
     assert verdicts[2] == OTHER_CLUSTER
     assert OTHER_CLUSTER not in verdicts[:2]
-    assert "the node at h:1 is of the cluster c-1 and this one of c-2" in reply.reason
+    assert "the node at h:1 belongs to cluster c-1 and this node to c-2" in reply.reason
 
 
 # Learning the id

@@ -13,7 +13,7 @@ from mufakat_server.common.config import PEER_PORT_OFFSET, Settings, load_settin
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.tls import Tls
 from mufakat_server.raft.transport import duplicate_id
-from mufakat_server.raft.transport.duplicate_id import look_for_namesake
+from mufakat_server.raft.transport.duplicate_id import detect_duplicate_id
 from mufakat_server.raft.transport.endpoint import PeerTls
 from mufakat_server.raft.transport.identity import Identity
 from mufakat_server.raft.transport.routes import PeerListener
@@ -23,8 +23,8 @@ from tests.helpers import eventually, serving
 from tests.node.peer_stubs import SECRET, StubNode, peers_of
 from tests.tls import Authority, serving_tls
 
-HERE = "another node has the name of this one"
-THERE = "another node is at the address that MUFAKAT_CLUSTER has for this one"
+HERE = "another node has the same node id"
+THERE = "another node responds at this node's address in MUFAKAT_CLUSTER"
 
 
 @pytest.fixture(autouse=True)
@@ -48,7 +48,7 @@ def at(port: int, identity: Identity, **changed: Any) -> Identity:
 async def logged_by_looking(identity: Identity) -> list[str]:
     """Runs the check for a duplicate id until it logs the conflict, and returns the logged events."""
     with capture_logs() as logged:
-        looking = asyncio.create_task(look_for_namesake(identity))
+        looking = asyncio.create_task(detect_duplicate_id(identity))
         await eventually(lambda: THERE in [line["event"] for line in logged])
         looking.cancel()
     return [line["event"] for line in logged]
@@ -58,7 +58,7 @@ async def test_node_that_reaches_itself_logs_nothing_and_stops_checking() -> Non
     app, identity = node_a()
     async with serving(app) as client:
         with capture_logs() as logged:
-            await look_for_namesake(at(client.port, identity))
+            await detect_duplicate_id(at(client.port, identity))
 
     assert logged == []
 
@@ -111,4 +111,4 @@ async def test_node_recognizes_itself_over_tls(tmp_path: Path) -> None:
     app, identity = node_a()
     tls = Tls(Authority(tmp_path).issue("a"), mutual_name="a")
     async with serving_tls(app, tls) as port:
-        await look_for_namesake(at(port, identity), PeerTls(tls))
+        await detect_duplicate_id(at(port, identity), PeerTls(tls))

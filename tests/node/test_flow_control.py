@@ -9,14 +9,14 @@ import pytest
 from mufakat_server.raft import flow_control
 from mufakat_server.raft.errors import NoLeader, NotDone, Overloaded, Stopping
 from mufakat_server.raft.flow_control import (
-    ALONE_MAX,
-    BESIDE_MAX,
+    CONTENDED_QUOTA,
     LARGE_BYTES_MAX,
+    QUOTA,
     SMALL_BYTES_MAX,
-    Asker,
+    ClientActivity,
+    ClientQuota,
     LargeCommands,
-    Share,
-    Sharing,
+    NodeQuotas,
 )
 from mufakat_server.services.queue.replicated.commands import Enqueue
 from mufakat_server.services.replicated.envelope import encode_command
@@ -31,7 +31,7 @@ SIZE = 100
 class FakeClient:
     """A client with commands that stay in progress until the test calls `come_back`."""
 
-    def __init__(self, share: Share) -> None:
+    def __init__(self, share: ClientQuota) -> None:
         self._share = share
         self._tasks: list[asyncio.Task[None]] = []
         self.under_way = 0
@@ -55,8 +55,8 @@ class FakeClient:
 
     async def _command(self) -> None:
         try:
-            if not self._share.may_begin():
-                await self._share.wait_turn(SIZE)
+            if not self._share.try_take_slot():
+                await self._share.wait_for_slot(SIZE)
         except NotDone as refused:
             self.refused.append(refused)
             return
@@ -75,67 +75,67 @@ async def settled() -> None:
 
 
 @pytest.fixture
-def here() -> Sharing:
-    return Sharing(10_000, 1 << 20)
+def here() -> NodeQuotas:
+    return NodeQuotas(10_000, 1 << 20)
 
 
-def asking(here: Sharing) -> FakeClient:
-    return FakeClient(Share(here, Asker()))
+def asking(here: NodeQuotas) -> FakeClient:
+    return FakeClient(ClientQuota(here, ClientActivity()))
 
 
-async def test_busy_client_has_a_small_quota_while_a_light_client_is_active(here: Sharing, monkeypatch):
+async def test_busy_client_has_a_small_quota_while_a_light_client_is_active(here: NodeQuotas, monkeypatch):
     """A single request must not wait behind thousands. The quota grows again when the light client is idle."""
     busy, other = asking(here), asking(here)
-    await busy.ask(2 * ALONE_MAX)
+    await busy.ask(2 * QUOTA)
 
     await other.ask(1)
     await other.come_back(1)
-    await busy.come_back(ALONE_MAX)
-    assert busy.under_way == BESIDE_MAX
+    await busy.come_back(QUOTA)
+    assert busy.under_way == CONTENDED_QUOTA
 
-    monkeypatch.setattr(flow_control, "BESIDE_SECONDS", -1.0)
+    monkeypatch.setattr(flow_control, "ACTIVITY_SECONDS", -1.0)
     await busy.come_back(1)
-    assert busy.under_way == ALONE_MAX - 1
+    assert busy.under_way == QUOTA - 1
 
 
-async def test_client_that_is_busy_in_one_group_is_not_a_light_client_in_another(here: Sharing):
+async def test_client_that_is_busy_in_one_group_is_not_a_light_client_in_another(here: NodeQuotas):
     """For example, a busy queue worker also renews locks on the same stream."""
-    client = Asker()
-    queue, lock, other = FakeClient(Share(here, client)), FakeClient(Share(here, client)), asking(here)
-    await queue.ask(2 * ALONE_MAX)
-    await other.ask(2 * ALONE_MAX)
+    client = ClientActivity()
+    queue, lock, other = FakeClient(ClientQuota(here, client)), FakeClient(ClientQuota(here, client)), asking(here)
+    await queue.ask(2 * QUOTA)
+    await other.ask(2 * QUOTA)
 
     await lock.ask(1)
     await lock.come_back(1)
-    await other.come_back(ALONE_MAX)
+    await other.come_back(QUOTA)
 
-    assert other.under_way == ALONE_MAX
+    assert other.under_way == QUOTA
 
 
-async def test_busy_client_with_slow_commands_still_counts_as_busy(here: Sharing, monkeypatch):
-    monkeypatch.setattr(flow_control, "BESIDE_SECONDS", 0.001)
+async def test_busy_client_with_slow_commands_still_counts_as_busy(here: NodeQuotas, monkeypatch):
+    monkeypatch.setattr(flow_control, "ACTIVITY_SECONDS", 0.001)
     one, other = asking(here), asking(here)
-    await one.ask(2 * ALONE_MAX)
-    await other.ask(2 * ALONE_MAX)
+    await one.ask(2 * QUOTA)
+    await other.ask(2 * QUOTA)
     await asyncio.sleep(0.01)
 
     await one.come_back(1)
     await other.come_back(1)
 
-    assert (one.under_way, other.under_way) == (ALONE_MAX, ALONE_MAX)
+    assert (one.under_way, other.under_way) == (QUOTA, QUOTA)
 
 
-async def test_new_command_does_not_overtake_a_command_that_was_just_woken(here: Sharing):
-    share = Share(here, Asker())
+async def test_new_command_does_not_overtake_a_command_that_was_just_woken(here: NodeQuotas):
+    share = ClientQuota(here, ClientActivity())
     order: list[int] = []
 
     async def ask(number: int) -> None:
-        if not share.may_begin():
-            await share.wait_turn(SIZE)
+        if not share.try_take_slot():
+            await share.wait_for_slot(SIZE)
         order.append(number)
 
-    for _ in range(ALONE_MAX):
-        assert share.may_begin()
+    for _ in range(QUOTA):
+        assert share.try_take_slot()
     waiting = asyncio.create_task(ask(1))
     await settled()
     # In one iteration of the event loop, a free slot goes to the first waiter and new commands arrive.
@@ -152,41 +152,41 @@ async def test_new_command_does_not_overtake_a_command_that_was_just_woken(here:
 
 async def test_waiting_commands_of_one_client_are_limited():
     """A client that overloads the group gets errors before the node runs out of memory."""
-    busy = asking(Sharing(10_000, 1_000 * SIZE))
-    await busy.ask(ALONE_MAX + 1_010)
+    busy = asking(NodeQuotas(10_000, 1_000 * SIZE))
+    await busy.ask(QUOTA + 1_010)
 
     assert len(busy.refused) == 10
     assert all(isinstance(each, Overloaded) for each in busy.refused)
 
-    await busy.come_back(ALONE_MAX + 1_000)
-    assert busy.done == ALONE_MAX + 1_000
+    await busy.come_back(QUOTA + 1_000)
+    assert busy.done == QUOTA + 1_000
 
 
-async def test_command_that_waits_too_long_is_rejected(here: Sharing, monkeypatch):
+async def test_command_that_waits_too_long_is_rejected(here: NodeQuotas, monkeypatch):
     """The client must get `Overloaded` before it concludes that the node is dead."""
-    monkeypatch.setattr(flow_control, "TURN_SECONDS_MAX", -1.0)
+    monkeypatch.setattr(flow_control, "WAIT_SECONDS_MAX", -1.0)
     busy = asking(here)
-    await busy.ask(ALONE_MAX + flow_control.REFUSED_MAX + 1)
+    await busy.ask(QUOTA + flow_control.REJECTED_MAX + 1)
 
     await busy.come_back(1)
 
-    assert busy.under_way == ALONE_MAX
-    assert [type(each) for each in busy.refused] == [Overloaded] * flow_control.REFUSED_MAX
+    assert busy.under_way == QUOTA
+    assert [type(each) for each in busy.refused] == [Overloaded] * flow_control.REJECTED_MAX
 
 
-async def test_cancelled_waiter_leaks_no_slot(here: Sharing):
+async def test_cancelled_waiter_leaks_no_slot(here: NodeQuotas):
     """This includes a waiter that is cancelled just as it gets a slot."""
     busy = asking(here)
-    await busy.ask(ALONE_MAX + 30)
+    await busy.ask(QUOTA + 30)
 
-    await busy.cancel(ALONE_MAX, ALONE_MAX + 10)
+    await busy.cancel(QUOTA, QUOTA + 10)
     busy._back.release()
     busy._back.release()
-    await busy.cancel(ALONE_MAX + 10, ALONE_MAX + 20)
-    await busy.come_back(ALONE_MAX + 30)
+    await busy.cancel(QUOTA + 10, QUOTA + 20)
+    await busy.come_back(QUOTA + 30)
 
     assert busy.under_way == 0
-    assert busy.done == ALONE_MAX + 10
+    assert busy.done == QUOTA + 10
 
 
 async def under_way(served: Queues, expected: int) -> int:
@@ -194,7 +194,7 @@ async def under_way(served: Queues, expected: int) -> int:
     socket = await served.client.ws_connect("/stream")
     before = served.node.proposed
     served.node.open.clear()
-    await socket.send_json([[number, "queue.enq", {"value": number}] for number in range(1, 2 * ALONE_MAX)])
+    await socket.send_json([[number, "queue.enq", {"value": number}] for number in range(1, 2 * QUOTA)])
     await eventually(lambda: served.node.proposed - before >= expected)
     await settled()
     count = served.node.proposed - before
@@ -205,16 +205,16 @@ async def under_way(served: Queues, expected: int) -> int:
 
 async def test_busy_stream_leaves_capacity_for_http_clients():
     async with queues() as served:
-        alone = await under_way(served, ALONE_MAX)
+        alone = await under_way(served, QUOTA)
         await served.ok("enq", {"value": 1})
-        beside = await under_way(served, BESIDE_MAX)
+        beside = await under_way(served, CONTENDED_QUOTA)
 
-    assert (alone, beside) == (ALONE_MAX, BESIDE_MAX)
+    assert (alone, beside) == (QUOTA, CONTENDED_QUOTA)
 
 
 async def test_waiting_commands_of_a_disconnected_client_are_dropped(monkeypatch):
     """The node must not deliver messages to a disconnected client or do other work for it."""
-    monkeypatch.setattr(flow_control, "ALONE_MAX", 2)
+    monkeypatch.setattr(flow_control, "QUOTA", 2)
     async with queues() as served:
         served.node.apply(encode_command(Enqueue("default", b"1")))
         socket = await served.client.ws_connect("/stream")
@@ -254,7 +254,7 @@ class Log:
 
 async def begun(large: LargeCommands, log: Log, sizes: dict[str, int]) -> dict[str, asyncio.Task[str]]:
     tasks = {
-        name: asyncio.create_task(large.in_turn(size, partial(log.propose, name))) for name, size in sizes.items()
+        name: asyncio.create_task(large.submit(size, partial(log.propose, name))) for name, size in sizes.items()
     }
     await settled()
     return tasks
@@ -278,7 +278,7 @@ async def test_large_command_that_waits_too_long_is_rejected_and_later_ones_proc
 ) -> None:
     large, log = LargeCommands(64 * MIB), Log()
     await begun(large, log, {"a": MIB})
-    monkeypatch.setattr(flow_control, "TURN_SECONDS_MAX", 0)
+    monkeypatch.setattr(flow_control, "WAIT_SECONDS_MAX", 0)
     late = (await begun(large, log, {"b": MIB}))["b"]
     with pytest.raises(Overloaded):
         await late

@@ -162,8 +162,8 @@ async def test_every_finished_command_is_removed_from_the_count() -> None:
     assert 0 == len(proposals)
 
     for ended in ("expired", "cancelled"):
-        placed, future = life.forward(ended.encode())
-        proposals.on_forward_reply(ForwardReply("x", "f", placed.batch, 5, 2), 1)
+        appended, future = life.forward(ended.encode())
+        proposals.on_forward_reply(ForwardReply("x", "f", appended.batch, 5, 2), 1)
         if ended == "cancelled":
             future.cancel()
         assert 1 == len(proposals)
@@ -199,7 +199,7 @@ async def test_idle_node_keeps_no_reference_to_completed_commands() -> None:
     node.turn(1_003, [AppendEntries("x", "f", 5, 1, 0, 0, 3, entries)], [])
 
     assert [True] * 3 == [future.done() for future in futures]
-    assert not node.proposals.placed.by_deadline
+    assert not node.proposals.appended.by_deadline
 
 
 async def test_result_of_a_cancelled_command_is_passed_to_its_undelivered_callback() -> None:
@@ -275,10 +275,10 @@ async def test_reproposed_command_expires_at_its_own_deadline() -> None:
     life = Follower()
     loop = asyncio.get_running_loop()
     old, young = loop.create_future(), loop.create_future()
-    life.proposals.placed.add(8, 5, [Proposal(b"young", young, 1_000, 2_800)])
-    life.proposals.placed.add(9, 5, [Proposal(b"old", old, 1_000, 1_800)])
+    life.proposals.appended.add(8, 5, [Proposal(b"young", young, 1_000, 2_800)])
+    life.proposals.appended.add(9, 5, [Proposal(b"old", old, 1_000, 1_800)])
 
-    life.proposals.placed.expire(1_800)
+    life.proposals.appended.expire(1_800)
 
     assert isinstance(old.exception(), OutcomeUnknown)
     assert not young.done()

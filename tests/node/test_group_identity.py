@@ -20,7 +20,7 @@ from mufakat_server.raft.group_identity import (
 )
 from mufakat_server.raft.membership import ADD
 from mufakat_server.raft.peer_messages import MemberChange
-from mufakat_server.raft.storage.incarnation import LIFE_NAME, keep_life, kept_life
+from mufakat_server.raft.storage.incarnation import LIFE_NAME, load_life, save_life
 from mufakat_server.raft.transport.codec import decode, encode
 from tests.helpers import eventually
 from tests.node.joining_group import AdmittingGroup
@@ -52,7 +52,7 @@ async def one_life(group: AdmittingGroup) -> str:
 
 async def written(group: AdmittingGroup, id: str, life: str) -> None:
     """Waits until the identity file next to the node's log contains `life`."""
-    await eventually(lambda: kept_life(MEMORY_DIRECTORY, fresh=False, files=group.files[id]) == life)
+    await eventually(lambda: load_life(MEMORY_DIRECTORY, fresh=False, files=group.files[id]) == life)
 
 
 # Compatible identities
@@ -159,7 +159,7 @@ async def test_identity_file_without_a_log_is_ignored() -> None:
     files = MemoryFiles()
     files.create(MEMORY_DIRECTORY / LIFE_NAME).write(0, given_life().encode() + b"\n")
 
-    assert kept_life(MEMORY_DIRECTORY, fresh=True, files=files) == ""
+    assert load_life(MEMORY_DIRECTORY, fresh=True, files=files) == ""
 
 
 async def test_identity_in_the_log_overrides_the_identity_file() -> None:
@@ -167,7 +167,7 @@ async def test_identity_in_the_log_overrides_the_identity_file() -> None:
     async with AdmittingGroup() as group:
         life = restored_life(7)
         group.files["a"] = restored_disk(life)
-        keep_life(MEMORY_DIRECTORY, given_life(), files=group.files["a"])
+        save_life(MEMORY_DIRECTORY, given_life(), files=group.files["a"])
 
         node = group.run("a")
 

@@ -7,7 +7,7 @@ import pytest
 
 from mufakat_server.raft.core.errors import ConfigurationBusy
 from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot
-from mufakat_server.raft.core.types import NOBODY
+from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.errors import MembershipRefused, NoLeader, NotDone, OutcomeUnknown, RaftError, Stopping
 from mufakat_server.raft.joining import TOO_OLD, WAIT, JoinReply, JoinRequest, answer
 from mufakat_server.raft.membership import ADD, CHANGE_SECONDS_MAX, REMOVE
@@ -56,7 +56,7 @@ async def test_new_group_starts_when_a_majority_is_running() -> None:
     """Until then no node campaigns or votes, because a single empty node cannot know whether it was wiped."""
     async with AdmittingGroup(leader_wait_ms=100, request_timeout_ms=200) as group:
         first = group.run("a")
-        await eventually(lambda: "begins once 2 of a, b, c run; 1 do so far" in first.hindrance)
+        await eventually(lambda: "begins once 2 of a, b, c run; running so far: 1" in first.not_ready_reason)
         assert not first.admitted and not first.status().ready
         with pytest.raises(NotDone, match="1 of 3 nodes"):
             await first.propose(b"x")
@@ -101,15 +101,15 @@ async def test_wiped_node_is_rejected_until_it_is_removed_and_added_again(
         await group.crash(wiped)
         group.wipe(wiped)
         node = group.run(wiped, joins_itself=joins_itself)
-        await eventually(lambda: f"mufakat member remove {wiped}" in node.hindrance)
+        await eventually(lambda: f"mufakat member remove {wiped}" in node.not_ready_reason)
         assert not node.admitted and not node.status().ready
 
         await leader.membership.change(remove(wiped))
         if not joins_itself:
-            await eventually(lambda: "no member of" in node.hindrance)
+            await eventually(lambda: "not a member of" in node.not_ready_reason)
             await leader.membership.change(add(wiped))
 
-        await eventually(lambda: node.core.is_voter and not node.hindrance)
+        await eventually(lambda: node.core.is_voter and not node.not_ready_reason)
         assert await node.propose(b"y") == 2
 
 async def test_wiped_majority_creates_no_new_group_while_a_survivor_responds() -> None:
@@ -142,14 +142,14 @@ async def test_admitted_node_without_entries_does_not_help_to_create_a_new_group
 
         group.network.deliver = without_entries
         late = group.run("c", joins=joins)
-        await eventually(lambda: late.admitted and late.core.state.leader != NOBODY)
+        await eventually(lambda: late.admitted and late.core.state.leader != NO_NODE)
 
         for id in ("a", "b"):
             await group.crash(id)
         group.wipe("b")
-        await eventually(lambda: late.core.state.leader == NOBODY)
+        await eventually(lambda: late.core.state.leader == NO_NODE)
         wiped = group.run("b")
-        await eventually(lambda: "no leader that could take it in" in wiped.hindrance)
+        await eventually(lambda: "no leader that could admit it" in wiped.not_ready_reason)
 
         assert not wiped.admitted
 
@@ -177,7 +177,7 @@ async def test_no_new_group_is_created_while_a_node_of_fc3f489_has_data() -> Non
         group.network.ask = ask_all
         empty = [group.run(id) for id in ("b", "c")]
 
-        await eventually(lambda: all("a release that is too old" in node.hindrance for node in empty))
+        await eventually(lambda: all("a release that is too old" in node.not_ready_reason for node in empty))
         assert not any(node.admitted for node in empty)
 
 
@@ -192,7 +192,7 @@ async def test_a_new_node_joins_as_a_learner_and_is_promoted_when_it_has_caught_
             await leader.propose(b"%d" % number)
         follower = await group.follower()
         newcomer = group.run("d", joins=True)
-        await eventually(lambda: "no member of" in newcomer.hindrance)
+        await eventually(lambda: "not a member of" in newcomer.not_ready_reason)
 
         assert await follower.membership.change(add("d"))
 
@@ -215,7 +215,7 @@ async def test_a_node_that_was_removed_does_not_join_again_by_itself() -> None:
         await group.crash("d")
         restarted = group.run("d", joins=True, joins_itself=True)
 
-        await eventually(lambda: "no member of" in restarted.hindrance)
+        await eventually(lambda: "not a member of" in restarted.not_ready_reason)
         assert "d" not in leader.core.configuration.members
 
 
@@ -236,7 +236,7 @@ async def test_nodes_set_to_join_restart_from_their_data_but_never_create_a_grou
         for id in ("a", "b"):
             group.wipe(id)
         emptied = [group.run(id, joins=True, joins_itself=True) for id in ("a", "b")]
-        await eventually(lambda: all("no leader" in node.hindrance for node in emptied))
+        await eventually(lambda: all("no leader" in node.not_ready_reason for node in emptied))
         assert not any(node.admitted for node in emptied)
 
 
@@ -305,7 +305,7 @@ async def test_fatal_error_is_reported_if_a_change_times_out_in_the_same_iterati
         await eventually(lambda: not node.core.state.leader)
         waiting = asyncio.create_task(node.membership.change(add("d")))
         await asyncio.sleep(0)
-        (bound,) = node.membership._bounds
+        (bound,) = node.membership._timeouts
         loop = asyncio.get_running_loop()
         bound.reschedule(loop.time())
         loop.call_soon(node.fail, OSError("disk"))
@@ -341,10 +341,10 @@ async def test_add_is_rejected_if_the_address_differs_or_belongs_to_another_memb
         leader = await group.leader()
         assert leader.core.configuration.address_of("c") == ""
 
-        with pytest.raises(MembershipRefused, match="knows a at a:1, and a member's address is what its own"):
+        with pytest.raises(MembershipRefused, match="knows a at a:1, and a member's own settings define"):
             await leader.membership.change(add("a", "elsewhere:1"))
         with pytest.raises(MembershipRefused, match="knows c at c:1"):
             await leader.membership.change(add("c", "elsewhere:1"))
-        with pytest.raises(MembershipRefused, match="c:1 is that of c, which is a member already"):
+        with pytest.raises(MembershipRefused, match="c:1 belongs to c, which is a member already"):
             await leader.membership.change(add("d", "c:1"))
         assert await leader.membership.change(add("c"))

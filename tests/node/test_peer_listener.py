@@ -14,14 +14,14 @@ from mufakat_server.common.logs import SparseLog
 from mufakat_server.common.wire import unpack
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, RequestVote
-from mufakat_server.raft.core.types import NOBODY, Role, SnapshotMeta
+from mufakat_server.raft.core.types import NO_NODE, Role, SnapshotMeta
 from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE, given_life, restored_life
 from mufakat_server.raft.joining import EMPTY, OTHER_LIFE, WAIT, JoinRequest
 from mufakat_server.raft.leader_queries import LeaderQueries
 from mufakat_server.raft.peer_messages import SnapshotChunk
 from mufakat_server.raft.transport import routes
 from mufakat_server.raft.transport.codec import decode_admission_reply, encode, encode_admission_request, encode_chunk
-from mufakat_server.raft.transport.identity import CLUSTER_HEADER, KNOWN_HEADER, LIVES_HEADER, does_answer_count
+from mufakat_server.raft.transport.identity import CLUSTER_HEADER, KNOWN_HEADER, LIVES_HEADER, does_reply_count
 from mufakat_server.raft.transport.peers import peer_url
 from mufakat_server.raft.transport.routes import PeerListener
 from mufakat_server.raft.transport.stream import SILENCE_MS
@@ -55,7 +55,7 @@ async def asked_admission(
         ("c", "b", "b2", 403),
         ("c", "c", "c7", 200),
         ("c", "d", "d1", 403),
-        (NOBODY, "d", "d1", 200),
+        (NO_NODE, "d", "d1", 200),
     ],
 )
 async def test_non_member_or_replaced_disk_is_rejected_while_a_leader_is_known(
@@ -105,7 +105,7 @@ async def test_peer_listener_rejects_compressed_bodies() -> None:
 
 async def test_non_member_may_request_admission() -> None:
     """The request still needs the secret."""
-    node = StubNode(leader=NOBODY)
+    node = StubNode(leader=NO_NODE)
     node.core.log.last_index = 0
 
     _, reply = await asked_admission(node, headers_of("d", "d1"))
@@ -143,7 +143,7 @@ async def test_only_the_leader_answers_a_service_query(role: Role, answer: bytes
 
 
 async def test_node_that_is_not_admitted_rejects_vote_requests() -> None:
-    node = StubNode(leader=NOBODY)
+    node = StubNode(leader=NO_NODE)
     node.admitted = False
     async with listening(node) as client:
         assert await vote_status(client, "b", "b1") == 503
@@ -159,7 +159,7 @@ async def test_malformed_body_gets_400(data: bytes) -> None:
 
 async def test_acknowledgements_on_a_stream_count_only_from_the_known_disk() -> None:
     """Without a leader, requests from an unknown disk are accepted, but replies are not."""
-    node = StubNode(leader=NOBODY)
+    node = StubNode(leader=NO_NODE)
     acknowledgement = AppendEntriesReply("b", "a", 3, 1, True, 9)
     question = RequestVote("b", "a", 4, 1, 9, 3)
     frame = encode_frame([("lock", acknowledgement), ("lock", question)])
@@ -175,7 +175,7 @@ async def test_acknowledgements_on_a_stream_count_only_from_the_known_disk() -> 
 async def test_logging_of_unreadable_frames_is_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     """A peer of another release can send an unreadable frame with every heartbeat."""
     monkeypatch.setattr(routes, "sparse_log", SparseLog(routes.logger))
-    node, headers = StubNode(leader=NOBODY), headers_of("b", "b1")
+    node, headers = StubNode(leader=NO_NODE), headers_of("b", "b1")
     with capture_logs() as lines:
         async with listening(node) as client, client.ws_connect("/raft/stream", headers=headers) as stream:
             for _ in range(50):
@@ -196,7 +196,7 @@ async def test_stream_of_a_non_member_is_rejected_while_a_leader_is_known() -> N
 
 async def test_peer_with_another_group_identity_is_always_rejected() -> None:
     """This holds even for a known member while there is no leader."""
-    node = StubNode(leader=NOBODY)
+    node = StubNode(leader=NO_NODE)
     node.life = OURS
     async with listening(node) as client:
         found = [await vote_status(client, "b", "b1", life) for life in (OURS, ANY_LIFE, THEIRS, UNKNOWN_LIFE)]
@@ -206,7 +206,7 @@ async def test_peer_with_another_group_identity_is_always_rejected() -> None:
 
 async def test_earlier_release_is_accepted_unless_the_group_was_restored() -> None:
     """An earlier release sends no group identity, and restored data always has one."""
-    node = StubNode(leader=NOBODY)
+    node = StubNode(leader=NO_NODE)
     headers = headers_of("b", "b1")
     del headers[LIVES_HEADER]
     data = encode(RequestVote("b", "a", 4, 1, 9, 3))
@@ -221,7 +221,7 @@ async def test_earlier_release_is_accepted_unless_the_group_was_restored() -> No
 
 async def test_stream_can_update_the_group_identity_of_its_sender() -> None:
     """A node may learn its group identity while the stream is open."""
-    node = StubNode(leader=NOBODY)
+    node = StubNode(leader=NO_NODE)
     node.life = OURS
     questions = [RequestVote("b", "a", 4, sequence, 9, 3) for sequence in (1, 2)]
     headers = headers_of("b", "b1", ANY_LIFE)
@@ -251,20 +251,20 @@ def test_reply_with_another_group_identity_is_ignored() -> None:
     node: Any = StubNode()
     node.life = OURS
 
-    counts = [does_answer_count(node, "b", "b1", life) for life in (OURS, ANY_LIFE, THEIRS, UNKNOWN_LIFE)]
+    counts = [does_reply_count(node, "b", "b1", life) for life in (OURS, ANY_LIFE, THEIRS, UNKNOWN_LIFE)]
 
     assert counts == [True, True, False, False]
 
 
 async def test_admission_request_with_another_group_identity_reports_the_mismatch() -> None:
-    node = StubNode(leader=NOBODY)
+    node = StubNode(leader=NO_NODE)
     node.life = OURS
 
     _, answer = await asked_admission(node, headers_of("b", "b1", THEIRS), "b", "b1")
 
     reply = decode_admission_reply(answer)
     assert reply.verdict == OTHER_LIFE
-    assert "stop b, move its folder of the group lock away and start it again" in reply.reason
+    assert "stop b, move its folder of the group lock away and restart it" in reply.reason
 
 
 async def test_a_stream_is_not_compressed() -> None:

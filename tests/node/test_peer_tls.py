@@ -11,7 +11,7 @@ from aiohttp import web
 from mufakat_server.common.tls import Tls
 from mufakat_server.raft.core.messages import RequestVote
 from mufakat_server.raft.transport.codec import encode
-from mufakat_server.raft.transport.endpoint import PeerTls, Way
+from mufakat_server.raft.transport.endpoint import Endpoint, PeerTls
 from mufakat_server.raft.transport.identity import AUTHORIZATION_HEADER
 from mufakat_server.raft.transport.routes import PeerListener
 from tests.helpers import eventually, serving
@@ -38,9 +38,9 @@ def listener() -> PeerListener:
 
 def test_reconnect_tries_tls_first(authority: Authority) -> None:
     """While TLS is optional, both schemes work. Otherwise half of the nodes would continue without TLS."""
-    way = Way("a", "http://a:1", PeerTls(tls_of(authority, "a"), is_optional=True))
+    way = Endpoint("a", "http://a:1", PeerTls(tls_of(authority, "a"), is_optional=True))
 
-    tries = [(way.url, way.maybe_change()) for _ in range(4)]
+    tries = [(way.url, way.maybe_toggle_tls()) for _ in range(4)]
 
     assert [("https://a:1", True), ("http://a:1", False)] * 2 == tries
 

@@ -71,7 +71,7 @@ async def test_ping_that_is_still_in_the_send_buffer_does_not_time_out(monkeypat
     """On a slow network, the kernel's buffer may take longer to drain than the ping interval."""
     wire, in_kernel = Wire(), [0]
     monkeypatch.setattr(stream_module, "unacknowledged_bytes", lambda connection: in_kernel[0])
-    stream = stream_module.Stream(wire, lambda *_: True, has_connected=True)
+    stream = stream_module.Stream(wire, lambda *_: True, is_initiator=True)
 
     stream.write(BINARY, bytes(1_000))
     stream._ping()

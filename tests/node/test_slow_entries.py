@@ -22,7 +22,7 @@ ACQUIRE, RELEASE = encode_command(Acquire("k", "a")), encode_command(Release("k"
     [
         (EntryKind.COMMAND, ACQUIRE, "acquire"),
         (EntryKind.COMMAND, join_commands([ACQUIRE, RELEASE, RELEASE]), "1 acquire, 2 release"),
-        (EntryKind.NOOP, b"", "none: the time went on"),
+        (EntryKind.NOOP, b"", "none: the cluster time advanced"),
     ],
 )
 def test_log_line_names_the_commands_of_a_slow_entry(kind, data, named):

@@ -82,7 +82,7 @@ async def test_follower_with_a_full_disk_reports_it_and_the_leader_backs_off() -
         group.network.deliver_chunk = count
         returned = group.start(lagging)
         group.files[lagging].no_new_files = True
-        await eventually(lambda: "no room on the disk" in returned.status().not_ready_reason)
+        await eventually(lambda: "not enough disk space" in returned.status().not_ready_reason)
         await group.pass_ms(300)
 
         # Each attempt sends two chunks. The limit leaves a margin for a slow host.
@@ -144,7 +144,7 @@ async def test_lag_is_measured_against_the_leaders_commit_index(monkeypatch: pyt
 def test_chunk_reply_round_trips() -> None:
     for reply in (
         SnapshotChunkReply(7),
-        SnapshotChunkReply(0, refusal="it has no room for the snapshot"),
+        SnapshotChunkReply(0, refusal="the follower has no disk space for the snapshot"),
         SnapshotChunkReply(0, AppendEntriesReply("b", "a", 6, 9, success=False)),
     ):
         assert reply == decode_chunk_reply(encode_chunk_reply(reply))

@@ -11,7 +11,7 @@ from mufakat_server.raft.state_log import ELECTIONS_MAX, FULL_PAUSE_MS, LEADER_P
 
 NOT_LED = "the group has no leader, for longer than an election should take"
 FULL = "the disk is full: this node refuses writes"
-ROOM = "the disk has room again"
+ROOM = "the disk has free space again"
 
 
 class LoggedNode:

@@ -119,7 +119,7 @@ async def test_client_end_interoperates_with_an_aiohttp_server() -> None:
     sent = [(BINARY, bytes(range(256)) * (size // 256) + bytes(size % 256)) for size in SIZES] + [(TEXT, b"lock=")]
     async with echoing() as client, ClientSession(ws_response_class=client_module._Opened) as session:
         opened = await session.ws_connect(client.make_url("/theirs"))
-        stream = Stream(opened.transport, heard.hear, has_connected=True)
+        stream = Stream(opened.transport, heard.hear, is_initiator=True)
         for message in sent:
             stream.write(*message)
         await eventually(lambda: len(heard) == len(sent))
@@ -132,7 +132,7 @@ async def test_client_end_interoperates_with_an_aiohttp_server() -> None:
 
 async def test_frames_are_parsed_however_the_bytes_are_split() -> None:
     written, heard = Wire(), ReceivedFrames()
-    writer = Stream(written, heard.hear, has_connected=True)
+    writer = Stream(written, heard.hear, is_initiator=True)
     sent = [(BINARY, b"a"), (BINARY, b"b" * 200), (TEXT, b""), (BINARY, b"c" * 70_000)]
     for message in sent:
         writer.write(*message)
@@ -172,7 +172,7 @@ async def test_unsupported_frame_closes_the_stream_and_later_frames_are_ignored(
 def link_on(wire: Wire) -> PeerLink:
     groups = {"lock": Receiver(), "queue": Receiver()}
     link = PeerLink(peer="b", url="", headers={}, receivers=groups, is_trusted=lambda *_: True)
-    link._stream = Stream(wire, ReceivedFrames().hear, on_room=link.flush)
+    link._stream = Stream(wire, ReceivedFrames().hear, on_writable=link.flush)
     return link
 
 

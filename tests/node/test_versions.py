@@ -13,7 +13,7 @@ from mufakat_server.raft.membership import ADD, BIND
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.peer_messages import MemberChange
 from mufakat_server.raft.state_machine import FIRST_VERSION, ApplyContext
-from mufakat_server.raft.transport.identity import KNOWN_HEADER, Stated
+from mufakat_server.raft.transport.identity import KNOWN_HEADER, PeerClaims
 from tests.helpers import eventually
 from tests.node.group import ListMachine
 from tests.node.joining_group import AdmittingGroup
@@ -54,7 +54,7 @@ class VersionedGroup(AdmittingGroup):
     def prepare(self, node: RaftNode) -> None:
         node.versions.known = self.known[node.id]
         node.versions.in_force = lambda: node.machine.version
-        node.versions.said = partial(self.network.known_by, node.id)
+        node.versions.reported = partial(self.network.known_by, node.id)
 
 
 async def started(group: VersionedGroup, *ids: str) -> RaftNode:
@@ -132,7 +132,7 @@ async def test_outdated_node_is_rejected_as_soon_as_the_version_entry_is_appende
         leader.versions.raise_to(NEXT, b"raise %d" % NEXT)
 
         assert leader.machine.version == FIRST_VERSION
-        with pytest.raises(ConfigurationRefused, match=f"d knows .* version {FIRST_VERSION} .* version {NEXT}:"):
+        with pytest.raises(ConfigurationRefused, match=f"d supports log version {FIRST_VERSION}, .* version {NEXT}:"):
             leader.versions.check("d", FIRST_VERSION)
         leader.versions.check("d", NEXT)
         await eventually(lambda: leader.machine.version == NEXT)
@@ -151,7 +151,7 @@ async def test_disk_is_not_bound_if_the_version_rose_after_the_request() -> None
         enough = await leader.membership.change_here(change, known=NEXT)
 
         assert (less.outcome, unbound, enough.outcome) == ("refused", True, "done")
-        assert f"the group has those of version {NEXT}" in less.reason
+        assert f"the group needs log version {NEXT}" in less.reason
 
 
 async def test_running_node_with_an_older_version_is_not_added() -> None:
@@ -161,7 +161,7 @@ async def test_running_node_with_an_older_version_is_not_added() -> None:
         group.run("d", joins=True)
         asked = next(node for node in group.nodes.values() if node.id in group.ids and node is not leader)
 
-        with pytest.raises(MembershipRefused, match="start d with a release that knows these"):
+        with pytest.raises(MembershipRefused, match="upgrade d, for example"):
             await asked.membership.change(MemberChange(ADD, "d", "d:1"))
 
         assert "d" not in leader.core.configuration.members
@@ -172,8 +172,8 @@ async def test_learner_is_not_promoted_before_it_reports_a_sufficient_version() 
     async with VersionedGroup(known=dict.fromkeys("abcd", NEXT)) as group:
         leader = await started(group)
         await raised(leader, NEXT)
-        said, knows = leader.versions.said, False
-        leader.versions.said = lambda member: None if member == "d" and not knows else said(member)
+        said, knows = leader.versions.reported, False
+        leader.versions.reported = lambda member: None if member == "d" and not knows else said(member)
         await leader.membership.change(MemberChange(ADD, "d", "d:1"))
         learner = group.run("d", joins=True)
         await eventually(lambda: learner.admitted and learner.applier.applied_index >= leader.applier.applied_index)
@@ -183,7 +183,7 @@ async def test_learner_is_not_promoted_before_it_reports_a_sufficient_version() 
 
         knows = True
 
-        assert held_back and "this node is a learner still" in reason
+        assert held_back and "this node is still a learner" in reason
         await eventually(lambda: "d" in leader.core.configuration.voters)
 
 
@@ -191,7 +191,7 @@ async def test_group_at_the_first_version_admits_a_node_that_reports_no_version(
     """Releases from before log versions must keep working."""
     async with VersionedGroup(known={**dict.fromkeys("abc", NEXT), "d": FIRST_VERSION}) as group:
         leader = await started(group)
-        leader.versions.said = lambda member: None
+        leader.versions.reported = lambda member: None
         await leader.membership.change(MemberChange(ADD, "d", "d:1"))
         group.run("d", joins=True)
 
@@ -207,7 +207,7 @@ async def test_group_at_the_first_version_admits_a_node_that_reports_no_version(
     [(None, 1), ("", 1), ("7", 7), ("9" * 9, 999_999_999), ("9" * 10, 1), ("-3", 1), ("\u00b2", 1)],
 )
 def test_missing_or_invalid_version_header_means_the_first_version(header: str | None, known: int) -> None:
-    assert Stated({} if header is None else {KNOWN_HEADER: header}).known == known
+    assert PeerClaims({} if header is None else {KNOWN_HEADER: header}).known == known
 
 
 async def test_version_of_a_peer_comes_from_its_open_streams() -> None:

@@ -26,7 +26,7 @@ class FakeCall(Call):
     def asked_from(self) -> str | None:
         return "127.0.0.1"
 
-    def has_gone(self) -> bool:
+    def is_disconnected(self) -> bool:
         return self.gone
 
 

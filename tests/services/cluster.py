@@ -70,7 +70,7 @@ class Replica:
         self.leader_queries = SimpleNamespace(ask=self._ask_leader)
         #: If set, the node is closed and rejects proposals with this error.
         self.closed: RaftError | None = None
-        self.before_leaving: list[Callable[[], Awaitable[None]]] = []
+        self.shutdown_hooks: list[Callable[[], Awaitable[None]]] = []
         self.is_ready = True
         #: Ids of the connected peers.
         self.connected: set[str] = set()
@@ -97,11 +97,11 @@ class Replica:
         for topic, body in context.events:
             self.tell(topic, body)
 
-    def propose(self, command: bytes, *, parting: bool = False, **_: Any) -> Awaitable[dict[str, Any]]:
+    def propose(self, command: bytes, *, is_cleanup: bool = False, **_: Any) -> Awaitable[dict[str, Any]]:
         intruder, self.before_append = self.before_append, None
         if intruder is not None:
             intruder()
-        if self.closed is not None and not parting:
+        if self.closed is not None and not is_cleanup:
             raise self.closed
         if self.troubles:
             trouble = self.troubles.pop(0)
@@ -134,7 +134,7 @@ class Replica:
 
     def leave(self) -> Awaitable[Any]:
         """Runs the shutdown hooks."""
-        return asyncio.gather(*(said() for said in self.before_leaving))
+        return asyncio.gather(*(said() for said in self.shutdown_hooks))
 
     @contextmanager
     def behind_a_snapshot(self) -> Iterator[None]:

@@ -7,7 +7,7 @@ from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.raft.storage import open_storage
-from mufakat_server.raft.storage.incarnation import keep_life, take_incarnation
+from mufakat_server.raft.storage.incarnation import save_life, take_incarnation
 from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.replicated.machine import ReplicatedMachine
@@ -49,7 +49,7 @@ def write_disk(directory: Path, group: str, *, snapshot_at: int = 0, members: Co
     entries = entries_of(group, members)
     storage, recovered = open_storage(directory)
     take_incarnation(directory, fresh=recovered.fresh)
-    keep_life(directory, LIFE)
+    save_life(directory, LIFE)
     storage.write([Persist(HardState(TERM, "node2"), tuple(entries))])
     if snapshot_at:
         entry = entries[snapshot_at - 1]

@@ -28,7 +28,7 @@ class MachineLog:
         return self.context.events
 
     def apply(self, command: Any, after_ms: int = 0) -> dict[str, Any]:
-        shares = self.joins and self.machine.may_share(command)
+        shares = self.joins and self.machine.can_batch(command)
         part = self.context.part + 1 if shares and self._open is self.machine and not after_ms else 0
         if part:
             self.index -= 1

@@ -11,7 +11,7 @@ from mufakat_server.services.launcher.backup_files import check_target, write_ba
 from mufakat_server.services.launcher.backups import take_backup
 from mufakat_server.services.launcher.errors import ClusterError, UsageError
 from mufakat_server.services.launcher.home import Home
-from mufakat_server.services.launcher.lifecycle import Surroundings
+from mufakat_server.services.launcher.lifecycle import LauncherContext
 from tests.services.backups import backup_of
 
 
@@ -69,10 +69,10 @@ def test_a_target_that_is_not_a_regular_file_is_rejected_before_any_request(
     file = Path("file")
     make(file)  # type: ignore[operator]
     before = os.lstat(file)
-    nobody = Surroundings(Home(tmp_path / "home"), {})
+    nobody = LauncherContext(Home(tmp_path / "home"), {})
 
     for attempt in (lambda: write_backup(file, never()), lambda: take_backup(nobody, "lock", file)):
-        with pytest.raises(UsageError, match=f"file is {kind}, and a backup replaces nothing but a regular file"):
+        with pytest.raises(UsageError, match=f"file is {kind}, and a backup can only replace a regular file"):
             attempt()
 
     assert os.lstat(file) == before
@@ -84,7 +84,7 @@ def test_an_invalid_target_path_gives_a_short_error(tmp_path: Path) -> None:
 
     with pytest.raises(UsageError, match=r"There is no folder .*/missing\. Make it first, or name another FILE\."):
         write_backup(tmp_path / "missing" / "lock.backup", never())
-    with pytest.raises(UsageError, match="file is no folder"):
+    with pytest.raises(UsageError, match="file is not a folder"):
         check_target(tmp_path / "file" / "lock.backup")
     with pytest.raises(ClusterError, match="file name too long"):
         check_target(tmp_path / ("x" * 300))
@@ -114,7 +114,7 @@ def test_an_interrupted_or_truncated_backup_keeps_the_old_file(tmp_path: Path) -
 
     with pytest.raises(KeyboardInterrupt):
         write_backup(file, interrupted())
-    with pytest.raises(ClusterError, match="did not come whole"):
+    with pytest.raises(ClusterError, match="is incomplete"):
         write_backup(file, [backup_of("lock")[:-1]])
 
     assert [path.name for path in tmp_path.iterdir()] == ["lock.backup"]

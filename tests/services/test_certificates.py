@@ -13,7 +13,7 @@ from mufakat._arguments import ssl_context_for
 from mufakat_server.common.config import load_settings
 from mufakat_server.common.tls import Tls, TlsFiles
 from mufakat_server.services.cli.main import main
-from mufakat_server.services.launcher.access import _trusting
+from mufakat_server.services.launcher.access import _tls_context
 from mufakat_server.services.launcher.certificates import make_certificates
 from mufakat_server.services.launcher.errors import UsageError
 from mufakat_server.services.node.encryption import DAY_SECONDS, encryption
@@ -68,7 +68,7 @@ def test_a_ca_without_key_usage_is_accepted(tmp_path: Path, monkeypatch: pytest.
     monkeypatch.setattr(ssl, "create_default_context", create_strict)
 
     Tls(files, mutual_name="node1")
-    command, library = _trusting(files.ca, is_name_checked=True), ssl_context_for(files.ca)
+    command, library = _tls_context(files.ca, is_name_checked=True), ssl_context_for(files.ca)
     assert library is not None
     for client in (command, library):
         shake_hands(client, Tls(files).server, "node1")
@@ -92,7 +92,7 @@ def test_a_ca_with_a_missing_key_is_not_overwritten(tmp_path: Path) -> None:
     make_certificates(tmp_path, {}, days=30)
     (tmp_path / "ca.key").unlink()
 
-    with pytest.raises(UsageError, match="without its other half"):
+    with pytest.raises(UsageError, match="but not the other CA file"):
         make_certificates(tmp_path, {}, days=30)
 
 
@@ -102,7 +102,7 @@ def test_the_node_name_ca_is_rejected(tmp_path: Path) -> None:
     before = (tmp_path / "ca.pem").read_text()
 
     for name in ("ca", "CA"):
-        with pytest.raises(UsageError, match="made without being named"):
+        with pytest.raises(UsageError, match="reserved for the CA"):
             make_certificates(tmp_path, {name: []}, days=30)
 
     assert before == (tmp_path / "ca.pem").read_text()
@@ -129,8 +129,8 @@ def test_a_node_warns_about_an_expiring_certificate(tmp_path: Path) -> None:
     told = {days: used.warnings(end_s - days * DAY_SECONDS, is_optional=False) for days in (15, 3, -1)}
 
     assert [0, 2, 2] == [len(each) for each in told.values()]
-    assert "the certificate for clients ends in 3 days" in told[3][0]
-    assert "the certificate for peers has ended" in told[-1][1]
+    assert "the certificate for clients expires in 3 days" in told[3][0]
+    assert "the certificate for peers has expired" in told[-1][1]
 
 
 def test_a_node_warns_while_tls_is_optional(tmp_path: Path) -> None:

@@ -39,7 +39,7 @@ def test_a_repaired_node_verifies_as_clean(tmp_path: Path) -> None:
     assert (node.exit_code, itself.exit_code, dumped.exit_code) == (0, 1, 0)
     assert "DAMAGED" not in node.output and "DAMAGED" in itself.output
     for result in (node, dumped):
-        assert f"note: not looked at, because no node opens it: '{aside}'" in told(result)
+        assert f"note: skipped, because no node uses it: '{aside}'" in told(result)
 
 
 def test_the_error_names_a_moved_aside_folder_if_no_other_data_exists(tmp_path: Path) -> None:
@@ -49,7 +49,7 @@ def test_the_error_names_a_moved_aside_folder_if_no_other_data_exists(tmp_path: 
     result = run("wal", "verify", tmp_path)
 
     assert result.exit_code == 2
-    assert told(result).endswith(f"To look at what was put aside there, name it: {aside}.")
+    assert told(result).endswith(f"To inspect a folder that was moved aside, give its path: {aside}.")
 
 
 @pytest.mark.parametrize("command", ["verify", "dump"])

@@ -80,11 +80,11 @@ def test_an_ambiguous_or_wrong_group_is_a_usage_error(tmp_path: Path) -> None:
     write_disk(data / "queue.damaged-20260131T120000", "queue")
 
     for root, group, problem in (
-        (data, "", r"holds the groups lock, queue: say which one with `--group`"),
-        (data, "cache", r"holds nothing of the group cache"),
+        (data, "", r"holds the groups lock, queue: choose one with `--group`"),
+        (data, "cache", r"has no data of the group cache"),
         (data, "locks", r"There is no group 'locks'; the groups are lock, queue, cache"),
-        (data / "lock", "queue", r"lock is of the group lock, not queue"),
-        (tmp_path / "copy", "", r"The name of .*copy does not tell its group: say it with `--group`"),
+        (data / "lock", "queue", r"lock belongs to the group lock, not queue"),
+        (tmp_path / "copy", "", r"The name of .*copy does not identify its group: use `--group`"),
         (tmp_path / "nowhere", "", r"There is no folder .*nowhere"),
     ):
         with pytest.raises(UsageError, match=problem):
@@ -125,7 +125,7 @@ def test_a_target_inside_the_data_directory_is_rejected(tmp_path: Path) -> None:
     before = content_of(tmp_path)
 
     for file in (segments(tmp_path / "data" / "lock")[0], tmp_path / "data" / "a.backup"):
-        with pytest.raises(UsageError, match="which is only read"):
+        with pytest.raises(UsageError, match="which must not be changed"):
             back_up_disk(tmp_path / "data", "", file)
 
     assert content_of(tmp_path) == before
@@ -136,7 +136,7 @@ def test_a_target_inside_the_data_directory_is_rejected(tmp_path: Path) -> None:
     [
         (["x.backup"], "Say which group with `--group`."),
         (["--group", "lock", "--id", "node1", "x.backup"], "--id goes with --data-dir."),
-        (["--data-dir", ".", "--node", "localhost:1", "x.backup"], "--node asks a node that runs"),
+        (["--data-dir", ".", "--node", "localhost:1", "x.backup"], "--node is for a running node"),
         (["--data-dir", ".", "--id", "no id", "/tmp/x.backup"], "--id: 'no id' is no node id"),
     ],
 )

@@ -57,7 +57,7 @@ async def test_a_damaged_snapshot_is_moved_aside_logged_and_counted(tmp_path):
             await ready(client)
             page = await (await client.get("/metrics")).text()
 
-    told = [line for line in lines if "an older one and the log stand in for it" in line["event"]]
+    told = [line for line in lines if "using an older snapshot and the log" in line["event"]]
     assert [(line["group"], line["snapshot"]) for line in told] == [("lock", str(newest))]
     assert told[0]["put_aside"] == f"{newest}.damaged"
     assert not newest.exists()

@@ -54,7 +54,7 @@ async def test_monotonic_times_are_reported_as_wall_clock_times() -> None:
         nodes={"lock": SimpleNamespace(elections=SimpleNamespace(records=lambda: [record]))},
     )
 
-    answer = await elections.elections(SimpleNamespace(host=here), GroupQuery())  # type: ignore[arg-type]
+    answer = await elections.elections(SimpleNamespace(context=here), GroupQuery())  # type: ignore[arg-type]
 
     assert (answer.now, list(answer.groups)) == (1_700_000_000.5, ["lock"])
     (election,) = answer.groups["lock"].elections

@@ -13,8 +13,8 @@ from mufakat_server.common.config import Settings, load_settings
 from mufakat_server.common.disk_space import DiskSpace
 from mufakat_server.raft.group_identity import made_us
 from mufakat_server.raft.storage.backup import verify_backup
-from mufakat_server.raft.storage.incarnation import kept_life
-from mufakat_server.services.app import SHARES, create_app, serve
+from mufakat_server.raft.storage.incarnation import load_life
+from mufakat_server.services.app import QUOTAS, create_app, serve
 from mufakat_server.services.http.routes import CONTEXT
 from mufakat_server.services.node.environment import SYSTEM, Environment
 from tests.cluster.tools import free_node_port
@@ -83,7 +83,7 @@ async def test_the_same_seed_gives_the_same_ids_and_random_state(tmp_path, outsi
 async def test_group_identities_and_backups_use_the_injected_wall_clock(tmp_path, outside):
     async with serving(create_app(settings_of(tmp_path, groups="lock"), outside)) as client:
         await ready(client)
-        life = await eventually(lambda: kept_life(tmp_path / "data" / "lock", fresh=False, files=outside.files))
+        life = await eventually(lambda: load_life(tmp_path / "data" / "lock", fresh=False, files=outside.files))
         response = await client.get("/admin/backup?group=lock")
         (tmp_path / "lock.backup").write_bytes(await response.read())
 
@@ -104,7 +104,7 @@ async def test_the_open_file_limit_is_read_once(tmp_path, outside):
         pass
 
     assert asked == [1_000]
-    assert 0 < app[SHARES].clients < 1_000
+    assert 0 < app[QUOTAS].clients < 1_000
 
 
 async def test_a_node_without_peers_logs_that_it_is_a_cluster_of_one(tmp_path, outside):
@@ -120,9 +120,12 @@ async def test_serve_returns_the_first_fatal_error_of_a_background_task(tmp_path
     """The node uses this mechanism to exit when its data directory is lost."""
     error = OSError("the directory is another one")
 
-    async def beside(on_fatal: Callable[[BaseException], None]) -> None:
+    async def extra_tasks(on_fatal: Callable[[BaseException], None]) -> None:
         on_fatal(error)
         on_fatal(OSError("a second one counts for nothing"))
 
     settings = settings_of(tmp_path, groups="lock")
-    assert await asyncio.wait_for(serve(settings, outside, asyncio.Event(), beside={"beside": beside}), 30) is error
+    assert (
+        await asyncio.wait_for(serve(settings, outside, asyncio.Event(), extra_tasks={"beside": extra_tasks}), 30)
+        is error
+    )

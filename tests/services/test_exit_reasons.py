@@ -34,9 +34,9 @@ def failure(call: Callable[[], object]) -> BaseException:
         (errno.EACCES, "chown"),
         (errno.EPERM, "chown"),
         (errno.EROFS, "read-only"),
-        (errno.ENOTDIR, "a file stands where a folder must be"),
-        (errno.EEXIST, "a file stands where a folder must be"),
-        (errno.EISDIR, "a folder stands where a file must be"),
+        (errno.ENOTDIR, "a file is where a folder must be"),
+        (errno.EEXIST, "a file is where a folder must be"),
+        (errno.EISDIR, "a folder is where a file must be"),
         (errno.ENOENT, "deleted"),
         (errno.ENAMETOOLONG, "too long"),
         (errno.ENOSPC, "Free some space"),
@@ -58,7 +58,7 @@ def test_the_error_names_a_data_directory_that_is_a_file(tmp_path: Path) -> None
     error = failure(lambda: open_storage(tmp_path / "data" / "lock"))
 
     assert describe(error) == f"{tmp_path}/data/lock: Not a directory"
-    assert "a file stands where a folder must be" in advice_for(error)
+    assert "a file is where a folder must be" in advice_for(error)
 
 
 def test_the_error_names_a_segment_that_is_a_folder(tmp_path: Path) -> None:
@@ -163,6 +163,6 @@ def test_the_last_log_line_gives_the_reason_for_the_exit(tmp_path: Path) -> None
 
     assert (code, output) == (1, "")
     last = last_line(log.read_text())
-    assert last["event"] == "ended, because going on was not safe"
+    assert last["event"] == "ended, because it was not safe to continue"
     assert last["error"] == f"{tmp_path}/data: File exists"
     assert "MUFAKAT_DATA_DIR" in last["advice"]

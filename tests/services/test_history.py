@@ -8,7 +8,7 @@ import aiohttp
 from mufakat_server.common.history import INTERVAL_SECONDS
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.services.operations.catalogue import OPERATIONS
-from mufakat_server.services.operations.history import NOTHING, Requests
+from mufakat_server.services.operations.history import EMPTY_COUNTS, Requests
 from mufakat_server.services.simulation.world import mufakat_world
 
 COLUMNS = {
@@ -81,4 +81,4 @@ def test_http_and_stream_requests_are_counted_per_group() -> None:
         "lock": (4, 1), "queue": (1, 1), "cache": (0, 0),
     }  # fmt: skip
     assert sum(requests.reads("lock")) == 1
-    assert requests.reads("queue") == NOTHING
+    assert requests.reads("queue") == EMPTY_COUNTS

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from bench.calls import Client
-from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX, Turns
+from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX, LoopBudget
 from mufakat_server.services.http import routes
 from mufakat_server.services.simulation.world import CLIENT_PORT, mufakat_world
 
@@ -106,7 +106,7 @@ def test_large_bodies_are_decoded_one_at_a_time(monkeypatch):
     async def wait(self, size):
         sizes.append(size)
 
-    monkeypatch.setattr(Turns, "wait", wait)
+    monkeypatch.setattr(LoopBudget, "wait", wait)
     body = '{"queue":"q","messages":[%s]}'
     with mufakat_world(seed=1, nodes=1) as world:
         client = Client(world, world.nodes["n1"].host.address)

@@ -38,7 +38,7 @@ def test_the_byte_limit_evicts_the_oldest_responses_first() -> None:
 
 def test_a_lowered_limit_is_reached_in_bounded_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """A limit that is set through the log also applies after a restore from a snapshot."""
-    monkeypatch.setattr(idempotency, "ROOM_PER_ENTRY_MAX", 3)
+    monkeypatch.setattr(idempotency, "EVICTED_PER_ENTRY_MAX", 3)
     log = Log("queue")
     for number in range(8):
         log(Enqueue("q", b"1"), f"k{number}")

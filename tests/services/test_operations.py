@@ -71,14 +71,14 @@ async def test_a_request_for_another_group_returns_that_groups_addresses():
 
     assert (told["reason"], told["operation"], told["group"]) == ("no_such_route", "queue.enq", "queue")
     assert (told["groups"], told["addresses"]) == (["lock"], ["127.0.0.1:8100", "127.0.0.1:8101"])
-    assert "this node carries `lock`; ask 127.0.0.1:8100, 127.0.0.1:8101." in told["detail"]
+    assert "this node hosts `lock`; use 127.0.0.1:8100, 127.0.0.1:8101." in told["detail"]
 
 
 async def test_without_known_addresses_the_error_names_the_other_group():
     told = await refusal_of("/cache/read?key=a", "GET")
 
     assert "addresses" not in told
-    assert told["detail"].endswith("ask a node of `cache`.")
+    assert told["detail"].endswith("use a node of `cache`.")
 
 
 @pytest.mark.parametrize(
@@ -158,7 +158,7 @@ def test_two_operations_cannot_share_a_path():
     again = Operations("lock")
     again.answers("lock.acquire2", post("/lock/acquire"))(echo)
 
-    with pytest.raises(AssertionError, match="one path"):
+    with pytest.raises(AssertionError, match="the same path"):
         Table([*OPERATIONS, *again])
 
 
@@ -197,5 +197,5 @@ def test_the_error_for_a_misspelled_field_knows_the_valid_fields(operation):
         with pytest.raises(msgspec.ValidationError) as refused:
             msgspec.json.decode(msgspec.json.encode(wrong), type=operation.body)
 
-        sentence = parse_errors.refusal_of(refused.value, operation.body, text=msgspec.json.encode(wrong))
-        assert "no field is taken here" not in sentence
+        sentence = parse_errors.describe_decode_error(refused.value, operation.body, text=msgspec.json.encode(wrong))
+        assert "no field is accepted here" not in sentence

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from mufakat_server.common.api_error import ApiError
-from mufakat_server.services.api.ranking import BEGINNING, first_behind, place_of, written
+from mufakat_server.services.api.ranking import BEGINNING, first_after, format_cursor, parse_cursor
 
 
 async def all_pages(numbers: dict[str, int], limit: int, change=lambda: None) -> list[str]:
@@ -15,11 +15,11 @@ async def all_pages(numbers: dict[str, int], limit: int, change=lambda: None) ->
     while True:
         places = [(-number, name) for name, number in numbers.items()]
         slices = (places[begin : begin + 3] for begin in range(0, len(places), 3))
-        first = await first_behind(after, slices, limit + 1)
+        first = await first_after(after, slices, limit + 1)
         shown += [name for _, name in first[:limit]]
         if len(first) <= limit:
             return shown
-        after = place_of(written(first[limit - 1]))
+        after = parse_cursor(format_cursor(first[limit - 1]))
         change()
 
 
@@ -55,4 +55,4 @@ async def test_an_unchanged_item_is_listed_once_while_others_change(seed):
 @pytest.mark.parametrize("text", ["mail", "3", "3.", ".mail", "-3.mail", "3,mail", "٣.mail", "9" * 19 + ".mail"])
 def test_a_malformed_cursor_is_rejected(text):
     with pytest.raises(ApiError, match="`after`"):
-        place_of(text)
+        parse_cursor(text)

@@ -21,7 +21,7 @@ from mufakat_server.services.launcher.errors import ClusterError, Conflict, Usag
 from mufakat_server.services.launcher.recovering import recover
 from mufakat_server.services.offline import recovery
 from mufakat_server.services.offline.disks import load_disk
-from mufakat_server.services.offline.restore import Leap
+from mufakat_server.services.offline.restore import CounterJump
 from mufakat_server.services.replicated.machine import ReplicatedMachine
 from tests.services.crash_injection import STEPS_MAX, is_killed_at
 from tests.services.disks import LIFE, TERM, applied, entries_of, write_disk
@@ -73,7 +73,7 @@ def test_recovery_creates_a_new_group_identity_with_one_voter(group: str, tmp_pa
     assert members.addresses == (("node1", "127.0.0.1:8001"),)
     assert is_restored(members.life) and members.life != LIFE
     with reading(aside) as contents:
-        leap = Leap.since(load_disk(contents, group).written_us, members.life)
+        leap = CounterJump.since(load_disk(contents, group).written_us, members.life)
     expected = applied(group, entries_of(group))
     expected.inner.skip_numbers(leap.skipped, leap.floor)
     assert list(machine.snapshot()) == list(expected.snapshot())
@@ -89,7 +89,7 @@ def test_the_output_describes_the_data_the_risk_and_the_next_steps(tmp_path: Pat
     text = told(result)
     assert f"lock: {data / 'lock'}, the disk of node1: up to index {index} of term {TERM}, last written 20" in text
     assert f"voters node1, node2, node3; life {LIFE}, begun " in text
-    assert "What only the other disks hold will be lost, even where it was acknowledged" in text
+    assert "Writes that only the other disks contain will be lost, even if they were acknowledged" in text
     assert f"The former disk is kept in {data / 'lock.recovered-'}" in text
     assert "Next: start node1 alone and wait until it is ready." in text
     assert "mufakat member add node2 127.0.0.1:8002 --group lock" in text
@@ -106,7 +106,7 @@ def test_no_data_changes_without_confirmation(tmp_path: Path) -> None:
         recover(data, "", node="", agree=lambda: False)
 
     assert without_terminal.exit_code == 2
-    assert told(without_terminal).endswith("`--yes` goes on without asking.")
+    assert told(without_terminal).endswith("`--yes` skips it.")
     assert content_of(data) == before
     assert sorted(path.name for path in data.iterdir()) == ["lock", "queue"]
 
@@ -156,7 +156,7 @@ def test_a_full_disk_is_reported_and_changes_no_data(
 
     with monkeypatch.context() as patch:
         patch.setattr(RealFile, "write", full)
-        with pytest.raises(ClusterError, match=r"broke off: no space left on device\. The same command goes on"):
+        with pytest.raises(ClusterError, match=r"failed: no space left on device\. Repeat the command"):
             agreed(data)
 
     assert content_of(data) == before
@@ -209,9 +209,9 @@ def test_the_node_id_comes_from_the_process_file_the_option_or_the_path(
 @pytest.mark.parametrize(
     ("record", "given", "problem"),
     [
-        ("", "", r"It cannot be told whose disk \S+ is: say it with `--id`\. Its members are node1, node2, node3\."),
-        ("", "node9", r"node9 is no member of the group as \S+ has it; its members are node1, node2, node3\."),
-        ('{"node": "node9"}', "", "node9 is no member of the group"),
+        ("", "", r"The node of \S+ is unknown: give its id with `--id`\. The members are node1, node2, node3\."),
+        ("", "node9", r"node9 is not a member of the group in \S+; the members are node1, node2, node3\."),
+        ('{"node": "node9"}', "", "node9 is not a member of the group"),
         ('{"node": "node1"}', "node2", "is the disk of node1, as its node has recorded"),
         ("", "no id", "--id: 'no id' is no node id"),
     ],
@@ -234,7 +234,7 @@ def test_data_without_a_configuration_is_recovered_with_the_given_id(tmp_path: P
     result = run("recover", tmp_path, "--id", "node5", "--yes")
 
     assert result.exit_code == 0, result.output
-    assert "voters not known; life it does not say which" in told(result)
+    assert "voters not known; life unknown" in told(result)
     assert "mufakat member add ID HOST:PORT" in told(result)
 
 
@@ -273,7 +273,7 @@ def interrupt(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
     with monkeypatch.context() as patch:
         patch.setattr(recovery, "publish", broken)
-        with pytest.raises(ClusterError, match=r"broke off: input/output error\. The same command"):
+        with pytest.raises(ClusterError, match=r"failed: input/output error\. Repeat the command"):
             agreed(data)
 
 

@@ -17,14 +17,14 @@ from mufakat_server.raft import group_identity
 from mufakat_server.raft.core.types import Configuration, HardState
 from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, open_storage
 from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
-from mufakat_server.raft.storage.side_directories import give_to_owner_of
+from mufakat_server.raft.storage.side_directories import copy_ownership
 from mufakat_server.raft.storage.snapshots import Snapshots
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.offline import restore
 from mufakat_server.services.offline.restore import (
     NUMBERS_MAX,
     NUMBERS_SINCE_US,
-    Leap,
+    CounterJump,
     RestorableGroup,
     RestoreRefused,
     is_empty,
@@ -90,9 +90,9 @@ def at(monkeypatch: pytest.MonkeyPatch, us: int) -> None:
     monkeypatch.setattr(restore, "wall_us", lambda: us)
 
 
-def leap(taken_us: int, now_us: int) -> Leap:
+def leap(taken_us: int, now_us: int) -> CounterJump:
     """Returns the jump in numbers for a backup that was taken at `taken_us` and is restored at `now_us`."""
-    return Leap.since(taken_us, group_identity.restored_life(1, wall_us=lambda: now_us))
+    return CounterJump.since(taken_us, group_identity.restored_life(1, wall_us=lambda: now_us))
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -173,7 +173,7 @@ def test_a_group_identity_can_be_reused_for_one_day_only(monkeypatch: pytest.Mon
     assert load_backup(path, life=first.life) == first
 
     at(monkeypatch, NOON_US + 86_401 * SECOND_US)
-    with pytest.raises(RestoreRefused, match="start it empty"):
+    with pytest.raises(RestoreRefused, match="start it with an empty data directory"):
         load_backup(path, life=first.life)
 
 
@@ -209,6 +209,6 @@ def test_restored_files_keep_their_owner_on_a_root_owned_volume(tmp_path: Path) 
         pytest.skip("only root makes a volume of root")
     os.chown(draft, 10_001, 10_001)
 
-    give_to_owner_of(volume, draft)
+    copy_ownership(volume, draft)
 
     assert (draft.stat().st_uid, draft.stat().st_gid) == (10_001, 10_001)

@@ -62,7 +62,7 @@ def interrupt(home: Path, monkeypatch: pytest.MonkeyPatch, *, after: int, file: 
 
     with monkeypatch.context() as patch:
         patch.setattr(restore, "publish", broken)
-        with pytest.raises(ClusterError, match="broke off"):
+        with pytest.raises(ClusterError, match="Repeat the command"):
             restore_into(home, file)
 
 
@@ -190,7 +190,7 @@ def test_a_restore_interrupted_over_a_day_ago_must_start_over(
     monkeypatch.setattr(restoring, "wall_us", lambda: later_us)
     monkeypatch.setattr(restore, "wall_us", lambda: later_us)
 
-    with pytest.raises(Conflict, match=r"more than a day ago: it has to begin anew\. `mufakat restore --abandon`"):
+    with pytest.raises(Conflict, match=r"more than a day ago: it has to start again\. `mufakat restore --abandon`"):
         restore_into(tmp_path)
     storage, recovered = open_storage(folders(tmp_path)[0])
     take_incarnation(folders(tmp_path)[0], fresh=recovered.fresh)
@@ -209,7 +209,7 @@ def test_a_named_pipe_is_rejected_without_blocking(tmp_path: Path, monkeypatch: 
 
     for result in (into_cluster, into_node):
         assert result.exit_code == 2
-        assert told(result) == f"{tmp_path / 'pipe'} is no regular file. Name the file of a backup."
+        assert told(result) == f"{tmp_path / 'pipe'} is not a regular file. Name the file of a backup."
 
 
 def test_data_from_another_restore_is_neither_overwritten_nor_removed(
@@ -255,7 +255,7 @@ def test_the_output_shows_how_to_start_the_cluster(tmp_path: Path, monkeypatch: 
 
 @pytest.mark.parametrize(
     ("arguments", "problem"),
-    [([], "Name the FILE to restore from."), (["--abandon", __file__], "--abandon stands alone")],
+    [([], "Name the FILE to restore from."), (["--abandon", __file__], "--abandon takes no other arguments")],
 )
 def test_invalid_arguments_are_rejected(arguments: list[str], problem: str) -> None:
     result = run("restore", *arguments)

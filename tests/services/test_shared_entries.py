@@ -8,7 +8,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.lock.replicated.commands import Acquire, ForceRelease, Release, Renew
 from mufakat_server.services.queue.replicated.commands import Ack, Configure, Dequeue, Enqueue, Pop
 from mufakat_server.services.replicated.envelope import (
-    SHARED_SINCE,
+    BATCH_SINCE,
     encode_command,
     fingerprint,
     join_commands,
@@ -78,7 +78,7 @@ class Sharer(Node):
 async def test_only_cheap_commands_are_batched_and_only_after_the_version_is_raised() -> None:
     log = Log("lock")
     node = Sharer(log.machine)
-    for version in (SHARED_SINCE - 1, SHARED_SINCE):
+    for version in (BATCH_SINCE - 1, BATCH_SINCE):
         log(RaiseVersion(version))
         await propose(node, Acquire("k", "a"))
         await propose(node, Acquire("k", "b", wait_ms=9, waiter="1"))
@@ -90,9 +90,9 @@ async def test_only_cheap_commands_are_batched_and_only_after_the_version_is_rai
 async def test_a_release_with_a_long_wait_list_gets_its_own_entry(monkeypatch: pytest.MonkeyPatch) -> None:
     """One entry that releases eight locks with 10,000 waiting readers each would block the nodes for over a second.
     """
-    monkeypatch.setattr("mufakat_server.services.lock.replicated.machine.SHORT_LINE", 2)
+    monkeypatch.setattr("mufakat_server.services.lock.replicated.machine.SHORT_WAIT_LIST", 2)
     log = Log("lock")
-    log(RaiseVersion(SHARED_SINCE))
+    log(RaiseVersion(BATCH_SINCE))
     log(Acquire("k", "a"))
     node = Sharer(log.machine)
     for reader in "bcd":

@@ -10,11 +10,11 @@ from mufakat_server.raft.core.types import Configuration, HardState, SnapshotMet
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.files import RealFiles
-from mufakat_server.raft.storage.incarnation import VERSION_NAME, keep_life, kept_beginning
+from mufakat_server.raft.storage.incarnation import VERSION_NAME, load_initial_version, save_life
 from mufakat_server.raft.storage.reading import read_directory
 from mufakat_server.services import process_file
 from mufakat_server.services.offline.disks import load_disk
-from mufakat_server.services.offline.restore import write_beginning
+from mufakat_server.services.offline.restore import write_initial_log
 from mufakat_server.services.process_file import PROCESS_NAME, reserve
 from mufakat_server.services.version0.detection import beginning_of
 
@@ -68,7 +68,7 @@ def noted_process(data_dir: Path) -> None:
 
 def met_members(data_dir: Path) -> None:
     """Leaves only the group identity, as in a copy of the group's folder without the PROCESS file."""
-    keep_life(data_dir / "lock", LIFE)
+    save_life(data_dir / "lock", LIFE)
 
 
 @pytest.mark.parametrize("leave", [noted_process, met_members])
@@ -86,7 +86,7 @@ def test_a_restored_log_that_never_ran_follows_the_current_rules(tmp_path: Path)
     """No node has written a PROCESS file yet, so only the restored snapshot shows that the log is not version 0."""
     restored = Configuration(("node1",), life=LIFE.replace("g", "r", 1))
     meta = SnapshotMeta(9, 1, 1_000, restored)
-    write_beginning(tmp_path / "lock", meta, [b"\x91\xc4\x01\x00"])
+    write_initial_log(tmp_path / "lock", meta, [b"\x91\xc4\x01\x00"])
 
     reserve(tmp_path).close()
 
@@ -97,7 +97,7 @@ def test_a_fresh_log_ignores_the_version_marker_of_the_previous_log(tmp_path: Pa
     write_log(tmp_path / "lock")
     reserve(tmp_path).close()
 
-    assert kept_beginning(tmp_path / "lock", fresh=True) == FIRST_VERSION
+    assert load_initial_version(tmp_path / "lock", fresh=True) == FIRST_VERSION
     assert begun(tmp_path) == FIRST_VERSION
 
 

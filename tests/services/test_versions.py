@@ -48,7 +48,7 @@ class Node:
         self.machine = machine
         self.proposed: list[bytes] = []
 
-    async def propose(self, command: bytes, *, parting: bool = False, **_: Any) -> dict[str, Any]:
+    async def propose(self, command: bytes, *, is_cleanup: bool = False, **_: Any) -> dict[str, Any]:
         self.proposed.append(command)
         return {"ok": True}
 
@@ -82,7 +82,7 @@ def test_an_older_release_stops_and_names_the_required_version() -> None:
         applied(machine, RaiseVersion(NEXT))
 
     assert str(caught.value) == (
-        f"entry 1 begins version {NEXT} of the group's log, and this release knows version {KNOWN}: it takes a newer "
+        f"entry 1 begins version {NEXT} of the group's log, and this release knows version {KNOWN}: start a newer "
         "release"
     )
     assert machine.version == FIRST_VERSION
@@ -200,7 +200,7 @@ def test_mufakat_status_names_the_nodes_that_block_a_version_raise() -> None:
     alike = ClusterView((seat("node1", 2), seat("node2", 2), seat("node3", 1, membership="none")))
 
     assert version_remarks(mixed) == [
-        "lock: the log stays at version 1 until all members know version 2; node2, node3 do not say so."
+        "lock: the log stays at version 1 until all members know version 2; node2, node3 do not report it."
     ]
     assert version_remarks(alike) == []
     assert version_remarks(ClusterView((seat("node1", 2, 2), seat("node2", 0)))) == []
@@ -244,7 +244,7 @@ async def test_a_new_field_is_encoded_only_if_it_differs_from_its_default() -> N
 
 
 def test_a_release_fails_to_start_if_a_command_is_newer_than_its_version() -> None:
-    with pytest.raises(AssertionError, match="newer than the version that is known"):
+    with pytest.raises(AssertionError, match="newer than the supported version"):
         ReplicatedMachine(nexts()._make_inner, KNOWN)
 
 

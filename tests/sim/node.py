@@ -261,7 +261,7 @@ class SimNode(Replica):
         due_ms = core.time_entry_due_ms(due_ms)
         if core.cluster_time_ms(self.now_ms()) < due_ms:
             return
-        if core.is_time_under_way(due_ms, self.applied_index):
+        if core.is_time_proposed(due_ms, self.applied_index):
             return
         with suppress(ProposalRefused):
             core.propose_advance(self.now_ms())

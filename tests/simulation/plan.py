@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from random import Random
 
 from mufakat_server.raft.driver import TURN_WORK_MAX
-from mufakat_server.raft.flow_control import ALONE_MAX, BESIDE_MAX
+from mufakat_server.raft.flow_control import CONTENDED_QUOTA, QUOTA
 
 #: The kinds of faults, each with its weight if it is enabled.
 FAULT_WEIGHTS = {
@@ -125,7 +125,7 @@ class Plan:
     turn_work_max: int = TURN_WORK_MAX
     #: Quota of pending proposals for one stream: when it is alone, and when it competes with others
     #: (`raft.flow_control`).
-    share: tuple[int, int] = (ALONE_MAX, BESIDE_MAX)
+    share: tuple[int, int] = (QUOTA, CONTENDED_QUOTA)
     #: The last fault before healing (`Nemesis.end`), injected while clients are still waiting. Empty means none.
     ending: str = ""
     faults: dict[str, int] = field(default_factory=dict)
@@ -182,7 +182,7 @@ def draw_plan(seed: int, group: str = "") -> Plan:
     )
     random = Random(f"plan {seed}, the rest")
     plan.turn_work_max = random.choice((TURN_WORK_MAX, TURN_WORK_FEW))
-    plan.share = beside.choice(((ALONE_MAX, BESIDE_MAX), (3, 1)))
+    plan.share = beside.choice(((QUOTA, CONTENDED_QUOTA), (3, 1)))
     if "lock" in plan.groups:
         plan.ending = random.choice(("", "kills", "stop", "stop", "cut", "full_disk"))
         if random.random() < 0.4:

@@ -22,8 +22,8 @@ def planned_bounds(plan: Plan) -> Iterator[None]:
     bounds: list[tuple[Any, str, int]] = [
         (changes, "HISTORY_MAX", plan.history_max),
         (changes, "BUFFER_MAX", plan.buffer_max),
-        (flow_control, "ALONE_MAX", alone_max),
-        (flow_control, "BESIDE_MAX", beside_max),
+        (flow_control, "QUOTA", alone_max),
+        (flow_control, "CONTENDED_QUOTA", beside_max),
     ]
     if "thin_lines" in plan.faults:
         bounds += [

@@ -24,7 +24,7 @@ SENT_MAX = 5
 def entries_counted(run: Run) -> Iterator[None]:
     """Within this context, the run fails if an entry is sent to one node more than `SENT_MAX` times."""
     counts: dict[PeerLink, Counter[tuple[str, int, int]]] = {}
-    send, tell_lost = PeerLink.send, PeerLink._tell_lost
+    send, tell_lost = PeerLink.send, PeerLink._report_lost
 
     def counting(link: PeerLink, group: str, message: PeerMessage) -> bool:
         is_sent = send(link, group, message)
@@ -40,5 +40,5 @@ def entries_counted(run: Run) -> Iterator[None]:
         counts.pop(link, None)
         tell_lost(link)
 
-    with patch.object(PeerLink, "send", counting), patch.object(PeerLink, "_tell_lost", forgetting):
+    with patch.object(PeerLink, "send", counting), patch.object(PeerLink, "_report_lost", forgetting):
         yield

@@ -24,7 +24,7 @@ from mufakat_server.raft.storage import DiskFull, StorageError
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.node import Node
-from mufakat_server.services.simulation.world import World, WorldFailed, logs_told_to
+from mufakat_server.services.simulation.world import World, WorldFailed, captured_logs
 from tests.sim import campaign
 from tests.simulation.cache_checker import check_caches
 from tests.simulation.cache_clients import CacheProbe
@@ -292,7 +292,7 @@ class Run:
             for group, replica in node.context.nodes.items():
                 shown.append(
                     f"{node.name} {group} {replica.core.state.role.name.lower()} term {replica.core.state.term} "
-                    f"applied {replica.applier.applied_index} of {replica.core.log.last_index} {replica.hindrance}"
+                    f"applied {replica.applier.applied_index} of {replica.core.log.last_index} {replica.not_ready_reason}"
                 )
         return "; ".join(shown)
 
@@ -317,7 +317,7 @@ class Run:
                     return False
             if here and LockWaits in here.parts:
                 waits = here.parts[LockWaits]
-                if waits.withdrawing or waits._waits:
+                if waits.cancelling or waits._waits:
                     return False
         return True
 
@@ -337,7 +337,7 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     run = Run(draw_plan(seed, group), left_out)
     world = run.world
     try:
-        with logs_told_to(world), planned_bounds(run.plan), entries_counted(run):
+        with captured_logs(world), planned_bounds(run.plan), entries_counted(run):
             run.run()
     except WorldFailed as error:
         outcome.failure = str(error)

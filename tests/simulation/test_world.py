@@ -137,7 +137,7 @@ def test_advancing_time_from_inside_the_world_is_an_error() -> None:
         async def sleeps() -> None:
             world.sleep(1)
 
-        with pytest.raises(RuntimeError, match="calls of the test itself"):
+        with pytest.raises(RuntimeError, match="only the test itself"):
             world.run(sleeps())
         assert acquire(world, "n1")["ok"]
 

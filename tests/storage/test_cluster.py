@@ -6,7 +6,7 @@ import pytest
 
 from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.raft.storage import WrongCluster
-from mufakat_server.raft.storage.cluster import CLUSTER_NAME, check_cluster, keep_cluster
+from mufakat_server.raft.storage.cluster import CLUSTER_NAME, check_cluster, save_cluster_id
 from mufakat_server.services.node.exit_reasons import advice_for, describe
 
 
@@ -21,7 +21,7 @@ def test_configured_id_is_used_if_the_directory_has_none(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("id", ["c", "A-z_0.9", "x" * CLUSTER_ID_LENGTH_MAX])
 def test_stored_id_is_read_back(tmp_path: Path, id: str) -> None:
-    keep_cluster(tmp_path, id)
+    save_cluster_id(tmp_path, id)
 
     assert check_cluster(tmp_path, "") == (id, id)
     assert check_cluster(tmp_path, id) == (id, id)
@@ -29,13 +29,13 @@ def test_stored_id_is_read_back(tmp_path: Path, id: str) -> None:
 
 def test_mismatch_is_rejected_with_both_ids_and_advice(tmp_path: Path) -> None:
     """Otherwise the node would join a cluster with the data of another cluster."""
-    keep_cluster(tmp_path, "c-1")
+    save_cluster_id(tmp_path, "c-1")
 
     with pytest.raises(WrongCluster) as refusal:
         check_cluster(tmp_path, "c-2")
 
-    assert f"the data in {tmp_path} is of the cluster c-1, and MUFAKAT_CLUSTER_ID says c-2" == describe(refusal.value)
-    assert "set MUFAKAT_CLUSTER_ID to c-1 or leave it out" in advice_for(refusal.value)
+    assert f"the data in {tmp_path} belongs to cluster c-1, but MUFAKAT_CLUSTER_ID is c-2" == describe(refusal.value)
+    assert "set MUFAKAT_CLUSTER_ID to c-1 or unset it" in advice_for(refusal.value)
 
 
 @pytest.mark.parametrize("content", [b"", b"c-1", b"a b\n", b"x" * 61 + b"\n", b"\xff\n", b"c-1\nc-2\n"])
@@ -45,5 +45,5 @@ def test_file_with_an_invalid_id_is_rejected_and_left_unchanged(tmp_path: Path, 
     with pytest.raises(WrongCluster) as refusal:
         check_cluster(tmp_path, "c-1")
 
-    assert "holds no id of a cluster" in str(refusal.value)
+    assert "does not contain a valid cluster id" in str(refusal.value)
     assert (tmp_path / CLUSTER_NAME).read_bytes() == content

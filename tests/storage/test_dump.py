@@ -65,8 +65,8 @@ def test_torn_tail_is_reported_but_not_truncated(tmp_path: Path) -> None:
     lines = list(dump(tmp_path))
 
     assert verification.ok
-    assert "cuts 7 bytes" in verification.notes[0]
-    assert any("?? 7 bytes that are no record" in line for line in lines)
+    assert "truncates 7 bytes" in verification.notes[0]
+    assert any("?? 7 bytes that are not a valid record" in line for line in lines)
     assert contents(tmp_path) == before
 
 
@@ -83,7 +83,7 @@ def test_damage_is_reported_and_later_records_are_still_dumped(tmp_path: Path) -
     assert isinstance(verification.problem, CorruptLog)
     assert verification.problem.path == str(first)
     assert "DAMAGED" in str(verification)
-    assert any("bytes that are no record" in line for line in lines)
+    assert any("bytes that are not a valid record" in line for line in lines)
     assert verification.problem.offset <= 900
     assert any("6@1 COMMAND" in line for line in lines)
 
@@ -98,7 +98,7 @@ def test_damaged_snapshot_is_an_error_only_if_no_older_snapshot_can_replace_it(t
     without = verify(tmp_path)
 
     assert "snapshot 3@1, entries 4 to 10" in str(with_older)
-    assert f"stands in for {newest.name}" in str(with_older)
+    assert f"replaces the damaged {newest.name}" in str(with_older)
     assert isinstance(without.problem, CorruptSnapshot)
 
 

@@ -154,7 +154,7 @@ def test_data_that_looks_like_records_everywhere_does_not_hang_recovery() -> Non
     segment += b"?" + fake * (2 * size // len(fake))
 
     began = time.process_time()
-    with pytest.raises(StorageError, match="cannot be told apart"):
+    with pytest.raises(StorageError, match="cannot determine"):
         open_memory_storage(files)
 
     assert time.process_time() - began < OPEN_SECONDS_MAX

@@ -10,8 +10,8 @@ from mufakat_server.raft.storage import CorruptStorage, open_storage
 from mufakat_server.raft.storage.incarnation import (
     INCARNATION_NAME,
     LIFE_NAME,
-    keep_life,
-    kept_life,
+    load_life,
+    save_life,
     take_incarnation,
 )
 from mufakat_server.raft.storage.record import MalformedBody, decode_meta, encode_meta
@@ -54,19 +54,19 @@ def test_a_directory_keeps_its_incarnation_as_long_as_it_has_its_log(tmp_path: P
 def test_directory_stores_its_group_identity(tmp_path: Path) -> None:
     """The identity is available right after a start. It is ignored if the directory has no log."""
     open_and_take(tmp_path)
-    before = kept_life(tmp_path, fresh=False)
+    before = load_life(tmp_path, fresh=False)
 
-    keep_life(tmp_path, LIFE)
+    save_life(tmp_path, LIFE)
 
     assert before == ""
-    assert kept_life(tmp_path, fresh=False) == LIFE
-    assert kept_life(tmp_path, fresh=True) == ""
+    assert load_life(tmp_path, fresh=False) == LIFE
+    assert load_life(tmp_path, fresh=True) == ""
 
 
 @pytest.mark.parametrize("content", [b"", b"\n", b"0" * 32, b"0 1\n", b"0" * 80 + b"\n"])
 def test_damaged_incarnation_or_identity_file_is_an_error(tmp_path: Path, content: bytes) -> None:
     """With a new or empty value, the node would look like a wiped node or a node without a group identity."""
-    for name, read in ((INCARNATION_NAME, take_incarnation), (LIFE_NAME, kept_life)):
+    for name, read in ((INCARNATION_NAME, take_incarnation), (LIFE_NAME, load_life)):
         (tmp_path / name).write_bytes(content)
 
         with pytest.raises(CorruptStorage):

@@ -22,7 +22,7 @@ from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.scripts import SCRIPTS_BYTES_MAX
 from mufakat_server.services.cache.replicated.store import COUNTED_MAX
 from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
-from mufakat_server.services.replicated.cancellations import WITHDRAWN_PER_ENTRY_MAX
+from mufakat_server.services.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
 
 MINUTE_MS = 60_000
 #: Number of cache lines in a case. Each line has the maximum number of tags, and no two lines share a tag.
@@ -105,7 +105,7 @@ def invalidate() -> Ready:
 def give_back() -> Ready:
     group = Group(CacheMachine)
     leases = []
-    for number in range(WITHDRAWN_PER_ENTRY_MAX):
+    for number in range(CANCELLED_PER_ENTRY_MAX):
         key = f"absent-{number}"
         told = group.apply(Fill(key, "n1", MINUTE_MS, "boot", ""))["lease"]
         leases.append((key, told, told))

@@ -144,7 +144,7 @@ class Case:
         # Like a real node, let the garbage collector scan only new objects.
         freeze_garbage()
         if ready.commands:
-            assert len(ready.commands) == 1 or all(map(group.machine.inner.may_share, ready.commands)), self.what
+            assert len(ready.commands) == 1 or all(map(group.machine.inner.can_batch, ready.commands)), self.what
             entry = encode_entry(ready.commands, ready.key)
             observe(lambda: group.apply_bytes(entry, ready.after_ms))
         else:

@@ -14,7 +14,7 @@ from mufakat_server.services.lock.replicated.commands import (
     Renew,
 )
 from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.replicated.cancellations import WITHDRAWN_PER_ENTRY_MAX
+from mufakat_server.services.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
 
 #: Number of waiters for one lock, and number of shared holders of one lock.
 LINE = 9_999
@@ -162,13 +162,13 @@ def cancel_many() -> Ready:
     """Each multi-lock request is cancelled once for each of its keys."""
     group = waiting_for_several(LINE, exclusive=True)
     waits = [(f"key-{key}", f"owner-{number}", f"owner-{number}") for number in range(LINE) for key in range(SEVERAL)]
-    return Ready(group, (CancelWaits(tuple(waits[:WITHDRAWN_PER_ENTRY_MAX])),))
+    return Ready(group, (CancelWaits(tuple(waits[:CANCELLED_PER_ENTRY_MAX])),))
 
 
 def cancel_granted() -> Ready:
     """Each cancelled hold has a waiter and belongs to an owner with other holds."""
     group = Group(LockMachine)
-    names = [f"name-{number}" for number in range(WITHDRAWN_PER_ENTRY_MAX)]
+    names = [f"name-{number}" for number in range(CANCELLED_PER_ENTRY_MAX)]
     for name in names:
         group.apply(Acquire(name, "holder", True, HOUR_MS, HOUR_MS, name, "n1", "boot"))
         group.apply(Acquire(name, name, True, HOUR_MS, HOUR_MS, f"behind-{name}", "n1", "boot"))

@@ -32,7 +32,7 @@ from mufakat_server.services.queue.replicated.commands import (
 from mufakat_server.services.queue.replicated.limits import BATCH_MAX, DEDUP_HOLDERS_CHECKED_MAX
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
-from mufakat_server.services.replicated.cancellations import WITHDRAWN_PER_ENTRY_MAX
+from mufakat_server.services.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
 
 #: Messages per queue. This exceeds the work limit of one entry, so a larger queue would cost no more.
 MANY = 5_000
@@ -160,7 +160,7 @@ def take_many_of_one_group() -> Ready:
 def take_in_one_entry() -> Ready:
     """The entry has the maximum number of dequeues, each of the largest size that may share an entry."""
     group = filled(own_group)
-    most = max(count for count in range(1, BATCH_MAX + 1) if group.machine.inner.may_share(Dequeue("q", count)))
+    most = max(count for count in range(1, BATCH_MAX + 1) if group.machine.inner.can_batch(Dequeue("q", count)))
     return Ready(group, (Dequeue("q", most, 0, False, "consumer", "n1", True, 1),) * SHARING_MAX, key="key")
 
 
@@ -234,7 +234,7 @@ def ack_and_put_in_many() -> Ready:
 
 def give_many_back() -> Ready:
     group = failing()
-    return Ready(group, (GiveBack(tuple(deliver(group, WITHDRAWN_PER_ENTRY_MAX)), seen=True),))
+    return Ready(group, (GiveBack(tuple(deliver(group, CANCELLED_PER_ENTRY_MAX)), seen=True),))
 
 
 def cancel_many() -> Ready:

@@ -56,7 +56,7 @@ def choose(find_server: Callable[[], click.Group | None]) -> click.Group:
     if asked in COMMANDS:
         return DATA
     server = find_server()
-    return server if server is not None and asked in server.commands else All(server)
+    return server if server is not None and asked in server.commands else AllCommands(server)
 
 
 def _replace_closed_streams() -> None:
@@ -128,7 +128,7 @@ class DataCommands(click.Group):
             raise CommandFailed(f"{error.filename or 'The output'}: {error.strerror or error}.") from error
 
 
-class All(click.CommandCollection):
+class AllCommands(click.CommandCollection):
     """All installed commands. Used for help, for completion and for mistyped commands."""
 
     def __init__(self, server: click.Group | None) -> None:

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mufakat_cli.asking import GROUP, Cluster, with_cluster_and_json
+from mufakat_cli.connection import GROUP, Cluster, with_cluster_and_json
 from mufakat_cli.errors import CommandFailed
-from mufakat_cli.showing import visible
+from mufakat_cli.output import visible
 
 if TYPE_CHECKING:
     from mufakat_cli.findings import Finding

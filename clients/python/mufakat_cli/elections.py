@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 from rich.console import Group
 from rich.text import Text
 
-from mufakat_cli.showing import visible
+from mufakat_cli.output import visible
 from mufakat_cli.site import NodeResponses
 
 #: Width of a lane, in columns.
@@ -130,7 +130,7 @@ def describe(step: Step) -> str:
     return sentences.get(step.name, f"{by}: {step.name}")
 
 
-def drawn(election: Election, nodes: Sequence[str], steps_max: int) -> Group:
+def render_election(election: Election, nodes: Sequence[str], steps_max: int) -> Group:
     """Renders a lane for each node, and at most `steps_max` steps below the lanes."""
     last_s = max((step.at_s for step in election.steps if step.name == "elected"), default=election.began_s)
     end_s = max(election.ended_s or 0.0, last_s, election.began_s + 0.001)

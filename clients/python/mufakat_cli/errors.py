@@ -16,7 +16,7 @@ from typing import IO, Any
 
 import click
 
-from mufakat_cli.showing import visible
+from mufakat_cli.output import visible
 
 TOKEN_WANTED = "The cluster requires a valid token. Use --token or MUFAKAT_TOKEN."
 

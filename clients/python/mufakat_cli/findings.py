@@ -10,12 +10,12 @@ from itertools import chain
 from typing import Any
 from urllib.parse import urlsplit
 
-from mufakat_cli.showing import in_bytes, seconds
-from mufakat_cli.site import Away, Member, NodeResponses, leader_of, seats_of
+from mufakat_cli.output import in_bytes, seconds
+from mufakat_cli.site import Member, NodeResponses, NoResponse, leader_of, members_of
 from mufakat_cli.version import differing
 
 #: A disk is nearly full if its free space is below both this fraction and this number of bytes.
-DISK_FREE_SHARE = 0.1
+DISK_FREE_FRACTION = 0.1
 DISK_FREE_BYTES = 1 << 30
 #: A certificate that expires within this time is reported.
 CERTIFICATE_SECONDS = 14 * 86_400.0
@@ -71,7 +71,7 @@ def findings_of(
         addresses: the addresses at which the cluster was reached.
         groups: all Raft groups of the cluster.
     """
-    members = seats_of(status)
+    members = members_of(status)
     responses = {node: response for node, response in status.items() if isinstance(response, dict)}
     return [
         *chain(
@@ -127,7 +127,7 @@ def _nodes_down(
 ) -> Iterator[Finding]:
     learners = {member.node for member in members if member.membership == "learner"}
     for node, response in status.items():
-        if isinstance(response, Away):
+        if isinstance(response, NoResponse):
             advice = f"`mufakat start {node}` starts it, on the host where you ran `mufakat up`."
             if node in learners:
                 # The learner may have been added with a wrong address.
@@ -169,7 +169,7 @@ def _not_ready(members: Sequence[Member]) -> Iterator[Finding]:
 def _disks(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
     for node, response in responses.items():
         disk = response["disk"]
-        if disk and disk["free_bytes"] < min(DISK_FREE_SHARE * disk["total_bytes"], DISK_FREE_BYTES):
+        if disk and disk["free_bytes"] < min(DISK_FREE_FRACTION * disk["total_bytes"], DISK_FREE_BYTES):
             what = f"The disk of {node} is nearly full: {in_bytes(disk['free_bytes'])} are left."
             yield Finding(what, f"Free space for {response['data_dir']}. A node with a full disk refuses changes.")
 

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
 
 import click
 
-from mufakat_cli.asking import Cluster
+from mufakat_cli.connection import Cluster
 from mufakat_cli.errors import NoCluster
-from mufakat_cli.showing import console, draw, print_json, visible
+from mufakat_cli.output import console, draw, print_json, visible
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -21,7 +21,7 @@ WATCH_SECONDS = 2.0
 Sample = TypeVar("Sample")
 
 #: Decorator that adds `--watch` to a command.
-watches = click.option(
+watch_option = click.option(
     "--watch", is_flag=True, help=f"Refresh every {WATCH_SECONDS:.0f} s until you press Ctrl-C."
 )
 

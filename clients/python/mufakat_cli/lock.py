@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from mufakat_cli.asking import PAGE_MAX, Cluster, with_cluster, with_cluster_and_json
 from mufakat_cli.commands import ServiceCommands
+from mufakat_cli.connection import PAGE_MAX, Cluster, with_cluster, with_cluster_and_json
 from mufakat_cli.errors import CommandFailed, Conflict, NoCluster, NotFound
+from mufakat_cli.output import NONE, draw, note, print_table, seconds, visible
 from mufakat_cli.periods import Period, period_of
-from mufakat_cli.showing import NONE, draw, note, print_table, seconds, visible
 from mufakat_cli.values import Seconds, command_of
-from mufakat_cli.waiting import Waiting, deadlock
+from mufakat_cli.wait_graph import WaitGraph, deadlock
 
 if TYPE_CHECKING:
     from mufakat import Client, Lock
@@ -222,7 +222,7 @@ def graph_command(cluster: Cluster, key: str | None, owner: str | None, after: s
     response = cluster.read("lock.graph", key=key, client_id=owner, after=after, limit=limit)
 
     def show() -> None:
-        trees = Waiting(response["edges"]).trees()
+        trees = WaitGraph(response["edges"]).trees()
         if trees:
             draw(*trees)
         else:
@@ -316,7 +316,7 @@ def run_command(
     words = command_of(words)
     period = period_of(once, period_start)
     # Imported late, so that `--help` stays fast.
-    from mufakat_cli.running import NOT_ASKED, Locked
+    from mufakat_cli.running import NOT_ASKED, LockedCommand
 
     try:
         client = cluster.client
@@ -336,7 +336,7 @@ def run_command(
         lock_with(wait)
     except ValueError as error:
         raise click.UsageError(str(error)) from None
-    sys.exit(asyncio.run(Locked(words, lock_with, wait, period).run(client)))
+    sys.exit(asyncio.run(LockedCommand(words, lock_with, wait, period).run(client)))
 
 
 async def _take(

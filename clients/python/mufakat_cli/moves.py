@@ -2,9 +2,9 @@
 
 import click
 
-from mufakat_cli.asking import Cluster, with_cluster_and_json
+from mufakat_cli.connection import Cluster, with_cluster_and_json
 from mufakat_cli.errors import Conflict, NotFound
-from mufakat_cli.showing import NONE, print_table
+from mufakat_cli.output import NONE, print_table
 
 
 @click.command("move")

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
-from mufakat_cli.showing import visible
+from mufakat_cli.output import visible
 
 if TYPE_CHECKING:
     from mufakat import Client

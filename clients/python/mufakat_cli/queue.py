@@ -13,12 +13,12 @@ from typing import Any
 
 import click
 
-from mufakat_cli.asking import Cluster, with_cluster, with_cluster_and_json
 from mufakat_cli.commands import ServiceCommands
+from mufakat_cli.connection import Cluster, with_cluster, with_cluster_and_json
 from mufakat_cli.errors import CommandFailed, Conflict, NotFound, paused
 from mufakat_cli.moves import MOVES
+from mufakat_cli.output import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible
 from mufakat_cli.schedules import COMMANDS
-from mufakat_cli.showing import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible
 from mufakat_cli.values import HELP, Seconds, command_of, value_of
 
 STATES = ("ready", "in_flight", "delayed", "dead")

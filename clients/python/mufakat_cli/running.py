@@ -39,12 +39,12 @@ from mufakat import (
     Unavailable,
 )
 from mufakat.messages import END_SECONDS, RETRY
-from mufakat_cli.asking import to_command_error
+from mufakat_cli.connection import to_command_error
 from mufakat_cli.errors import BadUsage, CommandFailed, paused
 from mufakat_cli.guard import FORWARDED_SIGNALS
 from mufakat_cli.guarded import Guarded
+from mufakat_cli.output import as_text, note, seconds, visible
 from mufakat_cli.periods import Period
-from mufakat_cli.showing import as_text, note, seconds, visible
 
 #: Time between SIGTERM and SIGKILL.
 KILL_SECONDS = 5.0
@@ -86,7 +86,7 @@ def add_signal_handlers(numbers: Iterable[signal.Signals], on_signal: Callable[[
             asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
 
 
-class Locked:
+class LockedCommand:
     """Runs a command while a lock is held. An instance is used once.
 
     Args:

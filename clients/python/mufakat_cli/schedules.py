@@ -4,9 +4,9 @@ from typing import Any
 
 import click
 
-from mufakat_cli.asking import Cluster, with_cluster_and_json
+from mufakat_cli.connection import Cluster, with_cluster_and_json
 from mufakat_cli.errors import NotFound
-from mufakat_cli.showing import NONE, print_table, seconds
+from mufakat_cli.output import NONE, print_table, seconds
 from mufakat_cli.values import HELP, Seconds, value_of
 
 #: Maximum number of schedules in one request.

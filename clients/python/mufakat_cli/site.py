@@ -1,7 +1,7 @@
 """Queries every node of a site (all nodes of a cluster, in all Raft groups) and combines the responses.
 
 The first node that responds becomes the gateway. It lists all nodes and relays a stream to each of them, so one
-reachable port is enough. A node that does not respond is reported as `Away`.
+reachable port is enough. A node that does not respond is reported as `NoResponse`.
 
 The members of a group are taken from its most up-to-date node, so a member is listed even if it does not respond.
 """
@@ -14,11 +14,10 @@ from typing import Any
 
 from aiohttp import WSServerHandshakeError
 
-from mufakat._arguments import ssl_context_for
 from mufakat._link import NodeLost, Unreachable
 from mufakat._nodes import open_session
 from mufakat._websocket import NoWebSocket, WebSocketLink, open_websocket
-from mufakat_cli.asking import Here
+from mufakat_cli.connection import ConnectionInfo
 from mufakat_cli.errors import TOKEN_WANTED, CommandFailed, NoCluster
 
 #: A node that takes longer to respond is shown as `away`.
@@ -30,7 +29,7 @@ _HANDSHAKE = {401: TOKEN_WANTED, 403: "The node does not accept this host name (
 
 
 @dataclass(frozen=True, slots=True)
-class Away:
+class NoResponse:
     """A node that did not respond.
 
     Attributes:
@@ -41,13 +40,13 @@ class Away:
 
 
 #: The response of each node, by node id.
-NodeResponses = Mapping[str, dict[str, Any] | Away]
+NodeResponses = Mapping[str, dict[str, Any] | NoResponse]
 
 
 class Site:
     """Streams to all nodes of a site. Use it with `async with`."""
 
-    def __init__(self, connection_info: Here) -> None:
+    def __init__(self, connection_info: ConnectionInfo) -> None:
         self._addresses = [*connection_info.addresses]
         self._headers = {} if connection_info.token is None else {"Authorization": f"Bearer {connection_info.token}"}
         self._trust = trusting(connection_info.ca)
@@ -77,13 +76,13 @@ class Site:
             NoCluster: no node can be reached.
             CommandFailed: the token is invalid or does not allow an operation.
         """
-        answers: dict[str, list[dict[str, Any] | Away]] = {}
+        answers: dict[str, list[dict[str, Any] | NoResponse]] = {}
         for _ in range(GATEWAYS_MAX):
             gateway = await self._open_gateway()
             nodes = sorted(gateway.nodes)
             found = await asyncio.gather(*(self._ask(gateway, node, operations, body) for node in nodes))
             answers = dict(zip(nodes, found, strict=True))
-            if not isinstance(answers.get(gateway.node, [None])[0], Away):
+            if not isinstance(answers.get(gateway.node, [None])[0], NoResponse):
                 break
             # The gateway itself does not respond, so it cannot relay. Try another node.
             await asyncio.gather(gateway.close(), *(each.close() for each in self._streams.values()))
@@ -91,7 +90,7 @@ class Site:
 
     async def _ask(
         self, gateway: WebSocketLink, node: str, operations: Sequence[str], body: Mapping[str, Any]
-    ) -> list[dict[str, Any] | Away]:
+    ) -> list[dict[str, Any] | NoResponse]:
         """Returns the responses of one node, in the order of the operations."""
         stream = gateway if node == gateway.node else self._streams.get(node)
         try:
@@ -99,15 +98,17 @@ class Site:
                 stream = await open_websocket(self._session, gateway.address, self._headers, node)
                 self._streams[node] = stream
             if stream.node != node:
-                return [Away(f"is not at its address: {stream.node} answers there")] * len(operations)
+                return [NoResponse(f"is not at its address: {stream.node} answers there")] * len(operations)
             asked = (stream.ask(operation, body, None, RESPONSE_SECONDS) for operation in operations)
             answers = await asyncio.gather(*asked)
         except (NodeLost, Unreachable, NoWebSocket):
-            return [Away("does not answer")] * len(operations)
+            return [NoResponse("does not answer")] * len(operations)
         for response in answers:
             if response.status in (401, 403):
                 raise CommandFailed(str(response.body["detail"]), response.body)
-        return [each.body if each.status == 200 else Away(f"answers: {each.body['detail']}") for each in answers]
+        return [
+            each.body if each.status == 200 else NoResponse(f"answers: {each.body['detail']}") for each in answers
+        ]
 
     async def _open_gateway(self) -> WebSocketLink:
         """Returns the stream to the gateway, and connects to a new gateway if necessary."""
@@ -167,7 +168,7 @@ class Member:
     known: Mapping[str, Any] | None
 
 
-def seats_of(responses: NodeResponses) -> list[Member]:
+def members_of(responses: NodeResponses) -> list[Member]:
     """Returns an entry for each node in each of its groups, ordered by group and then by node."""
     views = _views(responses)
     answers = [response for response in responses.values() if isinstance(response, dict)]
@@ -178,7 +179,7 @@ def seats_of(responses: NodeResponses) -> list[Member]:
         view = views.get(group, {"voters": (), "learners": ()})
         for node, response in responses.items():
             membership = "voter" if node in view["voters"] else "learner" if node in view["learners"] else "none"
-            if isinstance(response, Away):
+            if isinstance(response, NoResponse):
                 if membership != "none":
                     members.append(Member(node, group, "away", membership, response.why, None))
             elif group in response["groups"] or group in response["refused"]:

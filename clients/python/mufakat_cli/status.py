@@ -10,17 +10,17 @@ from typing import Any
 
 import click
 
-from mufakat_cli.asking import Cluster, with_cluster_and_json
-from mufakat_cli.live import repeat, watches
-from mufakat_cli.showing import NONE, in_bytes, print_table, visible
-from mufakat_cli.site import Member, NodeResponses, Site, seats_of
+from mufakat_cli.connection import Cluster, with_cluster_and_json
+from mufakat_cli.live import repeat, watch_option
+from mufakat_cli.output import NONE, in_bytes, print_table, visible
+from mufakat_cli.site import Member, NodeResponses, Site, members_of
 from mufakat_cli.version import differing
 
 HEADINGS = ("NODE", "GROUP", "STATE", "ROLE", "MEMBER", "TERM", "LEADER", "LAG", "LOG")
 
 
 @click.command("status")
-@watches
+@watch_option
 @click.pass_obj
 @with_cluster_and_json
 def command(cluster: Cluster, find_server: Callable[[], click.Group | None], *, watch: bool) -> None:
@@ -45,7 +45,7 @@ async def _fetch_status(cluster: Cluster) -> NodeResponses:
 
 
 def _print(responses: NodeResponses) -> None:
-    members = seats_of(responses)
+    members = members_of(responses)
     print_table(HEADINGS, [_row(member) for member in members])
     reasons = (f"{_label(member)}: {member.why}" for member in members if member.why)
     for reason in dict.fromkeys(reasons):
@@ -70,7 +70,7 @@ def _row(member: Member) -> tuple[object, ...]:
 
 def document(responses: NodeResponses) -> dict[str, Any]:
     """Returns the same JSON document as the server's `status`. Fields that the API does not provide are null."""
-    members = seats_of(responses)
+    members = members_of(responses)
     answers = [response for response in responses.values() if isinstance(response, dict)]
     return {
         "mode": None,

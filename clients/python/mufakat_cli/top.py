@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from mufakat_cli.asking import PAGE_MAX, Cluster, with_cluster_and_json
+from mufakat_cli.connection import PAGE_MAX, Cluster, with_cluster_and_json
 from mufakat_cli.live import show
-from mufakat_cli.showing import NONE, table
+from mufakat_cli.output import NONE, table
 
 if TYPE_CHECKING:
     from rich.console import RenderableType

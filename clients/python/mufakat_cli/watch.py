@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
-from mufakat_cli.asking import Cluster, with_cluster_and_json
+from mufakat_cli.connection import Cluster, with_cluster_and_json
 from mufakat_cli.live import show
-from mufakat_cli.showing import NONE, in_bytes, seconds, table, visible
+from mufakat_cli.output import NONE, in_bytes, seconds, table, visible
 
 if TYPE_CHECKING:
     from rich.console import RenderableType
@@ -72,10 +72,10 @@ class WatchView:
         from rich.console import Group
         from rich.text import Text
 
-        from mufakat_cli.elections import drawn
-        from mufakat_cli.site import seats_of
+        from mufakat_cli.elections import render_election
+        from mufakat_cli.site import members_of
 
-        members = seats_of(sample.status)
+        members = members_of(sample.status)
         rows = []
         for member in members:
             known = member.known or {}
@@ -91,7 +91,7 @@ class WatchView:
             # The steps and the list each get half of the remaining lines.
             left = max(0, height - len(rows) - len(nodes) - OTHER_LINES)
             listed = sample.elections[: min(LISTED_MAX, left // 2)]
-            parts += ["", Text(_title(last), "bold"), drawn(last, nodes, left - len(listed))]
+            parts += ["", Text(_title(last), "bold"), render_election(last, nodes, left - len(listed))]
             parts += ["", _list(listed)] if listed else []
         return Group(*parts)
 

@@ -18,7 +18,7 @@ from typing import Literal
 
 from msgspec import Struct
 
-from mufakat_server.common.loop_budget import Turns
+from mufakat_server.common.loop_budget import LoopBudget
 from mufakat_server.common.metric_families import Counter
 from mufakat_server.raft.core.types import SnapshotMeta
 from mufakat_server.raft.driver import RESTORED_TOPIC
@@ -128,7 +128,7 @@ class Watcher:
             items.append(self._waiting.popleft())
         return items
 
-    async def wait_news(self, timeout_s: float) -> bool:
+    async def wait_for_changes(self, timeout_s: float) -> bool:
         """Waits until an item is available or the watch has ended. Returns False on timeout."""
         if self.ended or self._gap is not None or self._waiting:
             return True
@@ -161,7 +161,7 @@ class Changes:
         self._prefix_lengths: frozenset[int] = frozenset()
         self._count = 0
         #: Limits the work that all watches together do in one iteration of the event loop.
-        self.turns = Turns(EVENTS_PER_SLICE_MAX)
+        self.turns = LoopBudget(EVENTS_PER_SLICE_MAX)
         #: Watched changes that wait for `_deliver`, oldest first.
         self._undelivered: deque[Change] = deque()
         self._is_scheduled = False

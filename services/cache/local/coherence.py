@@ -8,7 +8,7 @@ A local hit needs no message and is linearizable. It requires three conditions:
 3. This node's read lease is valid by its own clock. The lease is checked after the value is read.
 
 Only this module makes that decision; operations must not inspect the directory for it. They call `may_serve` and
-respond with exactly the returned line, with no `await` in between. `services.cache.local.held` limits the number of
+respond with exactly the returned line, with no `await` in between. `services.cache.local.lines` limits the number of
 granted lines.
 """
 
@@ -18,12 +18,12 @@ from collections.abc import Sequence
 from mufakat_server.common.config import Settings
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.cache.local.held import (
+from mufakat_server.services.cache.local.lines import (
     CACHED_RESPONSE_BYTES_MAX,
     CACHED_RESPONSES,
-    HeldLine,
-    HeldLines,
-    make_held_lines,
+    LocalLine,
+    LocalLines,
+    make_local_lines,
 )
 from mufakat_server.services.cache.replicated.directory import STATES, I
 from mufakat_server.services.cache.replicated.line import Line, Transition
@@ -41,10 +41,10 @@ class Coherence:
     """Tracks the lines that one node may serve locally. Without `held`, it creates a table with the default limits.
     """
 
-    def __init__(self, node: RaftNode, metrics: Metrics, *, held: HeldLines | None = None) -> None:
+    def __init__(self, node: RaftNode, metrics: Metrics, *, held: LocalLines | None = None) -> None:
         self.node_id = node.id
         self._node = node
-        self._held = make_held_lines(Settings()) if held is None else held
+        self._held = make_local_lines(Settings()) if held is None else held
         #: Removed key -> local time at which this node applied the removal, oldest first. The entry's timestamp
         #: would be unsafe, because an entry may commit long after the leader stamped it.
         self._removed: OrderedDict[str, int] = OrderedDict()
@@ -71,7 +71,7 @@ class Coherence:
         granted = self.hit(key)
         return None if granted is None else granted.line
 
-    def hit(self, key: str) -> HeldLine | None:
+    def hit(self, key: str) -> LocalLine | None:
         """Works like `may_serve`, but returns the line together with its cached responses."""
         granted = self._held.find(key)
         if granted is None:
@@ -98,7 +98,7 @@ class Coherence:
         if line is None or line.version != version:
             return
         size = line.counted_bytes + CACHED_RESPONSES * min(len(line.value), CACHED_RESPONSE_BYTES_MAX)
-        self._held.put(key, HeldLine(version, size))
+        self._held.put(key, LocalLine(version, size))
 
     def is_surely_absent(self, key: str) -> bool:
         """Returns whether a miss on `key` may be reported without a log entry. Call this after a ReadIndex round.
@@ -156,4 +156,4 @@ class Coherence:
         self._all_removed_ms = self._node.now_ms()
 
     def _lines_by_state(self) -> list[tuple[tuple[str], int]]:
-        return [((state,), count) for state, count in self.machine.census(self.node_id).items()]
+        return [((state,), count) for state, count in self.machine.count_by_state(self.node_id).items()]

@@ -104,7 +104,7 @@ class HeldLease(Struct, eq=False):
     callers: int = 0
 
 
-class FillLines:
+class FillCoordinator:
     """The wait lists and fill leases of one node.
 
     Args:
@@ -116,17 +116,17 @@ class FillLines:
         self._node = node
         self._asker = asker
         self._background = background
-        self._lines: dict[str, WaitList] = {}
+        self._wait_lists: dict[str, WaitList] = {}
         #: Leases that callers at this node hold, by key.
-        self._given: dict[str, HeldLease] = {}
+        self._held_leases: dict[str, HeldLease] = {}
         #: Leases to return, because they were granted to this node and no caller has them. Log version 0 has no
         #: `ReturnLeases`; there, a `Delete` of the missing key with the token ends the lease.
-        self._owed: Cancellations[Grant] = Cancellations(
+        self._to_return: Cancellations[Grant] = Cancellations(
             node, ReturnLeases, lambda grant: Delete(grant[0], lease=grant[1]), background
         )
         #: Tasks that have a `Fill` in progress.
         self._fill_tasks: set[asyncio.Task[Any]] = set()
-        node.before_leaving.append(self._finish_fills)
+        node.shutdown_hooks.append(self._finish_fills)
         #: Number of waiting callers, and number of leases that were passed to callers since the start.
         self.waiting = 0
         self.granted = 0
@@ -138,7 +138,7 @@ class FillLines:
     @property
     def owed(self) -> int:
         """The number of leases that still have to be returned."""
-        return len(self._owed)
+        return len(self._to_return)
 
     async def read(self, key: str, *, lease_ms: int, wait_s: float, claim: str = "") -> dict[str, Any]:
         """Reads `key`, and takes its fill lease or waits if the key is missing.
@@ -158,7 +158,7 @@ class FillLines:
             # In older log versions, a lease belongs to the node and not to a request.
             claim = ""
         caller = Caller(lease_ms, claim, asyncio.get_running_loop().time() + wait_s)
-        wait_list = self._lines.setdefault(key, WaitList())
+        wait_list = self._wait_lists.setdefault(key, WaitList())
         wait_list.callers[caller] = None
         self.waiting += 1
         self._request_fill(key, wait_list)
@@ -178,17 +178,17 @@ class FillLines:
         self._maybe_forget(key, wait_list)
 
     def _maybe_forget(self, key: str, wait_list: WaitList) -> None:
-        if not wait_list.callers and not wait_list.asking and self._lines.get(key) is wait_list:
-            del self._lines[key]
+        if not wait_list.callers and not wait_list.asking and self._wait_lists.get(key) is wait_list:
+            del self._wait_lists[key]
 
     def undo(self, key: str, token: int) -> None:
         """Records that a caller did not receive its lease. Gives the lease back if no other caller has it."""
-        given = self._given.get(key)
+        given = self._held_leases.get(key)
         if given is None or given.token != token:
             return
         given.callers -= 1
         if not given.callers:
-            del self._given[key]
+            del self._held_leases[key]
             self._return_if_unused(key)
 
     def _on_cancelled(self, key: str, caller: Caller) -> None:
@@ -201,14 +201,14 @@ class FillLines:
 
     def _return_if_unused(self, key: str) -> None:
         """Queues the lease of `key` for return if this node has it and no caller holds it or is about to get it."""
-        wait_list = self._lines.get(key)
+        wait_list = self._wait_lists.get(key)
         lease = self._node.machine.inner.fill_lease(key)
-        grant_index = None if lease is None else lease.told_to(self._asker)
+        grant_index = None if lease is None else lease.grant_index_of(self._asker)
         if lease is None or grant_index is None or (wait_list is not None and wait_list.asking):
             return
-        given = self._given.get(key)
+        given = self._held_leases.get(key)
         if given is None or given.token != lease.token:
-            self._owed.add(key, (key, lease.token, grant_index))
+            self._to_return.add(key, (key, lease.token, grant_index))
 
     # Proposing fills
 
@@ -300,7 +300,7 @@ class FillLines:
         self, key: str, token: int, claim: str, answer: dict[str, Any], callers: tuple[Caller, ...]
     ) -> None:
         """Passes the lease to all callers with `claim`. If `claim` is empty, only the first such caller gets it."""
-        given = self._given.get(key)
+        given = self._held_leases.get(key)
         if given is None or given.token != token:
             given = HeldLease(token)
         elif not claim:
@@ -312,8 +312,8 @@ class FillLines:
                 if not claim:
                     break
         if is_new and given.callers:
-            self._given[key] = given
-            self._owed.forget(key)
+            self._held_leases[key] = given
+            self._to_return.forget(key)
             self.granted += 1
 
     def _spawn(self, coroutine: Coroutine[Any, Any, None]) -> None:
@@ -326,42 +326,42 @@ class FillLines:
     def _on_lease_granted(self, lease: FillLease) -> None:
         if lease.asker == self._asker:
             # The caller may have given up after an unknown outcome. The lease must then be returned.
-            self._owed.forget(lease.key)
+            self._to_return.forget(lease.key)
             self._return_if_unused(lease.key)
-        elif lease.told_to(self._asker) is None:
+        elif lease.grant_index_of(self._asker) is None:
             # The lease may have moved away from this node, because its client retried at another node.
-            self._owed.forget(lease.key)
-            self._given.pop(lease.key, None)
+            self._to_return.forget(lease.key)
+            self._held_leases.pop(lease.key, None)
 
     def _on_lease_ended(self, key: str) -> None:
-        self._given.pop(key, None)
-        self._owed.forget(key)
-        wait_list = self._lines.get(key)
+        self._held_leases.pop(key, None)
+        self._to_return.forget(key)
+        wait_list = self._wait_lists.get(key)
         if wait_list is not None:
             self._request_fill(key, wait_list)
 
     def _on_restored(self) -> None:
         """Checks all leases and wait lists again after a snapshot was installed, because leases may have ended."""
         leases = {lease.key: lease for lease in self._node.machine.inner.fill_leases_of(self._asker)}
-        self._given = {
-            key: held for key, held in self._given.items() if key in leases and leases[key].token == held.token
+        self._held_leases = {
+            key: held for key, held in self._held_leases.items() if key in leases and leases[key].token == held.token
         }
-        self._owed.clear()
-        for key, wait_list in self._lines.items():
+        self._to_return.clear()
+        for key, wait_list in self._wait_lists.items():
             self._request_fill(key, wait_list)
         for key in leases:
             self._return_if_unused(key)
 
     def _on_closed(self, why: RaftError) -> None:
         """Fails all waiting callers when the node stops serving."""
-        for wait_list in self._lines.values():
+        for wait_list in self._wait_lists.values():
             _settle(tuple(wait_list.callers), why)
 
     async def _finish_fills(self) -> None:
         """Waits for the fills in progress and returns their unused leases, before this node leaves."""
         if self._fill_tasks:
             await asyncio.wait(tuple(self._fill_tasks))
-        await self._owed.flush()
+        await self._to_return.flush()
 
 
 def _settle(callers: tuple[Caller, ...], answer: dict[str, Any] | Exception) -> None:

@@ -31,8 +31,8 @@ from mufakat_server.common.metric_families import Histogram
 from mufakat_server.common.wire import WireError, pack, unpack
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.withheld import IsDone
-from mufakat_server.services.cache.replicated.line import Answered, Invalidated, Transition
-from mufakat_server.services.cache.replicated.machine import ANSWER_TOPIC, BARRIER_KEY, BARRIER_TOPIC, tag_key
+from mufakat_server.services.cache.replicated.line import Invalidated, ResultKeys, Transition
+from mufakat_server.services.cache.replicated.machine import BARRIER_KEY, BARRIER_TOPIC, RESULT_TOPIC, tag_key
 from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC, TRANSITION_TOPIC
 
 #: Transition causes that invalidate the copies at the holders of a line.
@@ -54,11 +54,11 @@ class Invalidations:
         #: Functions that cancel the event subscriptions. Empty unless this node is the leader.
         self._unsubscribe: list[Callable[[], None]] = []
         #: node -> `(index that the node must apply, key)`, oldest first.
-        self._owed: dict[str, deque[tuple[int, str]]] = {}
-        #: key -> node -> the same indexes as in `_owed`, oldest first.
+        self._unapplied: dict[str, deque[tuple[int, str]]] = {}
+        #: key -> node -> the same indexes as in `_unapplied`, oldest first.
         self._pending: dict[str, dict[str, deque[int]]] = {}
         #: Index of a withheld response -> (its remaining blockers, start of the wait), oldest first.
-        self._held: dict[int, tuple[Iterator[Blocker], int]] = {}
+        self._withheld: dict[int, tuple[Iterator[Blocker], int]] = {}
         #: Blocker -> heap of the indexes of the withheld responses that are filed under it.
         self._withheld_by: dict[Blocker, list[int]] = {}
 
@@ -68,13 +68,13 @@ class Invalidations:
             self._node.subscribe(TRANSITION_TOPIC, self.on_transitions),
             self._node.subscribe(INVALIDATED_TOPIC, self.on_invalidated),
             self._node.subscribe(BARRIER_TOPIC, self.on_barrier),
-            self._node.subscribe(ANSWER_TOPIC, self.on_answer),
+            self._node.subscribe(RESULT_TOPIC, self.on_answer),
         ]
 
     def end(self) -> None:
         for unsubscribe in self._unsubscribe:
             unsubscribe()
-        for table in (self._unsubscribe, self._owed, self._pending, self._held, self._withheld_by):
+        for table in (self._unsubscribe, self._unapplied, self._pending, self._withheld, self._withheld_by):
             table.clear()
 
     def pending(self, key: str) -> tuple[str, ...]:
@@ -96,7 +96,7 @@ class Invalidations:
             if transition.cause in INVALIDATING:
                 for node, _ in transition.before.holders:
                     if node != own:
-                        self._owe(transition.index, transition.key, node)
+                        self._add_pending(transition.index, transition.key, node)
 
     def on_invalidated(self, invalidated: Invalidated) -> None:
         # A node that has not applied an earlier invalidation may still serve a tagged line that was replaced or
@@ -109,32 +109,32 @@ class Invalidations:
 
     def _add_all_pending(self, index: int, key: str, holders: Iterable[str]) -> None:
         """Makes `holders` pending, and also every node that has not applied an earlier invalidation."""
-        for node in sorted({*holders, *self._owed}):
+        for node in sorted({*holders, *self._unapplied}):
             if node != self._node.id:
-                self._owe(index, key, node)
+                self._add_pending(index, key, node)
 
-    def _owe(self, index: int, key: str, node: str) -> None:
+    def _add_pending(self, index: int, key: str, node: str) -> None:
         """Records that `node` may serve an old value of `key` until it has applied the entry at `index`."""
         self._pending.setdefault(key, {}).setdefault(node, deque()).append(index)
-        self._owed.setdefault(node, deque()).append((index, key))
+        self._unapplied.setdefault(node, deque()).append((index, key))
 
-    def on_answer(self, answer: Answered) -> None:
+    def on_answer(self, answer: ResultKeys) -> None:
         if not self._pending.keys().isdisjoint(answer.keys) and self._waits(answer):
             self._hold(answer)
 
     def waiting(self, is_done: IsDone) -> tuple[tuple[int, ...], frozenset[str]]:
-        if not self._owed:
+        if not self._unapplied:
             return (), frozenset()
         left = SETTLED_PER_TURN_MAX
-        for node in tuple(self._owed):
-            owed = self._owed[node]
+        for node in tuple(self._unapplied):
+            owed = self._unapplied[node]
             while left and owed and is_done(node, owed[0][0]):
                 index, key = owed.popleft()
                 self._settle(node, index, key)
                 left -= 1
             if not owed:
-                del self._owed[node]
-        return tuple(self._held), frozenset(self._owed)
+                del self._unapplied[node]
+        return tuple(self._withheld), frozenset(self._unapplied)
 
     def _settle(self, node: str, index: int, key: str) -> None:
         """Records that `node` can no longer serve the value of `key` that the entry at `index` replaced."""
@@ -153,24 +153,24 @@ class Invalidations:
         if not filed:
             del self._withheld_by[key, node]
 
-    def _hold(self, answer: Answered) -> None:
-        self._held[answer.index] = (self._blockers(answer), self._now_ms())
+    def _hold(self, answer: ResultKeys) -> None:
+        self._withheld[answer.index] = (self._blockers(answer), self._now_ms())
         self._file_or_release(answer.index)
 
     def _file_or_release(self, index: int) -> None:
         """Files a withheld response under its next blocker, or releases it if no blocker remains."""
-        blockers, since_ms = self._held[index]
+        blockers, since_ms = self._withheld[index]
         blocker = next(blockers, None)
         if blocker is not None:
             heappush(self._withheld_by.setdefault(blocker, []), index)
             return
-        del self._held[index]
+        del self._withheld[index]
         self._wait_seconds.observe((self._now_ms() - since_ms) / 1000)
 
-    def _waits(self, answer: Answered) -> bool:
+    def _waits(self, answer: ResultKeys) -> bool:
         return next(self._blockers(answer), None) is not None
 
-    def _blockers(self, answer: Answered) -> Iterator[Blocker]:
+    def _blockers(self, answer: ResultKeys) -> Iterator[Blocker]:
         """Yields each `(key, node)` that is pending for this entry or an earlier one. The check is lazy.
 
         Invalidations by later entries are ignored. Otherwise repeated writes of one key by several nodes could

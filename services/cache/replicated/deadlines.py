@@ -10,7 +10,7 @@ buckets.
 
 import heapq
 
-from mufakat_server.services.cache.replicated.long_order import Texts, add_text, discard_text, pop_last_text
+from mufakat_server.services.cache.replicated.chunked_dict import KeySet, add_key, discard_key, pop_last_key
 
 #: The narrowest bucket spans 2**4 ms.
 _WIDTH_BITS_MIN = 4
@@ -29,7 +29,7 @@ class Deadlines:
 
     def __init__(self) -> None:
         #: Due time of a bucket -> its keys in insertion order.
-        self._buckets: dict[int, Texts] = {}
+        self._buckets: dict[int, KeySet] = {}
         #: Heap of the distinct due times in `_buckets`. An empty bucket may stay until it is due, so `times[0]` is
         #: a lower bound of the next due time.
         self.times: list[int] = []
@@ -40,13 +40,13 @@ class Deadlines:
         if bucket is None:
             bucket = {}
             heapq.heappush(self.times, sweep_at)
-        self._buckets[sweep_at] = add_text(bucket, index, key)
+        self._buckets[sweep_at] = add_key(bucket, index, key)
 
     def remove(self, key: str, sweep_at: int, index: int) -> None:
         """Removes the `key` that was added at log index `index`. Does nothing if `pop_due` has already removed it."""
         bucket = self._buckets.get(sweep_at)
         if bucket is not None:
-            discard_text(bucket, index, key)
+            discard_key(bucket, index, key)
 
     def next_due_ms(self) -> int | None:
         """Returns the due time of the earliest non-empty bucket, or None."""
@@ -64,4 +64,4 @@ class Deadlines:
         if due is None or due > now_ms:
             return None
         # Take the newest key. Taking the oldest key of a dict has to skip all slots that were emptied before.
-        return pop_last_text(self._buckets[due])
+        return pop_last_key(self._buckets[due])

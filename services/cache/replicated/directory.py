@@ -157,7 +157,7 @@ class Directories:
             found = self._known[key] = Directory(self, key)
         return found
 
-    def census(self, node: str) -> dict[State, int]:
+    def count_by_state(self, node: str) -> dict[State, int]:
         """Counts the lines by their state at `node`. I counts the lines that `node` does not hold."""
         counted = dict.fromkeys(STATES, 0)
         for directory in self._known.values():

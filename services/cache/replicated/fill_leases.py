@@ -20,7 +20,7 @@ import msgspec
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 
 #: Maximum number of additional node boots that can have the same lease. Further nodes get a `filling` result.
-TOLD_BESIDE_MAX = 16
+EXTRA_GRANTS_MAX = 16
 
 #: Maximum number of remembered tag invalidations. After an overflow, older leases cannot write values with tags.
 INVALIDATED_MAX = 10_000
@@ -54,7 +54,7 @@ class FillLease(msgspec.Struct, frozen=True, gc=False):
         """
         return claim == self.claim and (claim != "" or asker == self.asker)
 
-    def told_to(self, asker: str) -> int | None:
+    def grant_index_of(self, asker: str) -> int | None:
         """Returns the log index of the last grant to `asker`, if `asker` has the lease."""
         return self.told if asker == self.asker else dict(self.beside).get(asker)
 
@@ -94,7 +94,7 @@ class FillLeases:
         others = tuple(each for each in lease.beside if each[0] != asker)
         if beside and asker != lease.asker:
             others = (*others, (lease.asker, lease.told))
-            if len(others) > TOLD_BESIDE_MAX:
+            if len(others) > EXTRA_GRANTS_MAX:
                 return None
         lease = self.by_key[lease.key] = msgspec.structs.replace(lease, told=index, asker=asker, beside=others)
         return lease

@@ -1,7 +1,7 @@
 """Defines the replicated limits of the cache (see `services.replicated.limits`).
 
 Eviction is part of applying the log, so all replicas must use the same limits. The number of lines that a node
-serves from its own memory is a separate, local setting (`services.cache.local.held`).
+serves from its own memory is a separate, local setting (`services.cache.local.lines`).
 """
 
 from mufakat_server.services.replicated.limits import Limit

@@ -74,7 +74,7 @@ class Transition(msgspec.Struct, frozen=True, gc=False):
     time_ms: int
 
 
-class Answered(msgspec.Struct, frozen=True, gc=False):
+class ResultKeys(msgspec.Struct, frozen=True, gc=False):
     """Event: an entry produced a result about `keys`. The leader withholds it while a node may serve older values.
 
     `writer` is the node that wrote the keys. That node responds only after it has applied the entry. `writer` is

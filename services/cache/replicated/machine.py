@@ -1,7 +1,7 @@
 """Implements the cache's state machine, which applies commands deterministically.
 
 A command reads lines through `_live`, so it never sees an expired or invalidated line. It changes lines only
-through the methods of `services.cache.replicated.store`. Each command ends by adding one `Answered` event to
+through the methods of `services.cache.replicated.store`. Each command ends by adding one `ResultKeys` event to
 `context.events`. The leader uses this event to withhold the response while a node may still serve an older value of
 the command's keys.
 """
@@ -31,7 +31,7 @@ from mufakat_server.services.cache.replicated.commands import (
 )
 from mufakat_server.services.cache.replicated.directory import I, M
 from mufakat_server.services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
-from mufakat_server.services.cache.replicated.line import Answered, Line
+from mufakat_server.services.cache.replicated.line import Line, ResultKeys
 from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
 from mufakat_server.services.cache.replicated.store import LEASE_GRANTED_TOPIC, SWEPT_PER_ENTRY_MAX, LineStore
 
@@ -39,8 +39,8 @@ from mufakat_server.services.cache.replicated.store import LEASE_GRANTED_TOPIC, 
 INTEGER_MIN = -(2**63)
 INTEGER_MAX = 2**63 - 1
 
-#: Event topic: one `Answered` for each command.
-ANSWER_TOPIC = "cache.answer"
+#: Event topic: one `ResultKeys` for each command.
+RESULT_TOPIC = "cache.answer"
 #: Event topic: `(index, nodes that hold any line)` for each `Barrier`.
 BARRIER_TOPIC = "cache.barrier"
 #: The special key on which a `Barrier` waits. Real keys cannot contain control characters.
@@ -95,20 +95,20 @@ class CacheMachine(LineStore):
         self._sweep(context, len(keys))
         answer = handler(context, command)
         writer = command.node if answer.get("state") == M and isinstance(command, WRITES) else ""
-        context.events.append((ANSWER_TOPIC, Answered(context.index, keys, writer)))
+        context.events.append((RESULT_TOPIC, ResultKeys(context.index, keys, writer)))
         return answer
 
-    def may_share(self, command: Any) -> bool:
+    def can_batch(self, command: Any) -> bool:
         """Commands never share a log entry, because the version of a value is the index of its entry."""
         return False
 
-    def kept(self, answer: dict[str, Any]) -> dict[str, Any]:
+    def to_store(self, answer: dict[str, Any]) -> dict[str, Any]:
         """Returns the part of a result to store for an idempotency key. The cache stores all of it."""
         return answer
 
     def repeat(self, context: ApplyContext, command: Any, kept: dict[str, Any]) -> dict[str, Any]:
         """Returns the stored result of a retried command. The response waits on the same keys as the first one."""
-        context.events.append((ANSWER_TOPIC, Answered(context.index, keys_of(command), "")))
+        context.events.append((RESULT_TOPIC, ResultKeys(context.index, keys_of(command), "")))
         return kept
 
     def advance(self, context: ApplyContext, command: Any = None) -> None:

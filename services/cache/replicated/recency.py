@@ -3,11 +3,11 @@
 from bisect import bisect_right
 
 from mufakat_server.common.large_dict import PART_MASK, TextDict
+from mufakat_server.services.cache.replicated.chunked_dict import CHUNK_MAX, ChunkedDict
 from mufakat_server.services.cache.replicated.line import Line
-from mufakat_server.services.cache.replicated.long_order import PIECE_MAX, LongOrder
 
 
-class RecentLines(LongOrder[Line]):
+class RecentLines(ChunkedDict[Line]):
     """The evictable lines of one store, least recently used first. A write or a fill counts as a use."""
 
     __slots__ = ("parts",)
@@ -27,13 +27,13 @@ class RecentLines(LongOrder[Line]):
         if before is None:
             self.length += 1
         else:
-            del self._pieces[bisect_right(self._starts, before.touched) - 1][key]
-        piece = self._pieces[-1]
+            del self._chunks[bisect_right(self._starts, before.touched) - 1][key]
+        chunk = self._chunks[-1]
         if index > self._last:
             self._last = index
-            if len(piece) >= PIECE_MAX:
-                piece = self._begin(index)
-        piece[key] = line
+            if len(chunk) >= CHUNK_MAX:
+                chunk = self._begin(index)
+        chunk[key] = line
 
     def remove(self, line: Line) -> None:
         key = line.key

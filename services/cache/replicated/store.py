@@ -22,9 +22,10 @@ from operator import attrgetter
 from typing import Any
 
 from mufakat_server.common.large_dict import PART_MASK
-from mufakat_server.common.merge_sort import in_order
+from mufakat_server.common.merge_sort import sorted_in_runs
 from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replicated.chunked_dict import KeySet
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 from mufakat_server.services.cache.replicated.directory import Directories, State
 from mufakat_server.services.cache.replicated.fill_leases import FillLease, FillLeases
@@ -38,7 +39,6 @@ from mufakat_server.services.cache.replicated.line import (
     decode_lines,
     encode_lines,
 )
-from mufakat_server.services.cache.replicated.long_order import Texts
 from mufakat_server.services.cache.replicated.pinned import PinnedLines
 from mufakat_server.services.cache.replicated.recency import RecentLines
 from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, Removals
@@ -304,7 +304,7 @@ class LineStore:
         self._sweep_dead(context, SWEPT_PER_ENTRY_MAX)
         return lines
 
-    def _count(self, context: ApplyContext, keys: Texts, *, exact: bool) -> int:
+    def _count(self, context: ApplyContext, keys: KeySet, *, exact: bool) -> int:
         """Counts the lines of `keys`. With `exact`, omits dead lines, unless there are too many keys to inspect."""
         counted_max = COUNTED_MAX if context.version >= BOUNDED_SINCE else COUNTED_PER_ENTRY_MAX
         if not exact or len(keys) > counted_max:
@@ -312,7 +312,7 @@ class LineStore:
         context.spend(len(keys) // COUNTED_PER_WORK)
         return sum(self.line(key) is not None for key in keys)
 
-    def _holders(self, keys: Texts) -> tuple[str, ...]:
+    def _holders(self, keys: KeySet) -> tuple[str, ...]:
         """Returns the holders of these keys. If there are too many keys to inspect, returns the holders of any
         line."""
         if len(keys) > COUNTED_MAX:
@@ -397,10 +397,10 @@ class LineStore:
 
     def fill_leases_of(self, asker: str) -> list[FillLease]:
         """Returns the leases that the node boot `asker` got and has not returned. Scans all leases."""
-        return [lease for lease in self._fill_leases.by_key.values() if lease.told_to(asker) is not None]
+        return [lease for lease in self._fill_leases.by_key.values() if lease.grant_index_of(asker) is not None]
 
-    def census(self, node: str) -> dict[State, int]:
-        return self._directories.census(node)
+    def count_by_state(self, node: str) -> dict[State, int]:
+        return self._directories.count_by_state(node)
 
     def statistics(self) -> Statistics:
         tags, leases = len(self._tags), len(self._fill_leases)
@@ -466,12 +466,12 @@ class LineStore:
 
         An entry handles its keys in sorted order, so sorting by `(index, key)` reproduces the original order.
         """
-        for line in in_order(lines, key=lambda line: (line.touched, line.key)):
+        for line in sorted_in_runs(lines, key=lambda line: (line.touched, line.key)):
             self._lines.put(line, None)
         lines += self._pinned.by_key.values()
         tagged = []
         due = [line for line in lines if line.sweep_at is not None or line.tags]
-        for line in in_order(due, key=lambda line: (line.version, line.key)):
+        for line in sorted_in_runs(due, key=lambda line: (line.version, line.key)):
             if line.sweep_at is not None:
                 self._deadlines.add(line.key, line.sweep_at, line.version)
             if line.tags:

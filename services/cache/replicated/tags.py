@@ -15,8 +15,8 @@ from operator import attrgetter
 from msgspec import Struct
 
 from mufakat_server.common.large_dict import PART_MASK, TextDict
+from mufakat_server.services.cache.replicated.chunked_dict import KeySet, add_key, discard_key, pop_last_key
 from mufakat_server.services.cache.replicated.line import Line
-from mufakat_server.services.cache.replicated.long_order import Texts, add_text, discard_text, pop_last_text
 
 TAGS_PER_LINE_MAX = 16
 
@@ -29,7 +29,7 @@ class Generation(Struct, eq=False):
     #: Log index of the invalidation that ended the generation, or 0 while it is live.
     index: int
     #: In order of their last write.
-    keys: Texts
+    keys: KeySet
 
 
 class Tags:
@@ -70,7 +70,7 @@ class Tags:
         if isinstance(found, str):
             part[tag] = Generation(tag, 0, {found: None, key: None})
             return tag
-        found.keys = add_text(found.keys, index, key)
+        found.keys = add_key(found.keys, index, key)
         return found.tag
 
     def remove(self, line: Line) -> None:
@@ -90,7 +90,7 @@ class Tags:
         """Removes the line from the live generation of a tag. Returns whether other lines remain."""
         if isinstance(found, str):
             return False
-        discard_text(found.keys, line.version, line.key)
+        discard_key(found.keys, line.version, line.key)
         return bool(found.keys)
 
     def _remove_from_dead(self, line: Line) -> tuple[str, ...]:
@@ -102,12 +102,12 @@ class Tags:
                 tags.append(tag)
                 continue
             # `pop_dead` may have removed the key already.
-            discard_text(generation.keys, line.version, line.key)
+            discard_key(generation.keys, line.version, line.key)
             if not generation.keys:
                 self._forget(generation)
         return tuple(tags)
 
-    def keys_of(self, tag: str) -> Texts:
+    def keys_of(self, tag: str) -> KeySet:
         """Returns the keys in the live generation of `tag`."""
         found = self.live.get(tag)
         if found is None:
@@ -135,7 +135,7 @@ class Tags:
             return None
         # Take the newest key of the oldest generation. Taking the oldest key of a dict has to skip all emptied
         # slots.
-        return pop_last_text(next(iter(self.to_sweep.values())).keys)
+        return pop_last_key(next(iter(self.to_sweep.values())).keys)
 
     # Snapshots
 
@@ -153,7 +153,7 @@ class Tags:
                 if generation is None:
                     live.append(tag)
                 else:
-                    generation.keys = add_text(generation.keys, line.version, line.key)
+                    generation.keys = add_key(generation.keys, line.version, line.key)
             self.add(line.version, line.key, tuple(live))
 
     def _add_dead(self, generation: Generation) -> None:

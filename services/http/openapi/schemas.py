@@ -12,7 +12,7 @@ import msgspec
 from msgspec import NODEFAULT, UNSET, Raw, Struct
 from msgspec.inspect import CollectionType, DictType, Metadata, StructType, Type, UnionType, type_info
 
-from mufakat_server.common.names import ALIASES, are_one
+from mufakat_server.common.names import ALIASES, has_alias
 
 Schema = dict[str, Any]
 
@@ -248,7 +248,7 @@ def alternatives(shown: Type) -> Iterator[Type]:
 
 def aliases_in(kind: type[Struct]) -> dict[str, str]:
     """Maps each alias field of the struct to the field that it is an alias of."""
-    return {ALIASES[word]: word for word in ALIASES if are_one(kind, word)}
+    return {ALIASES[word]: word for word in ALIASES if has_alias(kind, word)}
 
 
 def choices_in(kind: type[Struct]) -> tuple[tuple[str, ...], ...]:

@@ -15,7 +15,7 @@ from msgspec import Meta, Raw, Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.json import encode
-from mufakat_server.common.parse_errors import refusal_of
+from mufakat_server.common.parse_errors import describe_decode_error
 from mufakat_server.services.api.call import CREDIT_MAX
 
 #: The id of responses that belong to no request: the greeting, and errors about a whole frame.
@@ -24,7 +24,7 @@ SOCKET_ID = 0
 ID_MAX = 2**53 - 1
 
 #: The status of an event from a streaming operation. More responses with the same id follow.
-GOES_ON = 100
+EVENT_STATUS = 100
 
 Credit = Annotated[int, Meta(ge=0, le=CREDIT_MAX)]
 
@@ -59,7 +59,7 @@ def requests_in(frame: bytes) -> list[StreamRequest]:
             frame.decode()
         return _decode(frame)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        problem = refusal_of(error, StreamRequest, text=frame, whole="frame")
+        problem = describe_decode_error(error, StreamRequest, text=frame, whole="frame")
         raise bad_request(f"{problem} A frame is a list of requests `[id, operation, body, options]`.") from error
 
 

@@ -28,17 +28,17 @@ class Outbox:
 
     Args:
         socket: a prepared WebSocket.
-        has_gone: returns whether the client is known to have disconnected.
+        is_disconnected: returns whether the client is known to have disconnected.
         on_overflow: called when the buffer exceeds its limit.
     """
 
     __slots__ = ("_answers", "_bytes", "_drained", "_has_gone", "_on_overflow", "_socket", "_writing")
 
     def __init__(
-        self, socket: web.WebSocketResponse, has_gone: Callable[[], bool], on_overflow: Callable[[], None]
+        self, socket: web.WebSocketResponse, is_disconnected: Callable[[], bool], on_overflow: Callable[[], None]
     ) -> None:
         self._socket = socket
-        self._has_gone = has_gone
+        self._has_gone = is_disconnected
         self._on_overflow = on_overflow
         #: Unsent responses with their undo hooks, oldest first. This is a list because most streams are idle, and
         #: an empty deque takes ten times as much memory.
@@ -105,17 +105,17 @@ class Outbox:
             size += len(answer)
         undos = [undo for _, undo in self._answers[: len(answers)] if undo is not None]
         del self._answers[: len(answers)]
-        is_told = False
+        is_delivered = False
         # Check before writing, because a client may disconnect as soon as it has the responses.
         was_connected = not undos or not self._has_gone()
         try:
             await self._socket.send_frame(frame_of(answers), WSMsgType.TEXT)
-            is_told = was_connected
+            is_delivered = was_connected
         finally:
             self._bytes -= size
             if self._drained is not None and not self._drained.done() and self._bytes <= HIGH_WATER_BYTES:
                 self._drained.set_result(None)
-            if not is_told:
+            if not is_delivered:
                 for undo in undos:
                     undo()
 

@@ -27,7 +27,7 @@ from mufakat_server.services.http.stream.stream import CLOSE_SECONDS_MAX, SILENC
 CONNECT_SECONDS_MAX = 2.0
 
 #: Header with the client's address and its signature.
-VOUCHED_HEADER = "Mufakat-Asked-From"
+CLIENT_HEADER = "Mufakat-Asked-From"
 
 #: Maps the statuses with which the target node may reject the client to error reasons.
 _REFUSALS = {401: "unauthenticated", 403: "forbidden", 429: "overloaded"}
@@ -94,7 +94,7 @@ class Relays:
         self, session: aiohttp.ClientSession, request: web.Request, url: str
     ) -> aiohttp.ClientWebSocketResponse[bool]:
         offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL, "")
-        headers = {VOUCHED_HEADER: vouched(request.remote or "", self._secret)}
+        headers = {CLIENT_HEADER: signed(request.remote or "", self._secret)}
         if hdrs.AUTHORIZATION in request.headers:
             headers[hdrs.AUTHORIZATION] = request.headers[hdrs.AUTHORIZATION]
         return await session.ws_connect(
@@ -136,13 +136,13 @@ async def _forward(source: Any, target: Any) -> None:
         await target.send_frame(message.data, message.type)
 
 
-def vouched(address: str, secret: str) -> str:
+def signed(address: str, secret: str) -> str:
     """Returns the header value with the client's address and its HMAC."""
     return f"{address} {hmac.digest(secret.encode(), address.encode(), 'sha256').hex()}"
 
 
-def vouched_for(request: web.Request, secret: str) -> str | None:
+def verified(request: web.Request, secret: str) -> str | None:
     """Returns the client address that a relaying node sent, or None if the signature is missing or invalid."""
-    header = request.headers.get(VOUCHED_HEADER, "")
+    header = request.headers.get(CLIENT_HEADER, "")
     address = header.partition(" ")[0]
-    return address if secret and hmac.compare_digest(header.encode(), vouched(address, secret).encode()) else None
+    return address if secret and hmac.compare_digest(header.encode(), signed(address, secret).encode()) else None

@@ -17,7 +17,7 @@ from mufakat_server.services.api.other_nodes import elsewhere, nodes_of, site_of
 from mufakat_server.services.api.table import Table
 from mufakat_server.services.http.guard import check_right, role_of
 from mufakat_server.services.http.stream.outbox import UNREAD_BYTES_MAX
-from mufakat_server.services.http.stream.relay import Relays, vouched_for
+from mufakat_server.services.http.stream.relay import Relays, verified
 from mufakat_server.services.http.stream.stream import CLOSE_SECONDS_MAX, REQUESTS_MAX, Stream
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.version import VERSION
@@ -62,7 +62,7 @@ class Streams:
     def __init__(self, context: NodeContext, table: Table, relays_max: int) -> None:
         self._context = context
         self._table = table
-        self._hosted = {each.name: each for each in table.carried(context.settings.groups)}
+        self._hosted = {each.name: each for each in table.served_by(context.settings.groups)}
         #: A dict keeps the insertion order, which makes the shutdown deterministic.
         self._streams: dict[Stream, None] = {}
         settings = context.settings
@@ -87,7 +87,7 @@ class Streams:
         socket = self._socket(request)
         await socket.prepare(request)
         role = role_of(request.headers, self._context.settings)
-        asked_from = vouched_for(request, self._context.settings.cluster_secret) or request.remote
+        asked_from = verified(request, self._context.settings.cluster_secret) or request.remote
         stream = Stream(self._context, request, socket, role, self._find, asked_from)
         self._streams[stream] = None
         try:

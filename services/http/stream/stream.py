@@ -25,14 +25,14 @@ from mufakat_server.common.keepalive import set_tcp_options
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.web import decode_body, has_hung_up
 from mufakat_server.raft.errors import NoLeader, NoQuorum
-from mufakat_server.raft.flow_control import Asker, Share
+from mufakat_server.raft.flow_control import ClientActivity, ClientQuota
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.yielding import in_turns
+from mufakat_server.raft.yielding import in_batches
 from mufakat_server.services.api.call import CREDIT_MAX, Call
 from mufakat_server.services.api.errors import from_raft, refused
 from mufakat_server.services.api.operation import Kind, Operation, Text
 from mufakat_server.services.http.stream.frames import (
-    GOES_ON,
+    EVENT_STATUS,
     ID_MAX,
     SOCKET_ID,
     StreamRequest,
@@ -116,11 +116,11 @@ class StreamCall(Call):
     ) -> Coroutine[Any, Any, dict[str, Any]]:
         return self._with_flow_control(lambda: super(StreamCall, self).replicate_at(node, command, asked, step=step))
 
-    def replicate_anew(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
-        return self._with_flow_control(lambda: super(StreamCall, self).replicate_anew(command))
+    def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
+        return self._with_flow_control(lambda: super(StreamCall, self).replicate_without_key(command))
 
-    def has_gone(self) -> bool:
-        return self._stream.has_gone()
+    def is_disconnected(self) -> bool:
+        return self._stream.is_disconnected()
 
     def is_behind_others(self) -> bool:
         return self._stream.quota_of(self.group).has_waiting
@@ -133,24 +133,24 @@ class StreamCall(Call):
         return count
 
     @property
-    def kept_for_caller(self) -> dict[type, Any]:
+    def connection_state(self) -> dict[type, Any]:
         return self._stream.kept
 
-    def when_gone(self, do: Callable[[], None]) -> None:
-        self._stream.when_gone(do)
+    def on_disconnect(self, do: Callable[[], None]) -> None:
+        self._stream.on_disconnect(do)
 
     async def _with_flow_control(self, propose: Callable[[], Coroutine[Any, Any, dict[str, Any]]]) -> dict[str, Any]:
         """Runs `propose` once flow control allows this stream to propose another command."""
         quota = self._stream.quota_of(self.group)
-        if not quota.may_begin():
-            await quota.wait_turn(memoryview(self._asked.body).nbytes)
+        if not quota.try_take_slot():
+            await quota.wait_for_slot(memoryview(self._asked.body).nbytes)
         try:
             if self.is_over:
                 # Some operations continue after a cancellation, but this command was not proposed yet, so drop it.
                 raise refused("cancelled")
             return await propose()
         except (NoLeader, NoQuorum) as error:
-            quota.refuse_waiting(error)
+            quota.reject_waiting(error)
             raise
         finally:
             quota.leave()
@@ -176,10 +176,10 @@ class Stream:
         self._request = request
         self._socket = socket
         self._find = find
-        self._outbox = Outbox(socket, self.has_gone, self._on_overflow)
-        self._asker = Asker()
+        self._outbox = Outbox(socket, self.is_disconnected, self._on_overflow)
+        self._asker = ClientActivity()
         #: This stream's flow control quota for each Raft group.
-        self._quotas: dict[str, Share] = {}
+        self._quotas: dict[str, ClientQuota] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         #: The credit of each streaming request, by request id.
         self._credits: dict[int, Credit] = {}
@@ -191,21 +191,21 @@ class Stream:
         self._listening: asyncio.Timeout | None = None
         self._pinging: asyncio.TimerHandle
 
-    def has_gone(self) -> bool:
+    def is_disconnected(self) -> bool:
         return has_hung_up(self._request, self.context.environment.is_hung_up)
 
-    def when_gone(self, do: Callable[[], None]) -> None:
+    def on_disconnect(self, do: Callable[[], None]) -> None:
         self._on_disconnect.append(do)
 
-    def quota_of(self, group: str) -> Share:
+    def quota_of(self, group: str) -> ClientQuota:
         quota = self._quotas.get(group)
         if quota is None:
-            quota = self._quotas[group] = Share(self.context.sharing, self._asker)
+            quota = self._quotas[group] = ClientQuota(self.context.sharing, self._asker)
         return quota
 
     async def run(self, greeting: Any) -> None:
         """Serves requests until the client disconnects or `leave` is called."""
-        self._outbox.send(encode_response(SOCKET_ID, GOES_ON, greeting))
+        self._outbox.send(encode_response(SOCKET_ID, EVENT_STATUS, greeting))
         if (connection := self._socket.get_extra_info("socket")) is not None:
             set_tcp_options(connection, {"TCP_USER_TIMEOUT": SILENCE_MS})
         self._ping_later()
@@ -266,7 +266,7 @@ class Stream:
     async def _end(self) -> None:
         """Cleans up a closed stream. Cancels its requests, then runs the undo hooks and the disconnect callbacks."""
         tasks = tuple(self._tasks.values())
-        async for task in in_turns(tasks):
+        async for task in in_batches(tasks):
             task.cancel()
         if left := [task for task in tasks if not task.done()]:
             await asyncio.wait(left)
@@ -290,7 +290,7 @@ class Stream:
         if len(ids) < len(requests) or not self._tasks.keys().isdisjoint(ids):
             ((twice, _),) = Counter([*self._tasks, *(asked.id for asked in requests)]).most_common(1)
             raise bad_request(f"The id {twice} is already in use; give each request a unique id.")
-        async for asked in in_turns(requests):
+        async for asked in in_batches(requests):
             self._begin(asked)
 
     def _begin(self, asked: StreamRequest) -> None:
@@ -375,7 +375,7 @@ class Stream:
                         if not await credit.take():
                             raise refused("stopping")
                         payload = {"event": event.name, "position": event.position, "data": event.data}
-                        self._outbox.send(encode_response(asked.id, GOES_ON, payload))
+                        self._outbox.send(encode_response(asked.id, EVENT_STATUS, payload))
                     await self._outbox.wait_capacity()
             return {"ok": True}
         finally:

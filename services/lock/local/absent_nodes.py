@@ -21,7 +21,7 @@ LOOK_S = 0.5
 RETRY_S = 0.5
 
 
-async def clear_lines(context: NodeContext, node: RaftNode) -> None:
+async def drop_absent_waiters(context: NodeContext, node: RaftNode) -> None:
     """Removes the requests of this node's earlier boots, then those of absent nodes. Runs until the node stops."""
     await _drop_own(node, DropWaiters(context.node_id, context.boot))
     while True:

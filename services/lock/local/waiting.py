@@ -23,11 +23,11 @@ from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NotDone, OutcomeUnknown, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
 from mufakat_server.raft.state_machine import VERSION_0
-from mufakat_server.raft.yielding import in_turns
+from mufakat_server.raft.yielding import in_batches
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits
 from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.lock.replicated.wait_lists import TOLD_TOPIC, Told
+from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome
 from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.envelope import propose
@@ -117,7 +117,7 @@ class LockWaits:
         self._cancellations: Cancellations[CancelledRequest] = Cancellations(
             node, _cancel_all, _cancel_one, background, size_of=lambda request: len(request.keys)
         )
-        node.subscribe(TOLD_TOPIC, self._on_told)
+        node.subscribe(OUTCOME_TOPIC, self._on_outcome)
         node.subscribe(RESTORED_TOPIC, self._on_restored)
         node.subscribe(CLOSED_TOPIC, self._refuse_all)
         node.subscribe(LEADERLESS_TOPIC, self._on_leaderless)
@@ -134,7 +134,7 @@ class LockWaits:
         return len(self._waits)
 
     @property
-    def withdrawing(self) -> int:
+    def cancelling(self) -> int:
         """The number of cancellations that are not confirmed yet."""
         return len(self._cancellations)
 
@@ -222,7 +222,7 @@ class LockWaits:
     def _cancel(self, command: Acquire | AcquireMany) -> None:
         self._cancellations.add(command.waiter, CancelledRequest(command.keys, command.owner, command.waiter))
 
-    def _on_told(self, event: Told) -> None:
+    def _on_outcome(self, event: WaitOutcome) -> None:
         wait = self._waits.get(event.waiter)
         if wait is not None:
             wait.resolve(event.answer)
@@ -256,5 +256,5 @@ class LockWaits:
         self._background.start("reject waits", self._refuse_in_turns(error))
 
     async def _refuse_in_turns(self, error: RaftError) -> None:
-        async for wait in in_turns(tuple(self._waits.values())):
+        async for wait in in_batches(tuple(self._waits.values())):
             self._refuse(wait, error)

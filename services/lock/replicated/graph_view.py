@@ -19,7 +19,7 @@ from mufakat_server.services.lock.replicated.tables import LockTables
 #: Maximum number of holders, and of waiters, shown per lock. The owner that led to the lock is shown in addition.
 SHOWN_PER_LOCK_MAX = 16
 #: Maximum number of holds and waiters that one query visits, shown or not. This takes a few milliseconds.
-PASSED_MAX = 20_000
+VISITED_MAX = 20_000
 
 
 def page(tables: LockTables, after: str, edges_max: int) -> Answer:
@@ -66,7 +66,7 @@ class GraphBuilder:
 
     @property
     def is_full(self) -> bool:
-        return len(self._edges) >= self._edges_max or self._visited >= PASSED_MAX
+        return len(self._edges) >= self._edges_max or self._visited >= VISITED_MAX
 
     def answer(self, following: str | None = None) -> Answer:
         nodes = [*self._locks.values(), *self._owners.values()]
@@ -81,7 +81,7 @@ class GraphBuilder:
         if not all_held and len(held) > len(tables.contended):
             keys = tables.contended
         for key in chain(tables.waits.get(owner, ()), keys):
-            if self._visited >= PASSED_MAX:
+            if self._visited >= VISITED_MAX:
                 self.left_out = True
                 return
             self._visited += 1
@@ -91,7 +91,7 @@ class GraphBuilder:
     def _has_edge(self, owner: str, key: str, *, all_held: bool) -> bool:
         """Returns True if the owner waits for the key, or has a hold on it that the graph should show."""
         tables = self._tables
-        waiter = tables.place_of(key, owner)
+        waiter = tables.waiter_of(key, owner)
         if waiter is not None and waiter.at(tables.time_ms) is not None:
             return True
         lock = tables.locks[key]
@@ -122,7 +122,7 @@ class GraphBuilder:
         """Yields `(position, waiter)` for the first waiters, and for the owner `reached_by` at any position."""
         wait_list: Mapping[str, Waiter] = lock.queue or {}
         yield from islice(enumerate(wait_list.values(), 1), SHOWN_PER_LOCK_MAX)
-        own = self._tables.place_of(key, reached_by)
+        own = self._tables.waiter_of(key, reached_by)
         if own is not None and own.id in wait_list:
             position = next(position for position, id in enumerate(wait_list, 1) if id == own.id)
             self._visited += position

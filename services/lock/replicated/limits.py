@@ -44,7 +44,7 @@ LIMITS = (
 LOCKS_MAX = 32
 #: The fraction of `bytes_max` that done periods may use, so that keys that are used only once cannot crowd out
 #: locks. Above this quota, a request with a period is rejected unless its key already has a done period.
-PERIODS_SHARE = 1 / 4
+PERIODS_QUOTA = 1 / 4
 
 
 def hold_bytes(hold: Hold) -> int:

@@ -45,12 +45,18 @@ from mufakat_server.services.lock.replicated.commands import (
     Release,
     Renew,
 )
-from mufakat_server.services.lock.replicated.limits import LOCKS_MAX, PERIODS_SHARE
-from mufakat_server.services.lock.replicated.multi_lock import SeveralLocks
+from mufakat_server.services.lock.replicated.limits import LOCKS_MAX, PERIODS_QUOTA
+from mufakat_server.services.lock.replicated.multi_lock import MultiLock
 from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
-from mufakat_server.services.lock.replicated.wait_lists import STEPS_PER_ENTRY_MAX, TOLD_TOPIC, Told, done, granted
+from mufakat_server.services.lock.replicated.wait_lists import (
+    OUTCOME_TOPIC,
+    STEPS_PER_ENTRY_MAX,
+    WaitOutcome,
+    done,
+    granted,
+)
 from mufakat_server.services.lock.replicated.waiters import full, new_waiter, refuse_deadlock
 from mufakat_server.services.replicated.idempotency import CANCELLED
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
@@ -61,7 +67,7 @@ DROPPED_PER_ENTRY_MAX = 1_000
 CANCELLED_TOGETHER_SINCE = 8
 #: Maximum wait list length for which a command may be batched. Even eight times this many waiters take only a small
 #: part of a turn of the Raft driver.
-SHORT_LINE = 100
+SHORT_WAIT_LIST = 100
 DONE_WITHOUT_PERIOD = "The field `done` needs a lock that was acquired with a `period`; release this one without it."
 
 
@@ -75,7 +81,7 @@ class LockStatistics:
     waiters: int
 
 
-class LockMachine(SeveralLocks):
+class LockMachine(MultiLock):
     """The state machine of the `lock` group. The module docstring lists its rules."""
 
     COMMANDS: tuple[type, ...] = (
@@ -106,15 +112,15 @@ class LockMachine(SeveralLocks):
             self.advance(context, command)
         return self._handlers[type(command)](context, command)
 
-    def may_share(self, command: Any) -> bool:
+    def can_batch(self, command: Any) -> bool:
         """Allows batching if the command cannot advance a long wait list. A request that may wait needs its own
         entry, because `graph` distinguishes waiters by their log index."""
         if type(command) not in (Acquire, Release, Renew) or (type(command) is Acquire and command.wait_ms):
             return False
         lock = self._tables.locks.get(command.key)
-        return lock is None or lock.queue is None or len(lock.queue) <= SHORT_LINE
+        return lock is None or lock.queue is None or len(lock.queue) <= SHORT_WAIT_LIST
 
-    def kept(self, answer: Answer) -> Answer:
+    def to_store(self, answer: Answer) -> Answer:
         """Returns the result without the field `waiter`."""
         return {name: value for name, value in answer.items() if name != "waiter"}
 
@@ -123,7 +129,7 @@ class LockMachine(SeveralLocks):
         if isinstance(command, AcquireMany):
             return self._repeat_many(context, command, stored)
         if stored.get("waiting"):
-            waiter = self._place(context, command.key, command.owner)
+            waiter = self._live_waiter(context, command.key, command.owner)
             # The waiter may be shared now because its exclusive requests have left. Do not make it exclusive again
             # here: the waiters behind it would get new edges without a check for cycles.
             if waiter is None or (command.exclusive and not waiter.exclusive):
@@ -174,7 +180,7 @@ class LockMachine(SeveralLocks):
             is_done = tables.periods.last(command.key, context.time_ms) == command.period
             if is_done or command.period in tables.done.get(command.key, ()):
                 return done()
-            periods_max = int(self._limit["bytes_max"] * PERIODS_SHARE)
+            periods_max = int(self._limit["bytes_max"] * PERIODS_QUOTA)
             if tables.periods.bytes >= periods_max and command.key not in tables.periods:
                 return full("quota", "period_bytes_max", periods_max)
         if lock is not None:
@@ -192,11 +198,11 @@ class LockMachine(SeveralLocks):
         answer = granted(tables.add_hold(command, waiter, (waiter,) if waiter else ()))
         if waiter:
             # Also emit an event, so that the node can undo the grant if the client has disconnected.
-            context.events.append((TOLD_TOPIC, Told(waiter, command.key, command.owner, answer)))
+            context.events.append((OUTCOME_TOPIC, WaitOutcome(waiter, command.key, command.owner, answer)))
         return answer
 
     def _wait(self, context: ApplyContext, command: Acquire, lock: Lock) -> Answer:
-        waiter = self._place(context, command.key, command.owner)
+        waiter = self._live_waiter(context, command.key, command.owner)
         hold = lock.hold_of(command.owner)
         is_other = waiter is not None and (waiter.also or _period_and_slots(waiter) != _period_and_slots(command))
         if is_other or (hold and _differs_from_hold(hold, command)):
@@ -205,7 +211,7 @@ class LockMachine(SeveralLocks):
             return refuse_deadlock(context, [new_waiter(context, command)])
         if waiter is not None and (waiter.exclusive or not command.exclusive):
             return self._join(context, command, waiter)
-        return self._stand(context, new_waiter(context, command))
+        return self._add_waiter(context, new_waiter(context, command))
 
     def _release(self, context: ApplyContext, command: Release) -> Answer:
         hold = self._hold_of(context, command.key, command.owner, command.token)
@@ -272,7 +278,7 @@ class LockMachine(SeveralLocks):
     def _cancel(self, context: ApplyContext, key: str, owner: str, waiter: str) -> str | None:
         """Cancels one request. Returns "waiting" if a waiter ended, "granted" if a hold ended, and otherwise None."""
         self._lock(context, key)
-        queued = self._place(context, key, owner)
+        queued = self._live_waiter(context, key, owner)
         if queued is not None:
             removed = tuple(each for each in queued.listeners if each.id == waiter)
             if removed:
@@ -365,7 +371,7 @@ class LockMachine(SeveralLocks):
 
     def is_waiting(self, key: str, owner: str, waiter: str) -> bool:
         """Returns True if the request with the id `waiter` is in the wait list of `key`."""
-        queued = self._tables.place_of(key, owner)
+        queued = self._tables.waiter_of(key, owner)
         return queued is not None and any(listener.id == waiter for listener in queued.listeners)
 
     @property

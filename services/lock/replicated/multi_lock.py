@@ -10,13 +10,13 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.lock.replicated.commands import AcquireMany
 from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import Hold, Waiter
-from mufakat_server.services.lock.replicated.wait_lists import TOLD_TOPIC, Told, granted_all
+from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome, granted_all
 from mufakat_server.services.lock.replicated.waiters import Waiters, new_waiter, refuse_deadlock
 
 OWN_LOCK = "You hold one of these locks yourself; release it before you ask for several."
 
 
-class SeveralLocks(Waiters):
+class MultiLock(Waiters):
     """The part of `LockMachine` that applies `AcquireMany`."""
 
     def _acquire_many(self, context: ApplyContext, command: AcquireMany) -> Answer:
@@ -47,19 +47,19 @@ class SeveralLocks(Waiters):
         waiter = command.waiter
         answer = self._hold_all(context, asked, (waiter,) if waiter else ())
         if waiter:
-            context.events.append((TOLD_TOPIC, Told(waiter, command.key, command.owner, answer)))
+            context.events.append((OUTCOME_TOPIC, WaitOutcome(waiter, command.key, command.owner, answer)))
         return answer
 
     def _wait_for_all(self, context: ApplyContext, command: AcquireMany, asked: Waiter, holds: list[Hold]) -> Answer:
         """Adds the request to all its wait lists. It is a deadlock if the owner holds one of the locks, or already
         waits for one of them with a different set of locks."""
         for each in asked.per_key():
-            waiter = self._place(context, each.key, each.owner)
+            waiter = self._live_waiter(context, each.key, each.owner)
             if waiter is not None and self._is_same(waiter, asked):
                 return self._join(context, command, self._tables.waiters[waiter.id])
             if waiter is not None or any(hold.key == each.key for hold in holds):
                 return refuse_deadlock(context, [each])
-        return self._stand(context, asked)
+        return self._add_waiter(context, asked)
 
     def _ask_again_all(self, context: ApplyContext, holds: list[Hold], command: AcquireMany) -> Answer:
         answers = [self._ask_again(context, hold, command) for hold in holds]
@@ -71,7 +71,7 @@ class SeveralLocks(Waiters):
         ended."""
         asked = new_waiter(context, command)
         if stored.get("waiting"):
-            waiter = self._place(context, command.key, command.owner)
+            waiter = self._live_waiter(context, command.key, command.owner)
             if waiter is None or not self._is_same(waiter, asked):
                 return None
             return self._join(context, command, self._tables.waiters[waiter.id])

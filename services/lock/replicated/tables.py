@@ -131,7 +131,7 @@ class LockTables:
         held = self._held.get(owner)
         return (held,) if isinstance(held, int) else held or ()
 
-    def place_of(self, key: str, owner: str) -> Waiter | None:
+    def waiter_of(self, key: str, owner: str) -> Waiter | None:
         """Returns the owner's waiter in the wait list of `key`, or None."""
         waiters = self.waits.get(owner)
         return None if waiters is None else waiters.get(key)
@@ -425,7 +425,7 @@ class LockTables:
     def restore_waiter(self, waiter: Waiter) -> None:
         """Adds a restored waiter. Snapshot version 1 had one waiter per request; these merge into the owner's
         first."""
-        existing = self.place_of(waiter.key, waiter.owner)
+        existing = self.waiter_of(waiter.key, waiter.owner)
         if existing is None:
             self.add_waiter(waiter)
             return

@@ -34,13 +34,13 @@ WAITERS_PER_WORK = 100
 HOLDS_PER_WORK = 8
 
 #: Topic of the `WaitOutcome` events. A request with an id gets one when its wait ends or it is granted a new hold.
-TOLD_TOPIC = "lock.told"
+OUTCOME_TOPIC = "lock.told"
 
 #: A waiter as it was before a timeout, and its requests that timed out.
 TimedOut = tuple[Waiter, tuple[Listener, ...]]
 
 
-class Told(NamedTuple):
+class WaitOutcome(NamedTuple):
     """The event that reports the final result of a request that may wait."""
 
     #: The request id.
@@ -136,15 +136,15 @@ class WaitLists:
         self._tables.remove_hold(hold)
         return None
 
-    def _place(self, context: ApplyContext, key: str, owner: str) -> Waiter | None:
+    def _live_waiter(self, context: ApplyContext, key: str, owner: str) -> Waiter | None:
         """Returns the owner's waiter for `key`, or None. First removes its requests that have timed out."""
-        waiter = self._tables.place_of(key, owner)
+        waiter = self._tables.waiter_of(key, owner)
         if waiter is None or waiter.deadline_ms > context.time_ms:
             return waiter
         waiter, requests = self._time_out(context, waiter)
         self._serve(context, key, self._tables.locks[key])
         self._notify_timeout(context, waiter, requests)
-        return self._tables.place_of(key, owner)
+        return self._tables.waiter_of(key, owner)
 
     def _refresh(self, context: ApplyContext, hold: Hold, ttl_ms: int | None, unheard: tuple[str, ...] = ()) -> Hold:
         """Updates a hold that its owner has renewed or requested again. A given ttl starts again.
@@ -199,7 +199,7 @@ class WaitLists:
                 tables.remove_holds(lock, ended)
                 context.spend(1 + len(ended) // HOLDS_PER_WORK)
             if key in tables.done:
-                self._tell_done(context, key, lock)
+                self._drop_done(context, key, lock)
             while lock.queue and key not in tables.done:
                 waiter = next(iter(lock.queue.values()))
                 timed_out = waiter.deadline_ms <= context.time_ms
@@ -255,7 +255,7 @@ class WaitLists:
         self._notify(context, waiter, waiter.listeners, granted(hold))
         return hold
 
-    def _tell_done(self, context: ApplyContext, key: str, lock: Lock) -> None:
+    def _drop_done(self, context: ApplyContext, key: str, lock: Lock) -> None:
         """Removes and notifies the waiters for a done period, up to the step limit of the entry. The lock is not
         granted to other waiters until all of these are notified."""
         tables = self._tables
@@ -274,7 +274,7 @@ class WaitLists:
         """Emits the result for the given requests of a waiter. If they are all of its requests, the result also
         becomes the stored response of their idempotency keys."""
         for listener in listeners:
-            context.events.append((TOLD_TOPIC, Told(listener.id, waiter.key, waiter.owner, answer)))
+            context.events.append((OUTCOME_TOPIC, WaitOutcome(listener.id, waiter.key, waiter.owner, answer)))
         if len(listeners) == len(waiter.listeners):
             context.decided.append((waiter.id, answer))
 

@@ -44,7 +44,7 @@ class Waiters(WaitLists):
         self.limits = Limits(LIMITS)
         self._limit = self.limits.in_force
 
-    def _stand(self, context: ApplyContext, waiter: Waiter) -> Answer:
+    def _add_waiter(self, context: ApplyContext, waiter: Waiter) -> Answer:
         """Appends a waiter to its wait lists, after checking the limits and searching for a cycle."""
         tables = self._tables
         longest = max(lock.queue_length for key in waiter.keys if (lock := tables.locks.get(key)) is not None)
@@ -61,7 +61,7 @@ class Waiters(WaitLists):
             try:
                 cycle = search.find_cycle(waiter)
                 if cycle is not None:
-                    return self._pass_or_refuse(context, waiter, cycle, search)
+                    return self._resolve_cycle(context, waiter, cycle, search)
             except GraphTooLarge:
                 return full("overloaded", "wait_graph_max", STEPS_MAX)
             finally:
@@ -69,14 +69,14 @@ class Waiters(WaitLists):
         tables.add_waiter(waiter)
         return {"waiting": True}
 
-    def _pass_or_refuse(self, context: ApplyContext, waiter: Waiter, cycle: list[Waiter], search: Search) -> Answer:
+    def _resolve_cycle(self, context: ApplyContext, waiter: Waiter, cycle: list[Waiter], search: Search) -> Answer:
         """Resolves `cycle` by reordering the waiters, or rejects the request as a deadlock. Returns the result.
 
         Raises: GraphTooLarge, before anything has changed.
         """
         tables = self._tables
         # An owner has only one waiter per key, so it cannot overtake its own waiter.
-        already_waits = tables.place_of(waiter.key, waiter.owner) is not None
+        already_waits = tables.waiter_of(waiter.key, waiter.owner) is not None
         if context.version < REORDERING_SINCE or already_waits or is_holder_cycle(tables, cycle):
             return refuse_deadlock(context, cycle)
         reordering = Reordering(tables, waiter, search)

@@ -20,7 +20,7 @@ from mufakat_server.common.runtime import Background
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import refused
-from mufakat_server.services.queue.local.waiting import Waiter, WaitingRoom
+from mufakat_server.services.queue.local.waiting import Waiter, WaitLists
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.commands import Dequeue, GiveBack, Nack, Pop
 from mufakat_server.services.queue.replicated.delivery_results import nothing_for
@@ -31,7 +31,7 @@ from mufakat_server.services.replicated.machine import machine_of
 #: A waiting consumer also polls at this interval, because installing a snapshot emits no events.
 RECHECK_S = 1.0
 #: Maximum number of entries that one request proposes in a row. This is enough to skip a million expired messages.
-ASKED_MAX = 1_500
+ATTEMPTS_MAX = 1_500
 
 
 def store_of(node: RaftNode) -> QueueStore:
@@ -40,7 +40,7 @@ def store_of(node: RaftNode) -> QueueStore:
     return store
 
 
-def named_in(call: Call, consumer: str | None) -> dict[str, Any]:
+def consumer_args(call: Call, consumer: str | None) -> dict[str, Any]:
     """Returns the `Dequeue` fields with the consumer's name or address, or no fields until all nodes support them."""
     name = consumer or call.asked_from
     if name is None or machine_of(call.node()).version < Dequeue.FIELDS_SINCE["consumer"]:
@@ -58,7 +58,7 @@ async def consume(call: Call, command: Dequeue | Pop, wait_s: float) -> dict[str
         return await take_if_ready(call, command)
     node = call.node()
     give_up = asyncio.get_running_loop().time() + wait_s
-    with call.context.parts[WaitingRoom].place(command.queue) as waiter:
+    with call.context.parts[WaitLists].waiter_in(command.queue) as waiter:
         result = await take_if_ready(call, command)
         while "waiting" in result and await wait_ready(call, node, command.queue, waiter, give_up):
             result = await take(call, command)
@@ -85,7 +85,7 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
 
     Raises RaftError (see `RaftNode.propose`), or ApiError 429 if too many expired messages must be dropped first.
     """
-    for _ in range(ASKED_MAX):
+    for _ in range(ATTEMPTS_MAX):
         # With `waits`, an empty result is not stored under the idempotency key, so the command can be repeated.
         result = await ask(call, replace(command, waits=True), command)
         if "waiting" not in result:
@@ -109,13 +109,13 @@ async def wait_ready(call: Call, node: RaftNode, queue: str, waiter: Waiter, giv
     """Waits until a message may be ready. Returns False if the time is over or the client has disconnected."""
     while (left_s := give_up - asyncio.get_running_loop().time()) > 0:
         if await waiter.wait_woken(min(left_s, RECHECK_S)):
-            if not call.has_gone():
+            if not call.is_disconnected():
                 return True
             # This consumer will not use the wake-up. Mark it as awake, so that it wakes the next waiter when it
             # leaves.
             waiter.wake()
             return False
-        if call.has_gone():
+        if call.is_disconnected():
             return False
         if queries.has_ready(store_of(node), queue):
             return True
@@ -126,10 +126,10 @@ async def ask(call: Call, command: Dequeue | Pop, original: Dequeue | Pop | None
     """Like `Call.replicate_at`, but requeues the delivered messages if the client disconnects (`Call.undo`)."""
     if isinstance(command, Pop) or call.given_key is not None:
         return await call.replicate_at(call.node(), command, original)
-    unheard = call.context.parts[UndeliveredMessages]
-    call.on_undelivered = unheard.requeue
+    undelivered = call.context.parts[UndeliveredMessages]
+    call.on_undelivered = undelivered.requeue
     result = await call.replicate(command)
-    call.undo = partial(unheard.requeue, result)
+    call.undo = partial(undelivered.requeue, result)
     return result
 
 

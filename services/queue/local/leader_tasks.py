@@ -9,6 +9,6 @@ from mufakat_server.services.queue.moves.runner import carry_out_moves
 from mufakat_server.services.queue.schedules.runner import run_schedules
 
 
-async def do_chores(context: NodeContext, node: RaftNode) -> None:
+async def run_leader_tasks(context: NodeContext, node: RaftNode) -> None:
     """Runs on every node until it stops. The tasks are idle unless the node is the leader."""
     await asyncio.gather(run_schedules(context, node), carry_out_moves(context, node), report_dates(context, node))

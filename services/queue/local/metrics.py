@@ -8,9 +8,9 @@ label, and keep it for as long as they exist.
 from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 
-from mufakat_server.common.metrics import Found, Metrics
+from mufakat_server.common.metrics import Metrics, Sample
 from mufakat_server.services.api.call import Call
-from mufakat_server.services.queue.local.waiting import WaitingRoom
+from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.store import QueueStore
 
@@ -52,7 +52,7 @@ class Deliveries:
         yield OTHER_QUEUES, left
 
 
-def count_put(call: Call, count: int) -> None:
+def count_enqueued(call: Call, count: int) -> None:
     call.context.metrics.served.queue_push += count
 
 
@@ -65,8 +65,8 @@ def count_deliveries(call: Call, queue: str, deliveries: list[int]) -> None:
 
 
 def measure(
-    metrics: Metrics, store: QueueStore, wait_lists: WaitingRoom, named: Collection[str], now_ms: int
-) -> Iterable[Found]:
+    metrics: Metrics, store: QueueStore, wait_lists: WaitLists, named: Collection[str], now_ms: int
+) -> Iterable[Sample]:
     """Yields the gauges of the queues and of the consumers that wait at this node. `now_ms` is cluster time."""
     gauges = (
         metrics.queue_depth, metrics.queue_in_flight, metrics.queue_dead, metrics.mufakat_queue_consumers,

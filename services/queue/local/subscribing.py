@@ -4,7 +4,7 @@
                            └──queue is empty──> sleep in the wait list until a message is ready
 
 A delivery belongs to the consumer, not to its subscription or connection. When a connection breaks, the consumer
-has `RETURN_SECONDS` to extend its deliveries through another connection. The other messages are requeued in one
+has `GRACE_SECONDS` to extend its deliveries through another connection. The other messages are requeued in one
 entry. These deliveries count, so that a message that always crashes its consumer finally becomes a dead letter.
 """
 
@@ -23,8 +23,8 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.api.answers import check
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.queue.answers import Message, with_raw_payloads
-from mufakat_server.services.queue.local.consuming import RECHECK_S, ask, named_in, store_of, unseen, wait_ready
-from mufakat_server.services.queue.local.waiting import WaitingRoom
+from mufakat_server.services.queue.local.consuming import RECHECK_S, ask, consumer_args, store_of, unseen, wait_ready
+from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.commands import (
     Ack,
@@ -43,9 +43,9 @@ from mufakat_server.services.replicated.machine import machine_of
 #: Maximum number of messages that a subscription gets at once, so that other consumers also get their turn.
 PUSH_BATCH_MAX = 32
 #: Maximum number of unacknowledged messages for all subscriptions of one connection.
-HELD_MAX = 10_000
+UNACKED_MAX = 10_000
 #: Grace period in which a disconnected consumer can extend its deliveries through another connection.
-RETURN_SECONDS = 1.0
+GRACE_SECONDS = 1.0
 
 #: Message id, receipt, and the end of the visibility timeout.
 Delivery = tuple[int, str, int]
@@ -67,7 +67,7 @@ class AbandonedDeliveries(Cancellations[Delivery]):
         """Starts the grace period for the deliveries of a broken connection."""
         if unacked.unchanged():
             self._in_grace_period[unacked] = None
-            asyncio.get_running_loop().call_later(RETURN_SECONDS, self._end_grace_period, unacked, len(unacked))
+            asyncio.get_running_loop().call_later(GRACE_SECONDS, self._end_grace_period, unacked, len(unacked))
 
     def _end_grace_period(self, unacked: "Unacked", count: int) -> None:
         del self._in_grace_period[unacked]
@@ -126,8 +126,8 @@ class Unacked:
         return [(each, *unacked) for each, unacked in self._unacked.items()]
 
     async def wait_for_space(self) -> int:
-        """Waits until the connection is below `HELD_MAX`, and returns how many more messages it may receive."""
-        while len(self._unacked) >= HELD_MAX:
+        """Waits until the connection is below `UNACKED_MAX`, and returns how many more messages it may receive."""
+        while len(self._unacked) >= UNACKED_MAX:
             self._has_ended.clear()
             with suppress(TimeoutError):
                 async with asyncio.timeout(RECHECK_S):
@@ -135,7 +135,7 @@ class Unacked:
                     continue
             # The client may have ended deliveries through another connection, which is not reported here.
             self._unacked = {each: unacked for each, unacked in self._unacked.items() if self._due_ms(each)}
-        return HELD_MAX - len(self._unacked)
+        return UNACKED_MAX - len(self._unacked)
 
     def _due_ms(self, message_id: int) -> int:
         """Returns the end of the visibility timeout, or 0 if the delivery has ended."""
@@ -147,7 +147,7 @@ class Unacked:
 
 def update_unacked(call: Call, command: Ack | AckBatch | AckThen | Nack | Extend | Reject) -> None:
     """Updates the connection's deliveries after the caller has ended or extended some of them."""
-    unacked = call.kept_for_caller.get(Unacked)
+    unacked = call.connection_state.get(Unacked)
     if unacked is None:
         return
     if isinstance(command, AckBatch):
@@ -160,17 +160,17 @@ def attach_delivery(call: Call, command: Extend) -> None:
     """Attaches a delivery from any subscription to this connection. If the connection breaks, it is requeued."""
     if call.stays_connected and command.receipt is not None:
         unacked = unacked_of(call)
-        if len(unacked) < HELD_MAX:
+        if len(unacked) < UNACKED_MAX:
             unacked.add([{"msg_id": command.msg_id, "receipt": command.receipt}])
 
 
 def unacked_of(call: Call) -> Unacked:
     """Returns the deliveries of the caller's connection. All subscriptions of a connection share this object."""
-    unacked: Unacked | None = call.kept_for_caller.get(Unacked)
+    unacked: Unacked | None = call.connection_state.get(Unacked)
     if unacked is None:
         unacked = Unacked(call.node())
-        call.when_gone(partial(call.context.parts[AbandonedDeliveries].start_grace_period, unacked))
-        call.kept_for_caller[Unacked] = unacked
+        call.on_disconnect(partial(call.context.parts[AbandonedDeliveries].start_grace_period, unacked))
+        call.connection_state[Unacked] = unacked
     return unacked
 
 
@@ -188,14 +188,14 @@ async def subscribe(
     while True:
         credit = await call.wait_credit()
         count = min(credit, await unacked.wait_for_space(), PUSH_BATCH_MAX)
-        with call.context.parts[WaitingRoom].place(queue) as waiter:
+        with call.context.parts[WaitLists].waiter_in(queue) as waiter:
             messages: list[dict[str, Any]] = []
             while not messages:
                 # A local read is enough: this node gets an event for every message that becomes ready later.
                 is_ready = queries.has_ready(store_of(node), queue)
                 if not is_ready and not await wait_ready(call, node, queue, waiter, inf):
                     return
-                command = Dequeue(queue, count, visibility_ms, waits=True, **named_in(call, consumer))
+                command = Dequeue(queue, count, visibility_ms, waits=True, **consumer_args(call, consumer))
                 messages = await _take(call, command, unacked)
         yield msgspec.convert(with_raw_payloads(messages), list[Message])
 

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from mufakat_server.services.api.call import Call
 
 
-async def swept(call: Call, command: Any, counted: str) -> dict[str, Any]:
+async def run_sweep(call: Call, command: Any, counted: str) -> dict[str, Any]:
     """Proposes `command` repeatedly until it is finished. Returns the last result, with the field `counted` summed
     up.
 

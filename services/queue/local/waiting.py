@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from mufakat_server.common.loop_budget import WOKEN_PER_TURN_MAX, Turns
+from mufakat_server.common.loop_budget import WAKEUP_BUDGET, LoopBudget
 from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
 from mufakat_server.services.api.errors import refused
@@ -27,7 +27,7 @@ class Waiter:
 
     __slots__ = ("_future", "_wait_list", "number")
 
-    def __init__(self, wait_list: "ConsumerLine", number: int) -> None:
+    def __init__(self, wait_list: "WaitList", number: int) -> None:
         self._wait_list = wait_list
         #: Sequence number. A lower number is woken first.
         self.number = number
@@ -65,12 +65,12 @@ class Waiter:
         return woken
 
 
-class ConsumerLine:
+class WaitList:
     """The consumers that wait for one queue. They are woken in order of arrival."""
 
-    def __init__(self, node: RaftNode, queue: str, waking: Turns) -> None:
+    def __init__(self, node: RaftNode, queue: str, waking: LoopBudget) -> None:
         self.waking = waking
-        self.tickets: dict[int, Waiter] = {}
+        self.waiters: dict[int, Waiter] = {}
         #: Sequence numbers of the sleeping consumers.
         self.asleep: SortedSet[int] = SortedSet()
         self._last_number = 0
@@ -82,17 +82,17 @@ class ConsumerLine:
             number = self.asleep.first()
             if number is None:
                 return
-            self.tickets[number].wake()
+            self.waiters[number].wake()
 
     def join(self) -> Waiter:
         number = self._last_number = self._last_number + 1
-        waiter = self.tickets[number] = Waiter(self, number)
+        waiter = self.waiters[number] = Waiter(self, number)
         self.asleep.add(number)
         return waiter
 
     def leave(self, waiter: Waiter) -> None:
         was_awake = waiter.awake
-        del self.tickets[waiter.number]
+        del self.waiters[waiter.number]
         self.asleep.discard(waiter.number)
         if was_awake:
             self.wake(1)
@@ -101,7 +101,7 @@ class ConsumerLine:
         self._unsubscribe()
 
 
-class WaitingRoom:
+class WaitLists:
     """The wait lists of all queues on one node."""
 
     def __init__(self, node: RaftNode) -> None:
@@ -109,19 +109,19 @@ class WaitingRoom:
         node.subscribe(CLOSED_TOPIC, self._wake_all)
         node.subscribe(LEADERLESS_TOPIC, self._wake_all)
         #: Spreads wake-ups over event loop iterations: one entry can trigger 1,000 dequeue proposals.
-        self._waking = Turns(WOKEN_PER_TURN_MAX)
-        self._lines: dict[str, ConsumerLine] = {}
+        self._waking = LoopBudget(WAKEUP_BUDGET)
+        self._lists: dict[str, WaitList] = {}
         #: Number of consumers in all wait lists.
         self.waiting = 0
 
     @contextmanager
-    def place(self, queue: str) -> Iterator[Waiter]:
+    def waiter_in(self, queue: str) -> Iterator[Waiter]:
         """Keeps a waiter in the wait list of `queue` during the block. Raises ApiError 429 if too many wait."""
         if self.waiting >= WAITING_MAX:
             raise refused("quota", f"{WAITING_MAX} consumers already wait at this node; try another node.")
-        wait_list = self._lines.get(queue)
+        wait_list = self._lists.get(queue)
         if wait_list is None:
-            wait_list = self._lines[queue] = ConsumerLine(self._node, queue, self._waking)
+            wait_list = self._lists[queue] = WaitList(self._node, queue, self._waking)
         waiter = wait_list.join()
         if self._node.closed is not None:
             # This consumer missed `_wake_all`. Wake it, so that it also retries and gets the error.
@@ -132,15 +132,15 @@ class WaitingRoom:
         finally:
             self.waiting -= 1
             wait_list.leave(waiter)
-            if not wait_list.tickets:
+            if not wait_list.waiters:
                 wait_list.close()
-                del self._lines[queue]
+                del self._lists[queue]
 
     def waiting_for(self, queue: str) -> int:
-        wait_list = self._lines.get(queue)
-        return 0 if wait_list is None else len(wait_list.tickets)
+        wait_list = self._lists.get(queue)
+        return 0 if wait_list is None else len(wait_list.waiters)
 
     def _wake_all(self, _: object) -> None:
         """Wakes all consumers when the node closes or has no leader, so that they retry and get the error."""
-        for wait_list in self._lines.values():
-            wait_list.wake(len(wait_list.tickets))
+        for wait_list in self._lists.values():
+            wait_list.wake(len(wait_list.waiters))

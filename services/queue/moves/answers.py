@@ -6,7 +6,7 @@ from msgspec import UNSET, Struct, UnsetType
 
 from mufakat_server.common.clock import Moment
 from mufakat_server.services.api.answers import Answer, NotDone
-from mufakat_server.services.queue.moves.state import MoveState, Trouble
+from mufakat_server.services.queue.moves.state import FailureReason, MoveState
 
 
 class MoveBegun(Answer, kw_only=True):
@@ -49,7 +49,7 @@ class Move(Struct, kw_only=True):
     moved: int
     state: MoveState
     #: The reason of a failed move.
-    trouble: Trouble | UnsetType = UNSET
+    trouble: FailureReason | UnsetType = UNSET
 
 
 class Moves(Answer, kw_only=True):

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
-from mufakat_server.services.queue.moves.state import MOVES_MAX, Moving, Trouble
+from mufakat_server.services.queue.moves.state import MOVES_MAX, FailureReason, MoveRecord
 from mufakat_server.services.queue.replicated.capacity import Capacity, quota
 from mufakat_server.services.queue.replicated.contents import REQUEUE_SINCE
 from mufakat_server.services.queue.replicated.messages import NO_DETAILS, Details, Message
@@ -39,7 +39,7 @@ def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: 
         store.queue(command.to)
     queue = store.queues.get(command.queue)
     count = 0 if queue is None else queue.ready
-    begun = Moving(command, moves.new_id(), count, state="running" if count else "completed")
+    begun = MoveRecord(command, moves.new_id(), count, state="running" if count else "completed")
     moves.put(begun)
     return {"ok": True, "move_id": str(begun.id), "count": count}
 
@@ -63,7 +63,7 @@ def move_on(store: QueueStore, capacity: Capacity, context: ApplyContext, comman
     return {"ok": True}
 
 
-def _run_step(store: QueueStore, context: ApplyContext, before: Moving, count_max: int) -> Moving:
+def _run_step(store: QueueStore, context: ApplyContext, before: MoveRecord, count_max: int) -> MoveRecord:
     """Runs one step and returns the updated move. Expired messages are dropped, as in a dequeue."""
     queue = store.queues.get(before.said.queue)
     after = before
@@ -102,7 +102,7 @@ def _next(store: QueueStore, context: ApplyContext, queue: Queue) -> tuple[Lane,
     return None
 
 
-def _target_of(store: QueueStore, to: str, message: Message) -> Queue | Trouble:
+def _target_of(store: QueueStore, to: str, message: Message) -> Queue | FailureReason:
     """Returns the target queue of a message, or the reason why the message cannot be moved."""
     details = message.details or NO_DETAILS
     name = to or details.source

@@ -12,7 +12,7 @@ from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.moves import bodies
 from mufakat_server.services.queue.moves.answers import Move, MoveBegun, MoveCancelled, Moves, NotRunning, UnderWay
 from mufakat_server.services.queue.moves.commands import CancelMove
-from mufakat_server.services.queue.moves.state import Moving
+from mufakat_server.services.queue.moves.state import MoveRecord
 from mufakat_server.services.queue.schedules.due_times import moment_of
 from mufakat_server.services.queue.schedules.operations import queue as queue
 
@@ -49,7 +49,7 @@ async def cancel_move(call: Call, body: bodies.CancelMoveBody) -> MoveCancelled 
     return to_answer(await call.replicate(CancelMove(message_id_of(body.move_id))), MoveCancelled, NotRunning)
 
 
-def _shown(known: Moving) -> Move:
+def _shown(known: MoveRecord) -> Move:
     spec = known.said
     return Move(
         move_id=str(known.id),

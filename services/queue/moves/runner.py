@@ -12,7 +12,7 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.moves.commands import MoveOn, Step
-from mufakat_server.services.queue.moves.state import Moving
+from mufakat_server.services.queue.moves.state import MoveRecord
 from mufakat_server.services.replicated.envelope import propose
 
 #: Maximum number of messages that one entry moves. Each takes 20 us, or 100 us in a message group.
@@ -25,7 +25,7 @@ POLL_S = 0.5
 
 async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
     """Proposes steps while this node is the leader. Runs until the node stops."""
-    pace = Pace()
+    pace = RateLimiter()
     clock = asyncio.get_running_loop().time
     while True:
         running = [*store_of(node).moves.running()] if node.leads else []
@@ -38,7 +38,7 @@ async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
         await asyncio.sleep(POLL_S if steps else min(pace.next_s - clock(), POLL_S))
 
 
-class Pace:
+class RateLimiter:
     """Rate limiter that tracks when each move may take its next step, in event loop time."""
 
     def __init__(self) -> None:
@@ -48,7 +48,7 @@ class Pace:
     def next_s(self) -> float:
         return min(self._next_s.values(), default=float("inf"))
 
-    def steps(self, running: Sequence[Moving], now_s: float) -> tuple[Step, ...]:
+    def steps(self, running: Sequence[MoveRecord], now_s: float) -> tuple[Step, ...]:
         """Returns a step for each running move that is due."""
         self._next_s = {each.id: self._next_s.get(each.id, now_s) for each in running}
         due = [each for each in running if self._next_s[each.id] <= now_s][:COUNT_MAX]

@@ -19,10 +19,10 @@ MOVES_MAX = 10_000
 
 MoveState = Literal["running", "completed", "cancelled", "failed"]
 #: Why a move failed: the next message has no source queue to return to, or the target queue is deleted or full.
-Trouble = Literal["no_source", "queue_gone", "queue_full"]
+FailureReason = Literal["no_source", "queue_gone", "queue_full"]
 
 
-class Moving(Struct, frozen=True):
+class MoveRecord(Struct, frozen=True):
     """The state of one move. Snapshots store the fields in this order, so add new fields at the end."""
 
     #: The command that started the move.
@@ -32,7 +32,7 @@ class Moving(Struct, frozen=True):
     count: int
     moved: int = 0
     state: MoveState = "running"
-    trouble: Trouble | None = None
+    trouble: FailureReason | None = None
 
 
 class Moves:
@@ -42,21 +42,21 @@ class Moves:
 
     def __init__(self) -> None:
         #: In ascending id order.
-        self._by_id: dict[int, Moving] = {}
+        self._by_id: dict[int, MoveRecord] = {}
         #: Move ids by source queue, oldest first.
         self._ids: dict[str, list[int]] = {}
         self._running: SortedSet[int] = SortedSet()
         self._ended: SortedSet[int] = SortedSet()
         self._last_id = 0
 
-    def get(self, move_id: int) -> Moving | None:
+    def get(self, move_id: int) -> MoveRecord | None:
         return self._by_id.get(move_id)
 
-    def of(self, queue: str) -> list[Moving]:
+    def of(self, queue: str) -> list[MoveRecord]:
         """Returns the moves from one queue, newest first."""
         return [self._by_id[each] for each in reversed(self._ids.get(queue, []))]
 
-    def running(self) -> Iterator[Moving]:
+    def running(self) -> Iterator[MoveRecord]:
         """Iterates over the running moves. Do not change any move during the iteration."""
         return map(self._by_id.__getitem__, self._running)
 
@@ -68,7 +68,7 @@ class Moves:
         self._last_id += 1
         return self._last_id
 
-    def put(self, move: Moving) -> None:
+    def put(self, move: MoveRecord) -> None:
         """Adds a new move, or replaces the running move with the same id."""
         if move.id in self._by_id:
             self._running.remove(move.id)
@@ -94,16 +94,16 @@ class Moves:
         return self._records(self._last_id, list(self._by_id.values())) if self._last_id else iter(())
 
     @staticmethod
-    def _records(last_id: int, moves: list[Moving]) -> Iterator[list[Any]]:
+    def _records(last_id: int, moves: list[MoveRecord]) -> Iterator[list[Any]]:
         yield ["moves", last_id]
         for each in moves:
             said, *fields = astuple(each)
             yield ["move", astuple(said), *fields]
 
-    def reinstate(self, record: list[Any]) -> None:
+    def restore(self, record: list[Any]) -> None:
         """Restores one snapshot record from `records`."""
         match record:
             case ["moves", last_id]:
                 self._last_id = last_id
             case ["move", said, *fields]:
-                self.put(Moving(Move(*said), *fields))
+                self.put(MoveRecord(Move(*said), *fields))

@@ -123,7 +123,7 @@ class NewMessages:
             if dedup_id and until_done:
                 queue.ids.reserve_until_done(dedup_id, message_id)
             elif dedup_id:
-                store.take_for_window(queue, dedup_id, Recent(message_id, context.time_ms))
+                store.reserve_for_window(queue, dedup_id, Recent(message_id, context.time_ms))
             message_id += 1
         return firsts
 

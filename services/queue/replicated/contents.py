@@ -244,9 +244,9 @@ class QueueContents:
 
     # Deduplication and message groups
 
-    def take_for_window(self, queue: Queue, dedup_id: str, recent: Recent) -> None:
+    def reserve_for_window(self, queue: Queue, dedup_id: str, recent: Recent) -> None:
         """Reserves a `dedup_id` for the `dedup_window` of the queue."""
-        self.dedup_bytes += queue.ids.take_for_window(dedup_id, recent)
+        self.dedup_bytes += queue.ids.reserve_for_window(dedup_id, recent)
         self.changed_queues[queue] = None
 
     def forget_recent_ids(self, queue: Queue) -> None:
@@ -355,7 +355,7 @@ class QueueContents:
             self.expiry_budget -= old_max - left
             context.spend(old_max - left)
 
-    def _tell_of(self, context: ApplyContext, queue: Queue, message: Message) -> None:
+    def _announce(self, context: ApplyContext, queue: Queue, message: Message) -> None:
         """Announces a ready message. A message in a message group is announced later, when it becomes active."""
         if not message.group:
             self.announce_ready(context, queue, 1)
@@ -365,7 +365,7 @@ class QueueContents:
         if not queue.settings.paused:
             context.events.append((queue.topic, count))
 
-    def reinstate(self, queue: Queue, message_id: int, message: Message) -> None:
+    def restore(self, queue: Queue, message_id: int, message: Message) -> None:
         """Restores a message from a snapshot. The caller updates the `bytes` of the queue and of the store."""
         self.messages.put(message_id, message)
         queue.enter(message_id, message)

@@ -17,7 +17,7 @@ from msgspec import Struct
 
 from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.services.queue.replicated.limits import DEDUP_HOLDERS_CHECKED_MAX, DEDUP_ID_OVERHEAD_BYTES
-from mufakat_server.services.queue.replicated.sharded_table import SpreadTable
+from mufakat_server.services.queue.replicated.sharded_table import ShardedTable
 from mufakat_server.services.replicated.limits import text_bytes
 
 
@@ -36,9 +36,9 @@ class DedupIds:
 
     def __init__(self) -> None:
         #: The holders of each until-done reservation. Several message ids are stored negated, to sort newest first.
-        self._queued: SpreadTable[int | SortedSet[int]] = SpreadTable()
+        self._queued: ShardedTable[int | SortedSet[int]] = ShardedTable()
         #: Maps a `dedup_id` to its window reservation.
-        self._recent: SpreadTable[Recent] = SpreadTable()
+        self._recent: ShardedTable[Recent] = ShardedTable()
         #: The window reservations as `(message_id, since_ms, dedup_id)`, oldest first.
         self._by_age: SortedSet[tuple[int, int, str]] = SortedSet()
         #: Accounted size of the window reservations. The other reservations count as part of their messages.
@@ -75,7 +75,7 @@ class DedupIds:
             holders.remove(-message_id)
             self._queued.set(dedup_id, holders if len(holders) > 1 else -holders.pop_first())
 
-    def take_for_window(self, dedup_id: str, recent: Recent) -> int:
+    def reserve_for_window(self, dedup_id: str, recent: Recent) -> int:
         """Reserves an id for a window, and returns the number of added bytes. The message must be the newest so
         far."""
         before = self._recent.get(dedup_id)

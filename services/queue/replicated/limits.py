@@ -144,7 +144,7 @@ GARBAGE_PER_ENTRY = 8
 SHARED_DELIVERIES_MAX = 100
 
 #: Messages, of any queue, that one entry of a purge or delete scans.
-LOOKED_AT_PER_ENTRY_MAX = 20_000
+SCANNED_PER_ENTRY_MAX = 20_000
 
 PEEK_MAX = 100
 

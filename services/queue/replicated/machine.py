@@ -106,13 +106,13 @@ class QueueMachine:
             aging.update_due_times(self.store)
         return answer
 
-    def may_share(self, command: Any) -> bool:
+    def can_batch(self, command: Any) -> bool:
         """Returns True if the command is cheap enough to share a log entry with other commands."""
         if type(command) is commands.Dequeue:
             return command.max <= SHARED_DELIVERIES_MAX
         return type(command) in SHORT
 
-    def kept(self, answer: Answer) -> Answer:
+    def to_store(self, answer: Answer) -> Answer:
         """Returns the result to store under an idempotency key. Payloads are left out; `repeat` adds them again."""
         if "messages" not in answer:
             return answer
@@ -433,7 +433,7 @@ class QueueMachine:
             # A cancelled message must not become a dead letter, because a redrive could deliver it again.
             self.store.cancel(queue, command.msg_id, message)
         else:
-            self.store.bury(context, queue, command.msg_id, message, reason=command.reason)
+            self.store.dead_letter(context, queue, command.msg_id, message, reason=command.reason)
         return {"ok": True}
 
     def _cancel(self, context: ApplyContext, command: commands.Cancel) -> Answer:

@@ -19,7 +19,7 @@ from msgspec import Struct
 from mufakat_server.common.large_dict import NumberDict
 from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY, Message
-from mufakat_server.services.queue.replicated.sharded_table import SpreadTable
+from mufakat_server.services.queue.replicated.sharded_table import ShardedTable
 
 #: Up to this number of positions is stored as a tuple, which each change copies. More are stored as a sorted set.
 TUPLE_MAX = 64
@@ -46,15 +46,15 @@ class MessageGroup(Struct, gc=False):
 class MessageGroups:
     """The message groups of one queue. The queue calls `enter` and `leave` at each state change of their messages."""
 
-    __slots__ = ("_ids", "_ready", "_under_way", "_unsorted", "_waiting")
+    __slots__ = ("_ids", "_in_progress", "_ready", "_unsorted", "_waiting")
 
     def __init__(self) -> None:
         #: Number of messages in progress by message group. Counts of 0 are not stored.
-        self._under_way: SpreadTable[int] = SpreadTable()
+        self._in_progress: ShardedTable[int] = ShardedTable()
         #: Message ids by position, for the ready messages that were redriven or moved.
         self._ids: NumberDict[int] = NumberDict()
         #: The message groups that have a waiting or active message.
-        self._ready: SpreadTable[MessageGroup] = SpreadTable()
+        self._ready: ShardedTable[MessageGroup] = ShardedTable()
         #: Positions of the ready messages that wait, over all message groups. The newest are still in `_unsorted`.
         self._waiting: SortedSet[int] = SortedSet()
         self._unsorted: set[int] = set()
@@ -75,8 +75,8 @@ class MessageGroups:
             if message.details.position:
                 self._ids[message.details.position] = message_id
             self.enter_ready(group, message.details.position or message_id)
-        elif _is_under_way(message):
-            self._under_way.set(group, (self._under_way.get(group) or 0) + 1)
+        elif _is_in_progress(message):
+            self._in_progress.set(group, (self._in_progress.get(group) or 0) + 1)
         elif message.state == DELAYED and message.details.keeps_position:
             self._wait(group, message_id)
 
@@ -103,10 +103,10 @@ class MessageGroups:
     def leave(self, group: str, message_id: int, message: Message) -> bool:
         """Unregisters a message from its old state. Returns True if the message was ready but not active."""
         assert message.details is not None, "the message has a message group"
-        if _is_under_way(message):
-            count = self._under_way.remove(group) - 1
+        if _is_in_progress(message):
+            count = self._in_progress.remove(group) - 1
             if count:
-                self._under_way.set(group, count)
+                self._in_progress.set(group, count)
             return False
         is_ready = message.state == READY
         if not is_ready and not (message.state == DELAYED and message.details.keeps_position):
@@ -131,7 +131,7 @@ class MessageGroups:
 
     def is_free(self, group: str, ready: MessageGroup) -> bool:
         """Returns True if the message group has no active message and no message in progress."""
-        return group not in self._under_way and not ready.active
+        return group not in self._in_progress and not ready.active
 
     def set_active(self, ready: MessageGroup, position: int) -> None:
         """Makes a waiting message the active message of its message group."""
@@ -174,6 +174,6 @@ class MessageGroups:
         self._unsorted.clear()
 
 
-def _is_under_way(message: Message) -> bool:
+def _is_in_progress(message: Message) -> bool:
     """Returns True if the message is in flight or waits for a retry. An initial delay blocks no earlier message."""
     return message.state == IN_FLIGHT or (message.state == DELAYED and message.receipt > 0)

@@ -21,7 +21,7 @@ from mufakat_server.services.queue.replicated.state import Queue, QueueCounters,
 from mufakat_server.services.queue.replicated.store import QueueStore
 
 #: Maximum number of ids that one peek scans, including stale ids of removed messages.
-LOOKED_AT_MAX = 10_000
+SCANNED_MAX = 10_000
 #: The reason that a peek shows after a visibility timeout.
 TIMED_OUT = "it was not acknowledged in time"
 #: The state names in the API.
@@ -149,13 +149,13 @@ class Cursor(NamedTuple):
     position: int = 0
 
     def as_text(self, state: str) -> str:
-        """Returns the cursor as text: `17`, or `5.1.17` for priority 5, requeued, id 17. `place_of` parses it."""
+        """Returns the cursor as text: `17`, or `5.1.17` for priority 5, requeued, id 17. `parse_cursor` parses it."""
         if state != "ready" or self.priority == HELD_UP:
             return str(self.position or self.msg_id)
         return f"{self.priority}.{int(self.requeued)}.{self.msg_id}"
 
 
-def place_of(text: str, state: str) -> Cursor | None:
+def parse_cursor(text: str, state: str) -> Cursor | None:
     """Parses a cursor. Returns None if the text is not a valid cursor for this state."""
     found = _CURSOR.fullmatch(text)
     if found is None or (found[1] is not None and state != "ready"):
@@ -185,7 +185,7 @@ def peek(
     messages: list[dict[str, Any]] = []
     last, size = after, 0
     for scanned, cursor in enumerate(() if queue is None else _cursors(queue, state, after)):
-        if len(messages) >= limit or scanned >= LOOKED_AT_MAX or size >= DELIVERY_BYTES_MAX:
+        if len(messages) >= limit or scanned >= SCANNED_MAX or size >= DELIVERY_BYTES_MAX:
             assert last is not None, "at least one message was scanned"
             return {"messages": messages, "next": last.as_text(state)}
         last = cursor

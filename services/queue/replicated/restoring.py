@@ -91,7 +91,7 @@ class Restorer:
         message = Message(queue.name, *fields)
         if stamped_ms and message.expires_ms == message.enqueued_ms + stamped_ms:
             message = msgspec.structs.replace(message, expires_ms=0)
-        store.reinstate(queue, message_id, message)
+        store.restore(queue, message_id, message)
         self._count(queue, message.counted_bytes)
 
     def _count(self, queue: Queue, size: int) -> None:

@@ -10,7 +10,7 @@ SMALL_MAX = 4096
 Value = TypeVar("Value")
 
 
-class SpreadTable(Generic[Value]):
+class ShardedTable(Generic[Value]):
     __slots__ = ("_values",)
 
     def __init__(self) -> None:

@@ -155,13 +155,13 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 restorer.restore_messages(batch, stamped)
             case ["dedup", name, taken]:
                 for dedup_id, *fields in taken:
-                    store.take_for_window(store.queues[name], dedup_id, Recent(*fields))
+                    store.reserve_for_window(store.queues[name], dedup_id, Recent(*fields))
             case ["order", name, priority, ids]:
                 restorer.restore_order(name, priority, ids)
             case ["schedules" | "schedule", *_]:
-                store.schedules.reinstate(record)
+                store.schedules.restore(record)
             case ["moves" | "move", *_]:
-                store.moves.reinstate(record)
+                store.moves.restore(record)
             case _:
                 raise ValueError(f"unknown record in a queue snapshot: {record[:1]!r}")
     restorer.finish()

@@ -95,7 +95,7 @@ class QueueStore(QueueContents):
             queue.counters.expired += 1
             return "expired"
         if settings.max_deliveries and deliveries >= settings.max_deliveries:
-            self.bury(context, queue, message_id, message, reason=reason, is_late=is_late)
+            self.dead_letter(context, queue, message_id, message, reason=reason, is_late=is_late)
             return "dead"
         if settings.retry_ms and not delay_ms and not unseen:
             delay_ms = settings.pause_ms(deliveries)
@@ -114,10 +114,10 @@ class QueueStore(QueueContents):
         self.move(queue, message_id, message, back)
         if delay_ms:
             return "delayed"
-        self._tell_of(context, queue, back)
+        self._announce(context, queue, back)
         return "ready"
 
-    def bury(
+    def dead_letter(
         self,
         context: ApplyContext,
         queue: Queue,
@@ -174,7 +174,7 @@ class QueueStore(QueueContents):
             queue.counters.expired += 1
         else:
             self.move(queue, message_id, message, message.moved(READY, 0, message.receipt, message.deliveries))
-            self._tell_of(context, queue, message)
+            self._announce(context, queue, message)
 
 
 def _failure(context: ApplyContext, message: Message, reason: str, is_late: bool) -> Failure:

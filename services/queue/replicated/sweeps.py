@@ -13,7 +13,7 @@ import msgspec
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.replicated.commands import Delete, Purge, Redrive
 from mufakat_server.services.queue.replicated.limits import (
-    LOOKED_AT_PER_ENTRY_MAX,
+    SCANNED_PER_ENTRY_MAX,
     SWEEP_PER_ENTRY_MAX,
     SWEPT_PER_ENTRY_MAX,
 )
@@ -119,7 +119,7 @@ def _drop(
     for scanned, (message_id, message) in enumerate(store.messages.following(after_id)):
         if message_id >= before_id or len(found) == left:
             break
-        if scanned >= LOOKED_AT_PER_ENTRY_MAX or dropped + len(found) >= most:
+        if scanned >= SCANNED_PER_ENTRY_MAX or dropped + len(found) >= most:
             more = True
             break
         after_id = message_id

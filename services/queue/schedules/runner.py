@@ -27,9 +27,9 @@ from mufakat_server.services.replicated.envelope import propose
 #: A due time that is older than this counts as missed. Elections and most restarts take only seconds.
 MISSED_AFTER_MS = 60_000
 #: With `missed="all"`, at most this many of the most recent missed times produce a message.
-MADE_UP_MAX = 1_000
+CATCH_UP_MAX = 1_000
 #: Retry delay if a queue is full or this node cannot compute the due times.
-AGAIN_MS = 10_000
+RETRY_MS = 10_000
 #: If a schedule is settled this far ahead of the clock, an earlier clock was wrong. The limit is lower for
 #: intervals: they are not tied to a time of day, so waiting would only pause them.
 CLOCK_WRONG_MS, CLOCK_WRONG_FOR_INTERVALS_MS = 3_600_000, 60_000
@@ -52,7 +52,7 @@ async def run_schedules(context: NodeContext, node: RaftNode) -> None:
     await asyncio.gather(fire_schedules(context, node), review_schedules(context, node))
 
 
-class Keeping:
+class FiringPeriod:
     """Tracks since when this node has been firing schedules without interruption.
 
     A due time in that period never counts as missed. If it has no message yet, the node was only busy.
@@ -72,7 +72,7 @@ class Keeping:
 
 async def fire_schedules(context: NodeContext, node: RaftNode) -> None:
     """Fires schedules when they are due. Sleeps at most `POLL_S`, because the wall clock can jump."""
-    period, times = Keeping(), SharedTimes()
+    period, times = FiringPeriod(), SharedTimes()
     while True:
         now_ms, next_ms = context.environment.wall_ms(), None
         if node.leads:
@@ -81,7 +81,7 @@ async def fire_schedules(context: NodeContext, node: RaftNode) -> None:
                 continue
             next_ms = store_of(node).schedules.next_ms()
         else:
-            period = Keeping()
+            period = FiringPeriod()
         until_s = POLL_S if next_ms is None else (next_ms - now_ms) / 1000
         # If `until_s` is not positive, the proposal has failed. Pause before the retry.
         await asyncio.sleep(min(until_s, POLL_S) if until_s > 0 else POLL_S)
@@ -95,9 +95,9 @@ async def _fire_due(node: RaftNode, now_ms: int, since_ms: int, times: SharedTim
     due = [*islice(store_of(node).schedules.due(now_ms), PROPOSALS_MAX * FIRED_MAX)]
     proposals: list[asyncio.Task[bool]] = []
     while due and len(proposals) < PROPOSALS_MAX:
-        firings = tuple([each async for each in in_slices(what_has_come(due, now_ms, since_ms, times))])
+        firings = tuple([each async for each in in_slices(due_firings(due, now_ms, since_ms, times))])
         del due[: len(firings)]
-        proposals.append(asyncio.create_task(_try_propose(node, Fire(firings, now_ms + AGAIN_MS))))
+        proposals.append(asyncio.create_task(_try_propose(node, Fire(firings, now_ms + RETRY_MS))))
         # Let other tasks run between two entries.
         await asyncio.sleep(0)
     return any(await asyncio.gather(*proposals))
@@ -110,10 +110,10 @@ async def _try_propose(node: RaftNode, command: Fire) -> bool:
     return False
 
 
-def what_has_come(
+def due_firings(
     due: Iterable[Scheduled], now_ms: int, since_ms: int, times: SharedTimes
 ) -> Iterator[Firing]:
-    """Yields firings for as many of these schedules as fit into one entry. For `since_ms`, see `Keeping`."""
+    """Yields firings for as many of these schedules as fit into one entry. For `since_ms`, see `FiringPeriod`."""
     left = MESSAGES_MAX
     for schedule in islice(due, FIRED_MAX):
         firing = _firing_of(schedule, now_ms, since_ms, times, left)
@@ -131,7 +131,7 @@ def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTim
     except BadTimes as error:
         # The node that accepted the schedule had a newer release or a newer time zone database.
         log.warning("schedule postponed: cannot compute its due times", schedule=spec.name, error=str(error))
-        return Firing(spec.name, schedule.revision, (), 0, schedule.settled_ms, now_ms + AGAIN_MS)
+        return Firing(spec.name, schedule.revision, (), 0, schedule.settled_ms, now_ms + RETRY_MS)
     # Count from the time at which an idle leader would have checked the schedule, so that a backlog is not missed.
     missed_ms = min(now_ms, max(schedule.next_ms, since_ms)) - MISSED_AFTER_MS
     missed = _missed(schedule, due_times, missed_ms)
@@ -154,7 +154,7 @@ def _missed(schedule: Scheduled, times: DueTimes, until_ms: int) -> list[int]:
     if first is None or first > until_ms:
         return []
     missed = takewhile(schedule.settled_ms.__lt__, times.back_from(until_ms))
-    return [*islice(missed, MADE_UP_MAX if schedule.said.missed == "all" else 1)]
+    return [*islice(missed, CATCH_UP_MAX if schedule.said.missed == "all" else 1)]
 
 
 def _following(times: DueTimes, after_ms: int, until_ms: int) -> Iterator[int]:
@@ -182,14 +182,14 @@ async def _review_all(context: NodeContext, node: RaftNode) -> None:
     last, times = "", SharedTimes()
     while node.leads and (some := [*islice(store_of(node).schedules.named("", last), REVIEWED_MAX)]):
         now_ms = context.environment.wall_ms()
-        reviewed = in_slices(put_right(schedule, now_ms, times) for schedule in some)
+        reviewed = in_slices(fix_times(schedule, now_ms, times) for schedule in some)
         wrong = tuple([each async for each in reviewed if each is not None])
-        if not wrong or await _try_propose(node, Fire(wrong, now_ms + AGAIN_MS)):
+        if not wrong or await _try_propose(node, Fire(wrong, now_ms + RETRY_MS)):
             last = some[-1].said.name
         await asyncio.sleep(REVIEW_PAUSE_S)
 
 
-def put_right(schedule: Scheduled, now_ms: int, times: SharedTimes) -> Firing | None:
+def fix_times(schedule: Scheduled, now_ms: int, times: SharedTimes) -> Firing | None:
     """Returns a firing without messages that corrects the times of a schedule, or None if they are correct."""
     wrong_ms = CLOCK_WRONG_FOR_INTERVALS_MS if schedule.said.every_ms else CLOCK_WRONG_MS
     settled_ms = now_ms if schedule.settled_ms > now_ms + wrong_ms else schedule.settled_ms

@@ -130,7 +130,7 @@ class Schedules:
             said, *fields = astuple(each)
             yield ["schedule", astuple(said), *fields]
 
-    def reinstate(self, record: list[Any]) -> None:
+    def restore(self, record: list[Any]) -> None:
         """Restores one snapshot record from `records`."""
         match record:
             case ["schedules", last_revision]:

@@ -15,7 +15,7 @@ from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import existing_keys
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.redis.numbers import integer, one_of, options
-from mufakat_server.services.redis.patterns import beginning_of, glob
+from mufakat_server.services.redis.patterns import glob, prefix_of
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.staging import StagedChanges
@@ -66,7 +66,7 @@ async def _pages(session: Session, prefix: str = "") -> AsyncIterator[list[str]]
 async def keys(session: Session, arguments: Arguments) -> Any:
     pattern = glob(arguments[1])
     found: list[bytes] = []
-    async for page in _pages(session, beginning_of(arguments[1]).decode("utf-8", "ignore")):
+    async for page in _pages(session, prefix_of(arguments[1]).decode("utf-8", "ignore")):
         found += [key for key in map(str.encode, page) if pattern.fullmatch(key)]
         if len(found) > KEYS_RETURNED_MAX:
             raise RedisError(f"ERR more than {KEYS_RETURNED_MAX} keys match; use SCAN")
@@ -86,7 +86,7 @@ async def scan(session: Session, arguments: Arguments) -> Any:
     pattern = given.get("MATCH", b"*")
     cursors = session.call.context.parts[Cursors]
     machine = await session.call.linearizable()
-    names = machine.page(beginning_of(pattern).decode("utf-8", "ignore"), cursors.take(cursor), count + 1)
+    names = machine.page(prefix_of(pattern).decode("utf-8", "ignore"), cursors.take(cursor), count + 1)
     following = cursors.keep(names[count - 1]) if len(names) > count else 0
     existing = await existing_keys(session.call, names[:count])
     if given.get("TYPE", b"string").lower() != b"string":

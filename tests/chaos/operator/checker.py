@@ -124,7 +124,7 @@ STATEMENTS: tuple[tuple[str, Callable[[World, Command, re.Match[str]], str]], ..
     (NODE + r" runs already \(pid (?P<pid>\d+)\)", _runs),
     (r"^All (?P<count>\d+) nodes are ready", _all_ready),
     (r"^The cluster (is down|was down already)", _nothing_runs),
-    (r"What it stored is deleted", _nothing_stored),
+    (r"Its data is deleted", _nothing_stored),
     (NODE + r" has its data back from the others and votes again", _votes),
     (r"^(?P<file>/\S+): group (?P<group>\w+) at index", _verifies),
     (r"^Restored on (?P<nodes>[^.]+)\.", _restored),

@@ -100,7 +100,7 @@ def _command_for(row: dict[str, Any]) -> tuple[str, ...] | None:
         return ("repair", row["id"])
     if "not the one that the group knows" in reasons:
         return ("member", "remove", row["id"])
-    if "none" in _memberships(row) or "no member of the group" in reasons:
+    if "none" in _memberships(row) or "not a member of the group" in reasons:
         return ("member", "add", row["id"])
     return None
 

@@ -14,7 +14,7 @@ import pytest
 from click.testing import CliRunner
 
 from mufakat.testing import simulated_cluster
-from mufakat_cli.commands import All, installed_server
+from mufakat_cli.commands import AllCommands, installed_server
 from mufakat_server.services.http.openapi.document import document
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.cluster.tools import free_port_offset
@@ -104,7 +104,7 @@ def test_program_on_real_nodes_gets_recorded_results(program: ModuleType, make_s
 @pytest.mark.parametrize("release", RELEASES)
 def test_public_interface_of_each_release_still_exists(release: str) -> None:
     then = dict(read(FOLDER / release / "lists.json"))
-    commands = All(installed_server())
+    commands = AllCommands(installed_server())
 
     def help_of(command: str) -> str:
         return CliRunner().invoke(commands, [*command.split(), "--help"], prog_name="mufakat").output

@@ -245,14 +245,14 @@ def test_no_random_run_has_a_stale_local_hit():
 
     assert [walk.run() for walk in walks] == [""] * WALKS
     assert sum(walk.hits for walk in walks) > 10 * WALKS
-    assert sum(len(walk.account._held) + len(walk.under_way) for walk in walks) > 0
+    assert sum(len(walk.account._withheld) + len(walk.under_way) for walk in walks) > 0
     assert sum(isinstance(command, Again) for walk in walks for command in walk.log) > WALKS
 
 
 def wait_only_for_what_it_removed(self: Invalidations, invalidated: Any) -> None:
     """Planted bug: ignores lines that were replaced just before the invalidation and may still be served."""
     for node in invalidated.holders:
-        self._owe(invalidated.index, invalidations.tag_key(invalidated.tag), node)
+        self._add_pending(invalidated.index, invalidations.tag_key(invalidated.tag), node)
 
 
 @pytest.mark.usefixtures("swept")

@@ -15,8 +15,8 @@ from mufakat_server.services.cache.replicated.commands import (
     Put,
 )
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
-from mufakat_server.services.cache.replicated.line import Answered
-from mufakat_server.services.cache.replicated.machine import ANSWER_TOPIC, CacheMachine
+from mufakat_server.services.cache.replicated.line import ResultKeys
+from mufakat_server.services.cache.replicated.machine import RESULT_TOPIC, CacheMachine
 from mufakat_server.services.cache.replicated.scripts import FLUSH, SCRIPTS_BYTES_MAX, Scripts, digest_of
 from mufakat_server.services.replicated.limits import SetLimits
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
@@ -41,8 +41,8 @@ def commit(*changes: Change, **versions: int) -> Commit:
     return Commit(tuple(versions.items()), changes, "node1")
 
 
-def answered(log: Log) -> Answered:
-    (told,) = [body for topic, body in log.events if topic == ANSWER_TOPIC]
+def answered(log: Log) -> ResultKeys:
+    (told,) = [body for topic, body in log.events if topic == RESULT_TOPIC]
     return told
 
 
@@ -58,7 +58,7 @@ def test_mismatch_reports_the_first_key_in_sort_order_and_changes_nothing():
 
     assert refused == {"ok": False, "reason": "version_mismatch", "key": "b", "version": 1}
     assert observable(log.machine) == before
-    assert answered(log) == Answered(2, ("a", "b", "c"), "")
+    assert answered(log) == ResultKeys(2, ("a", "b", "c"), "")
 
 
 def test_response_also_waits_for_compared_and_removed_keys():
@@ -71,9 +71,9 @@ def test_response_also_waits_for_compared_and_removed_keys():
     removed = log.apply(commit(remove("c"), a=1))
 
     assert written == {"ok": True, "version": 2, "state": "M", "found": [True, False, False]}
-    assert wrote == Answered(2, ("b", "gone", "d", "a"), "node1")
+    assert wrote == ResultKeys(2, ("b", "gone", "d", "a"), "node1")
     assert removed == {"ok": True, "version": 3, "state": "I", "found": [True]}
-    assert answered(log) == Answered(3, ("c", "a"), "")
+    assert answered(log) == ResultKeys(3, ("c", "a"), "")
 
 
 def test_changing_only_the_expiry_keeps_the_value_and_tags():
@@ -249,7 +249,7 @@ def test_retried_commit_is_applied_once():
 
     assert again == {"ok": True, "version": first["version"], "time_ms": first["time_ms"]}
     assert log.machine.line("a").value == b"2"
-    assert answered(log) == Answered(3, ("a",), "")
+    assert answered(log) == ResultKeys(3, ("a",), "")
 
 
 def test_a_commit_that_failed_is_not_applied_later():

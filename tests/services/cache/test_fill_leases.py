@@ -68,7 +68,7 @@ def test_node_must_return_the_latest_grant_of_a_lease():
     log.apply(ReturnLeases((("k", 1, 1),)))
 
     lease = log.machine.fill_lease("k")
-    assert [lease.told_to(f"{node}:boot") for node in ("node1", "node2", "node3")] == [3, 2, None]
+    assert [lease.grant_index_of(f"{node}:boot") for node in ("node1", "node2", "node3")] == [3, 2, None]
     log.apply(ReturnLeases((("k", 1, 3),)))
     assert log.machine.fill_leases_of("node2:boot") == [log.machine.fill_lease("k")]
     assert log.machine.fill_leases_of("node1:boot") == []
@@ -76,7 +76,7 @@ def test_node_must_return_the_latest_grant_of_a_lease():
 
 def test_number_of_nodes_per_lease_is_limited(monkeypatch):
     """This bounds the size of a lease record. A node that already has the lease can still get it again."""
-    monkeypatch.setattr(fill_leases, "TOLD_BESIDE_MAX", 1)
+    monkeypatch.setattr(fill_leases, "EXTRA_GRANTS_MAX", 1)
     log = Log()
     told = [log.apply(ask(asker=f"node{each}:boot", claim="c", beside=True)) for each in (1, 2, 3, 1)]
 

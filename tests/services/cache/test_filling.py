@@ -7,7 +7,7 @@ from typing import Any
 from mufakat_server.common.config import load_settings
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.services.cache.local import filling
-from mufakat_server.services.cache.local.filling import FillLines
+from mufakat_server.services.cache.local.filling import FillCoordinator
 from mufakat_server.services.cache.replicated.commands import Fill
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.replicated.limits import SetLimits
@@ -16,8 +16,8 @@ from tests.services.cache.tools import MISS
 from tests.services.cluster import Cluster
 
 
-def lines(cluster: Cluster, node: str = "node1") -> FillLines:
-    return cluster.hosts[node].parts[FillLines]
+def lines(cluster: Cluster, node: str = "node1") -> FillCoordinator:
+    return cluster.hosts[node].parts[FillCoordinator]
 
 
 def ask(cluster: Cluster, node: str = "node1", **fields: Any) -> asyncio.Task:
@@ -29,7 +29,7 @@ async def in_line(cluster: Cluster, count: int, node: str = "node1") -> None:
     await eventually(
         lambda: (
             lines(cluster, node).waiting == count
-            and all(caller.timer for line in lines(cluster, node)._lines.values() for caller in line.callers)
+            and all(caller.timer for line in lines(cluster, node)._wait_lists.values() for caller in line.callers)
         )
     )
 
@@ -83,7 +83,7 @@ async def test_late_fill_is_rejected_with_lease_lost_and_counted(cluster):
     refused = await cluster.post("/cache/put", {"key": "k", "val": "old", "lease": token}, status=409)
 
     assert (refused["ok"], refused["reason"], refused["version"]) == (False, "lease_lost", 2)
-    assert "read the key again" in refused["detail"]
+    assert "Read the key again" in refused["detail"]
     assert cluster.metric("cache_leases_lost_total") == 1
     assert (await cluster.post("/cache/get", {"key": "k"}))["val"] == "new"
 
@@ -114,7 +114,7 @@ async def test_lease_that_ends_before_its_response_is_sent_is_not_returned(clust
 
     assert (await put)["ok"]
     assert (await asked)["val"] == 1
-    assert lines(cluster)._given == {}
+    assert lines(cluster)._held_leases == {}
 
 
 async def test_callers_check_again_after_a_snapshot_is_installed(cluster):

@@ -16,7 +16,7 @@ from mufakat_server.common.wire import unpack
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
 from mufakat_server.raft.state_machine import FIRST_VERSION
 from mufakat_server.services.cache.local import filling
-from mufakat_server.services.cache.local.filling import FillLines
+from mufakat_server.services.cache.local.filling import FillCoordinator
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, Invalidate, Put, ReturnLeases
 from mufakat_server.services.replicated import cancellations
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
@@ -43,7 +43,7 @@ class SlowReplica(Replica):
         self.chance = chance
         self.faults = 0
 
-    async def propose(self, command: bytes, *, parting: bool = False, **_: Any) -> dict[str, Any]:
+    async def propose(self, command: bytes, *, is_cleanup: bool = False, **_: Any) -> dict[str, Any]:
         await turns(self.chance.choice((0, 0, 3)))
         if self.chance.random() < 0.03:
             self.faults += 1
@@ -82,7 +82,7 @@ class Crowd:
         self.log = WatchedLog() if version >= Fill.FIELDS_SINCE["beside"] else SharedLog("cache")
         self.background = Background()
         self.nodes = {id: SlowReplica(id, self.log, self.chance) for id in NODES}
-        self.lines = {id: FillLines(node, f"{id}:boot", self.background) for id, node in self.nodes.items()}
+        self.lines = {id: FillCoordinator(node, f"{id}:boot", self.background) for id, node in self.nodes.items()}
         self.log.apply(RaiseVersion(version))
         #: The token and claim of each lease that a caller received, in order.
         self.tokens: list[tuple[int, str]] = []
@@ -163,7 +163,7 @@ async def test_no_caller_waits_forever_and_no_lease_is_duplicated_or_leaked(seed
     assert set(crowd.outcomes) >= {"gone", "hit", "filling", "lease", "lost"}
     assert sum(node.faults for node in crowd.nodes.values()) > 0
     for lines in crowd.lines.values():
-        assert (lines._lines, lines._given, len(lines._owed), lines.waiting) == ({}, {}, 0, 0)
+        assert (lines._wait_lists, lines._held_leases, len(lines._to_return), lines.waiting) == ({}, {}, 0, 0)
     machines = [node.machine for node in crowd.nodes.values()]
     assert len({tuple(machine.snapshot()) for machine in machines}) == 1
     assert machines[0].inner.statistics().fill_leases == 0

@@ -15,8 +15,8 @@ from mufakat_server.services.cache.local import invalidations
 from mufakat_server.services.cache.local.invalidations import Invalidations
 from mufakat_server.services.cache.replicated import store
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, FillMany, Invalidate, Put, PutMany
-from mufakat_server.services.cache.replicated.line import Answered
-from mufakat_server.services.cache.replicated.machine import ANSWER_TOPIC, CacheMachine
+from mufakat_server.services.cache.replicated.line import ResultKeys
+from mufakat_server.services.cache.replicated.machine import RESULT_TOPIC, CacheMachine
 from tests.services.cache.tools import Log
 
 
@@ -136,7 +136,7 @@ def test_withheld_responses_match_the_reference_model(seed):
     choose = random.Random(seed)
     leader = Leader()
     owed: list[tuple[str, int, str]] = []
-    answers: list[Answered] = []
+    answers: list[ResultKeys] = []
     nodes = tuple(leader.applied)
 
     for _ in range(150):
@@ -146,7 +146,7 @@ def test_withheld_responses_match_the_reference_model(seed):
         refused = Put(key, b"1", node, None, 10_000)
         commands = [put, put, fill, fill, Delete(key), FillMany(("a", "b", "c"), node), many, refused]
         leader.apply(choose.choice(commands), choose.choice((0, 0, 10)))
-        answers += [body for topic, body in leader.log.events if topic == ANSWER_TOPIC]
+        answers += [body for topic, body in leader.log.events if topic == RESULT_TOPIC]
         for each in leader.log.transitions:
             if each.cause != "fill":
                 owed += [(holder, each.index, each.key) for holder, _ in each.before.holders if holder != leader.id]

@@ -9,7 +9,7 @@ from aiohttp import web
 
 from mufakat_server.common.web import has_hung_up
 from mufakat_server.raft.errors import NoLeader, Stopping
-from mufakat_server.services.cache.local.filling import FillLines
+from mufakat_server.services.cache.local.filling import FillCoordinator
 from mufakat_server.services.cache.replicated.commands import Fill
 from mufakat_server.services.http import routes
 from mufakat_server.services.replicated import cancellations
@@ -17,8 +17,8 @@ from tests.helpers import eventually
 from tests.services.cluster import Cluster
 
 
-def lines(cluster: Cluster, node: str = "node1") -> FillLines:
-    return cluster.hosts[node].parts[FillLines]
+def lines(cluster: Cluster, node: str = "node1") -> FillCoordinator:
+    return cluster.hosts[node].parts[FillCoordinator]
 
 
 def token(cluster: Cluster, key: str = "k") -> int | None:
@@ -45,7 +45,7 @@ async def test_lease_is_returned_if_the_connection_closes_before_the_response(cl
 
     await eventually(lambda: cluster.log.index == 2)
     assert token(cluster) is None
-    assert lines(cluster)._given == {}
+    assert lines(cluster)._held_leases == {}
 
 
 async def test_lease_is_returned_if_the_client_hangs_up_just_before_the_write(cluster, monkeypatch):
@@ -127,7 +127,7 @@ async def test_stopping_node_responds_at_once_and_returns_its_leases(cluster, mo
     await asyncio.sleep(0)
     cluster.log.broken = NoLeader("changing hands")
     cluster.log.way.set()
-    await eventually(lambda: len(lines(cluster)._owed) == 2)
+    await eventually(lambda: len(lines(cluster)._to_return) == 2)
     cluster.log.broken = None
 
     await leaving

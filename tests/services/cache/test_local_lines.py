@@ -11,15 +11,15 @@ from mufakat_server.common.metrics import Metrics
 from mufakat_server.common.parsers import CACHE_POLICIES
 from mufakat_server.services.cache import operations as routes
 from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.local.held import HeldLine, HeldLines, make_held_lines
+from mufakat_server.services.cache.local.lines import LocalLine, LocalLines, make_local_lines
 from mufakat_server.services.cache.replicated.commands import Fill, Put
 from mufakat_server.services.node.context import NodeContext
 from tests.services.cluster import Replica, SharedLog
 
 
-def held_lines(policy: str, *, lines_max: int = 100, bytes_max: int = 1 << 30) -> HeldLines:
+def held_lines(policy: str, *, lines_max: int = 100, bytes_max: int = 1 << 30) -> LocalLines:
     settings = Settings(cache_policy=policy, cache_lines_max=lines_max, cache_lines_bytes_max=bytes_max)
-    return make_held_lines(settings)
+    return make_local_lines(settings)
 
 
 def test_lru_matches_the_reference_model():
@@ -35,7 +35,7 @@ def test_lru_matches_the_reference_model():
             held.touch(key)
             twin.move_to_end(key)
         else:
-            held.put(key, HeldLine(1, size))
+            held.put(key, LocalLine(1, size))
             twin.pop(key, None)
             twin[key] = size
             while len(twin) > 20 or sum(twin.values()) > 600:
@@ -60,7 +60,7 @@ def test_line_and_byte_limits_are_never_exceeded(policy):
         elif granted is not None and chance.random() < 0.9:
             held.touch(key)
         else:
-            held.put(key, HeldLine(1, chance.randrange(1, 120)))
+            held.put(key, LocalLine(1, chance.randrange(1, 120)))
 
         assert len(held) <= 30
         assert held.bytes <= 1_500
@@ -71,9 +71,9 @@ def test_line_and_byte_limits_are_never_exceeded(policy):
 @pytest.mark.parametrize("policy", CACHE_POLICIES)
 def test_oversized_line_is_not_cached_and_evicts_nothing(policy):
     held = held_lines(policy, bytes_max=2_000)
-    held.put("small", HeldLine(1, 100))
+    held.put("small", LocalLine(1, 100))
 
-    held.put("large", HeldLine(2, 2_001))
+    held.put("large", LocalLine(2, 2_001))
 
     assert held.find("large") is None
     assert held.find("small") is not None
@@ -89,10 +89,10 @@ def test_tinylfu_keeps_hot_keys_during_a_scan():
                 if held.find(f"hot{number}"):
                     held.touch(f"hot{number}")
                 else:
-                    held.put(f"hot{number}", HeldLine(1, 10))
+                    held.put(f"hot{number}", LocalLine(1, 10))
 
         for number in range(5_000):
-            held.put(f"scan{number}", HeldLine(1, 10))
+            held.put(f"scan{number}", LocalLine(1, 10))
 
         left[policy] = sum(held.find(f"hot{number}") is not None for number in range(50))
 
@@ -106,7 +106,7 @@ def test_missing_policy_package_raises_an_error_that_names_the_setting(monkeypat
 
     with pytest.raises(SettingsError, match=r"MUFAKAT_CACHE_POLICY.*theine-core"):
         held_lines("w-tinylfu")
-    held_lines("lru").put("a", HeldLine(1, 10))
+    held_lines("lru").put("a", LocalLine(1, 10))
 
 
 async def test_node_respects_cache_lines_max():

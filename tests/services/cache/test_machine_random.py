@@ -237,15 +237,15 @@ def draw(chance: Random, twin: ReferenceCache, ttls: tuple[int | None, ...]) -> 
 def check_invariants(log: Log, last_write: dict[str, int], invalidated: dict[str, int]) -> None:
     """Checks that M or E excludes all other holders, that a version is the last write's index, and the counts."""
     machine = log.machine
-    census = {node: dict.fromkeys("MESI", 0) for node in NODES}
+    count_by_state = {node: dict.fromkeys("MESI", 0) for node in NODES}
     for line in lines_of(machine):
         states = [state for _, state in line.directory.holders]
         assert states in (["M"], ["E"]) or (set(states) == {"S"} and len(states) > 1)
         assert line.version == last_write[line.key]
         assert line.touched >= line.version
         for node in NODES:
-            census[node][line.directory.state_of(node)] += 1
-    assert {node: machine.census(node) for node in NODES} == census
+            count_by_state[node][line.directory.state_of(node)] += 1
+    assert {node: machine.count_by_state(node) for node in NODES} == count_by_state
     carried = {(tag, line.version) for line in lines_of(machine) for tag in line.tags}
     tags = {tag for tag, version in carried if invalidated.get(tag, 0) < version}
     assert machine.statistics().bytes == 640 * len(tags) + sum(

@@ -379,7 +379,7 @@ async def test_cancellation_wins_over_a_simultaneous_change():
     """A watch must end when its client disconnects, even if a change arrives at the same moment."""
     hub = Changes(FakeNode(), Counter())
     watcher = hub.watch(key="k", prefix="", since=None)
-    waiting = asyncio.create_task(watcher.wait_news(60))
+    waiting = asyncio.create_task(watcher.wait_for_changes(60))
     await asyncio.sleep(0)
 
     hub._on_transitions([Quiet(1)])

@@ -9,8 +9,8 @@ import pytest
 
 from mufakat_server.raft import flow_control
 from mufakat_server.raft.errors import NoLeader
-from mufakat_server.raft.flow_control import ALONE_MAX
-from mufakat_server.services.cache.writing import SHARED_BYTES_MAX, WriteBatcher
+from mufakat_server.raft.flow_control import QUOTA
+from mufakat_server.services.cache.writing import BATCH_BYTES_MAX, WriteBatcher
 from tests.services.cache.tools import NODES
 from tests.services.over_stream import OverStream
 
@@ -48,7 +48,7 @@ async def test_writes_to_the_same_key_get_different_versions(cluster, write_batc
 
 async def test_a_large_value_has_an_entry_of_its_own(cluster, write_batcher):
     index = cluster.log.index
-    large = b"1" * SHARED_BYTES_MAX
+    large = b"1" * BATCH_BYTES_MAX
 
     await asyncio.gather(*(write_batcher.write(item(key, value)) for key, value in (("a", b"1"), ("b", large))))
 
@@ -81,11 +81,11 @@ async def test_cancelled_writer_does_not_affect_the_rest_of_the_batch(cluster):
 
 
 @pytest.mark.parametrize("over", [OverStream])
-@pytest.mark.parametrize("under_way_max", [ALONE_MAX, 2])
+@pytest.mark.parametrize("under_way_max", [QUOTA, 2])
 @pytest.mark.parametrize("seed", range(20))
 async def test_requests_on_one_stream_are_applied_in_order(cluster, seed, under_way_max, monkeypatch):
     """The order also holds if the stream sends more requests than flow control admits at once."""
-    monkeypatch.setattr(flow_control, "ALONE_MAX", under_way_max)
+    monkeypatch.setattr(flow_control, "QUOTA", under_way_max)
     cluster.log.way = SimpleNamespace(wait=partial(asyncio.sleep, 0))
     # The first request opens the stream.
     await cluster.post("/cache/delete", {"key": "a"})

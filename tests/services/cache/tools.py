@@ -54,7 +54,7 @@ def observable(machine: CacheMachine) -> dict[str, Any]:
         "dead tags": [(each.tag, each.index, list(each.keys)) for each in tags.to_sweep.values()],
         "due": machine.next_due_ms(),
         "statistics": machine.statistics(),
-        "census": {node: {s: n for s, n in machine.census(node).items() if s in STATES} for node in NODES},
+        "census": {node: {s: n for s, n in machine.count_by_state(node).items() if s in STATES} for node in NODES},
         "time": machine._time_ms,
     }
 

@@ -11,7 +11,7 @@ from mufakat_server.services.lock.replicated.commands import (
     Release,
 )
 from mufakat_server.services.lock.replicated.machine import LockMachine
-from mufakat_server.services.lock.replicated.wait_lists import TOLD_TOPIC, Told
+from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome
 from tests.services.log import Log, MachineLog
 
 
@@ -23,16 +23,16 @@ class Driver(MachineLog):
         self._waiter_numbers = count(1)
 
     @property
-    def events(self) -> list[tuple[str, Told]]:
+    def events(self) -> list[tuple[str, WaitOutcome]]:
         """The notifications that the last entry sent to waiting requests."""
-        return [event for event in self.context.events if event[0] == TOLD_TOPIC]
+        return [event for event in self.context.events if event[0] == OUTCOME_TOPIC]
 
     @property
     def decided(self) -> list[tuple[str, dict]]:
         """The results that the last entry decided for waiters, as (waiter id, result)."""
         return self.context.decided
 
-    def advance(self, after_ms: int) -> list[tuple[str, Told]]:
+    def advance(self, after_ms: int) -> list[tuple[str, WaitOutcome]]:
         super().advance(after_ms)
         return self.events
 

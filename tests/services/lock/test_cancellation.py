@@ -12,7 +12,7 @@ import pytest
 from mufakat_server.common.runtime import Background
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
 from mufakat_server.raft.state_machine import VERSION_0
-from mufakat_server.services.lock.local.absent_nodes import LOOK_S, RETRY_S, absent_nodes, clear_lines
+from mufakat_server.services.lock.local.absent_nodes import LOOK_S, RETRY_S, absent_nodes, drop_absent_waiters
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.operations.catalogue import SERVICES
@@ -49,7 +49,7 @@ class TestDisconnectedClients:
 
     async def test_all_keys_of_a_request_are_cancelled_in_one_entry(self, cluster, monkeypatch):
         """Version 7 ends only the named holds, so a retry between two entries would find only some locks."""
-        monkeypatch.setattr(withdrawals_module, "WITHDRAWN_PER_ENTRY_MAX", 3)
+        monkeypatch.setattr(withdrawals_module, "CANCELLED_PER_ENTRY_MAX", 3)
         cluster.log.apply(RaiseVersion(7))
         host, replica, holds_seen = cluster.hosts["node1"], cluster.replica(), []
 
@@ -144,7 +144,7 @@ class TestNodesAndQuorums:
         node.on_trouble = lambda: node.silences.update(node2=0)
         node.carry_out = cluster.log.append
 
-        clearing = asyncio.create_task(clear_lines(cluster.hosts["node1"], node))
+        clearing = asyncio.create_task(drop_absent_waiters(cluster.hosts["node1"], node))
         await asyncio.sleep(LOOK_S + 2 * RETRY_S)
         clearing.cancel()
 
@@ -239,7 +239,7 @@ def cancel_one(withdrawn: tuple[str, str, str]) -> CancelWait:
 class TestPendingCancellations:
     async def test_pending_cancellations_are_bounded_without_a_leader(self, cluster, monkeypatch):
         """Clients with short timeouts keep connecting and disconnecting while there is no leader."""
-        monkeypatch.setattr(withdrawals_module, "WITHDRAWALS_MAX", 3)
+        monkeypatch.setattr(withdrawals_module, "PENDING_MAX", 3)
         cluster.replica().troubles = [NoLeader("none")]
         owed: Cancellations = Cancellations(cluster.replica(), CancelWaits, cancel_one, Background())
 
@@ -269,9 +269,9 @@ class TestPendingCancellations:
             machine = ReplicatedMachine(LockMachine)
 
             def __init__(self) -> None:
-                self.before_leaving: list[Any] = []
+                self.shutdown_hooks: list[Any] = []
 
-            async def propose(self, command: bytes, *, parting: bool = False, **_: Any) -> None:
+            async def propose(self, command: bytes, *, is_cleanup: bool = False, **_: Any) -> None:
                 said.append(command)
                 await asyncio.sleep(0)
                 # The cancellation task resumes and ends before this callback runs.
@@ -299,7 +299,7 @@ class Leader:
         self.on_trouble: Callable[[], None] = lambda: None
         self.carry_out: Callable[[bytes], Any] = lambda command: None
 
-    async def propose(self, command: bytes, *, parting: bool = False, **_: Any) -> dict[str, Any]:
+    async def propose(self, command: bytes, *, is_cleanup: bool = False, **_: Any) -> dict[str, Any]:
         trouble = self.troubles.pop(0) if self.troubles else None
         if trouble is not None:
             self.on_trouble()

@@ -58,9 +58,9 @@ class Node:
         self.boot = f"boot{self.boots}"
         self.numbers = 0
         self.closed: RaftError | None = None
-        self.parting = False
+        self.draining = False
         self.listeners: list[tuple[str, Any]] = []
-        self.before_leaving: list[Any] = []
+        self.shutdown_hooks: list[Any] = []
         self.background = Background()
         self.requests: set[asyncio.Task] = set()
         self.placed: dict[int, asyncio.Future] = {}
@@ -76,9 +76,9 @@ class Node:
                 if wanted == topic:
                     callback(body)
 
-    async def propose(self, command: bytes, *, parting: bool = False, **_: Any) -> Any:
+    async def propose(self, command: bytes, *, is_cleanup: bool = False, **_: Any) -> Any:
         choose, loop = self.world.choose, asyncio.get_running_loop()
-        if self.closed is not None and not (parting and self.parting):
+        if self.closed is not None and not (is_cleanup and self.draining):
             raise self.closed
         if choose.random() < self.world.no_leader:
             await asyncio.sleep(choose.random() * 0.2)
@@ -120,10 +120,10 @@ class Node:
         self.tell([(RESTORED_TOPIC, None)])
 
     async def restart(self) -> None:
-        self.closed, self.parting = Stopping("stopping"), True
+        self.closed, self.draining = Stopping("stopping"), True
         self.tell([(CLOSED_TOPIC, self.closed)])
-        await asyncio.gather(*(each() for each in self.before_leaving))
-        self.parting = False
+        await asyncio.gather(*(each() for each in self.shutdown_hooks))
+        self.draining = False
         for future in self.placed.values():
             _fail(future, OutcomeUnknown("stopped"))
         await asyncio.sleep(self.world.choose.random())
@@ -285,5 +285,5 @@ def test_granted_clients_hold_the_lock_and_disconnects_leak_nothing(seed):
     assert world.granted > 10
     assert (list(tables.holds.values()), list(tables.waiters.values()), tables.boots) == ([], [], {})
     for node in world.nodes:
-        assert (node.waits._waits, node.waits.withdrawing) == ({}, 0)
+        assert (node.waits._waits, node.waits.cancelling) == ({}, 0)
         assert list(node.machine.snapshot()) == list(world.newest().machine.snapshot())

@@ -132,7 +132,7 @@ def test_contended_locks_are_found_among_many_holds_of_one_owner():
     """The search scans the contended locks or the owner's holds, whichever set is smaller."""
     driver = Driver()
     tables: LockTables = driver.machine._tables
-    for number in range(graph_view.PASSED_MAX + 10_000):
+    for number in range(graph_view.VISITED_MAX + 10_000):
         tables.add_hold(Acquire(f"k{number}", "hub"), "", ())
     for number in (5, 29_000):
         driver.wait(f"w{number}", key=f"k{number}")
@@ -144,7 +144,7 @@ def test_contended_locks_are_found_among_many_holds_of_one_owner():
 
 
 def test_search_that_reaches_its_scan_limit_reports_truncation(monkeypatch):
-    monkeypatch.setattr(graph_view, "PASSED_MAX", 10)
+    monkeypatch.setattr(graph_view, "VISITED_MAX", 10)
     driver = Driver()
     for number in range(30):
         driver.acquire("a", key=f"k{number}")

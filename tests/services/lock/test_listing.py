@@ -52,7 +52,7 @@ async def test_substring_filter_works_with_both_sort_orders(lined):
 async def test_search_scans_a_bounded_number_of_keys_per_page(cluster, monkeypatch):
     """A page can therefore be empty and still have a cursor."""
     monkeypatch.setattr(listing, "LOOKED_AT_MAX", 30)
-    monkeypatch.setattr(listing, "TOGETHER", 7)
+    monkeypatch.setattr(listing, "SLICE_SIZE", 7)
     for number in range(100):
         cluster.log.apply(Acquire(f"invoice-{number:02}", "billing", True, None))
 
@@ -81,7 +81,7 @@ def test_cost_of_one_listing_step_is_independent_of_the_lock_count(sort):
             driver.apply(Acquire(f"invoice-{number:05}", "billing", True, None))
             if sort == "waiting":
                 driver.apply(Acquire(f"invoice-{number:05}", "other", True, None, 60_000, f"w{number}", "n", "b"))
-        look = listing._keys if sort == "name" else listing._places
+        look = listing._keys if sort == "name" else listing._sort_keys
         slices = look(driver.machine, ListQuery(sort=sort, contains="9"))
         return count_instructions(lambda: next(slices))
 
@@ -89,4 +89,4 @@ def test_cost_of_one_listing_step_is_independent_of_the_lock_count(sort):
 
     # The margin allows for a different starting offset within a chunk.
     assert many < few + 100
-    assert many < listing.TOGETHER * 200
+    assert many < listing.SLICE_SIZE * 200

@@ -4,7 +4,7 @@ import pytest
 
 from mufakat_server.common.wire import unpack
 from mufakat_server.services.lock.replicated.commands import Acquire, Release
-from mufakat_server.services.lock.replicated.limits import PERIODS_SHARE
+from mufakat_server.services.lock.replicated.limits import PERIODS_QUOTA
 from mufakat_server.services.lock.replicated.periods import KEPT_MS
 from mufakat_server.services.replicated.envelope import encode_command
 from tests.services.lock.driver import Driver, LockLog, copied, everything
@@ -175,7 +175,7 @@ class TestMemory:
         refused = driver.acquire("a", key="k4", period=TODAY)
 
         assert refused["reason"] == "quota"
-        assert (refused["limit"], refused["limit_value"]) == ("period_bytes_max", 4_000 * PERIODS_SHARE)
+        assert (refused["limit"], refused["limit_value"]) == ("period_bytes_max", 4_000 * PERIODS_QUOTA)
         assert driver.acquire("a", key="k4")["ok"]
         assert driver.acquire("a", key="k3", period=TOMORROW)["ok"]
 

@@ -24,7 +24,7 @@ async def joined(cluster: Cluster, count: int, key: str = "k", owner: str = "b")
     """Waits until `count` requests of `owner` share its waiter."""
 
     def requests() -> int:
-        place = cluster.machine._tables.place_of(key, owner)
+        place = cluster.machine._tables.waiter_of(key, owner)
         return 0 if place is None else len(place.listeners)
 
     await eventually(lambda: requests() == count)
@@ -95,7 +95,7 @@ class TestErrors:
             answer = await response.json()
 
         assert (response.status, answer["reason"]) == (429, "quota")
-        assert "line" in answer["detail"]
+        assert "wait list" in answer["detail"]
         assert "Retry-After" in response.headers
 
     async def test_existing_lock_with_a_trailing_space_can_be_renewed_and_released(self, cluster):

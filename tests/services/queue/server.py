@@ -9,7 +9,7 @@ from mufakat_server.common.config import Settings
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.catalogue import OPERATIONS
-from mufakat_server.services.queue.local.waiting import WaitingRoom
+from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.operations import attach
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
@@ -33,8 +33,8 @@ class LoneNode(Replica):
         self.open = asyncio.Event()
         self.open.set()
 
-    async def propose(self, command: bytes, *, parting: bool = False, on_undelivered: Any = None, **_: Any) -> Any:
-        if self.closed is not None and not parting:
+    async def propose(self, command: bytes, *, is_cleanup: bool = False, on_undelivered: Any = None, **_: Any) -> Any:
+        if self.closed is not None and not is_cleanup:
             raise self.closed
         self.proposed += 1
         deciding = asyncio.create_task(self._decide(command))
@@ -64,7 +64,7 @@ class Queues:
         self.node = node
         self.host = host
         #: Holds the waiting consumers.
-        self.room: WaitingRoom = host.parts[WaitingRoom]
+        self.wait_lists: WaitLists = host.parts[WaitLists]
 
     def upgrade(self) -> "Queues":
         """Raises the log version to the newest version."""

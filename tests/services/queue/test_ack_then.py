@@ -68,4 +68,4 @@ async def test_follow_up_message_can_use_the_space_of_the_acknowledged_message(s
 async def test_then_requires_a_single_msg_id(served: Queues) -> None:
     status, answer = await served.post("ack", {"messages": ["1"], "then": [PAID]})
 
-    assert (status, answer["detail"]) == (400, "The field `then` goes with one `msg_id`.")
+    assert (status, answer["detail"]) == (400, "The field `then` requires a single `msg_id`.")

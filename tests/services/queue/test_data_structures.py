@@ -1,4 +1,4 @@
-"""Tests the data structures of the queue service: `Fifo`, `SortedSet`, `SpreadTable` and `DeadlineCalendar`."""
+"""Tests the data structures of the queue service: `Fifo`, `SortedSet`, `ShardedTable` and `DeadlineCalendar`."""
 
 import random
 
@@ -9,7 +9,7 @@ from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.services.queue.replicated import deadlines, fifo
 from mufakat_server.services.queue.replicated.deadlines import UNSORTED_MAX, DeadlineCalendar
 from mufakat_server.services.queue.replicated.fifo import CHUNK_IDS, Fifo
-from mufakat_server.services.queue.replicated.sharded_table import SMALL_MAX, SpreadTable
+from mufakat_server.services.queue.replicated.sharded_table import SMALL_MAX, ShardedTable
 
 
 def drained(fifo: Fifo) -> list[int]:
@@ -114,7 +114,7 @@ def test_add_all_keeps_the_set_sorted(seed: int, monkeypatch: pytest.MonkeyPatch
 
 def test_a_spread_table_keeps_its_entries_when_it_grows() -> None:
     """Each of its internal dicts stays small."""
-    table: SpreadTable[int] = SpreadTable()
+    table: ShardedTable[int] = ShardedTable()
     for number in range(3 * SMALL_MAX):
         table.set(str(number), number)
     for number in range(0, 3 * SMALL_MAX, 2):
@@ -158,8 +158,8 @@ def test_calendar_matches_a_sorted_list(unsorted_max: int, monkeypatch: pytest.M
 def test_large_bucket_is_sorted_before_it_is_due(monkeypatch: pytest.MonkeyPatch) -> None:
     """With 300,000 equal deadlines, the bucket is sorted only once, when it exceeds `UNSORTED_MAX`."""
     sizes: list[int] = []
-    in_order = deadlines._in_order
-    monkeypatch.setattr(deadlines, "_in_order", lambda bucket: (sizes.append(len(bucket)), in_order(bucket))[1])
+    sorted_in_runs = deadlines._in_order
+    monkeypatch.setattr(deadlines, "_in_order", lambda bucket: (sizes.append(len(bucket)), sorted_in_runs(bucket))[1])
     calendar: DeadlineCalendar[int] = DeadlineCalendar()
     for message_id in range(300_000):
         calendar.set(message_id, 30_000)

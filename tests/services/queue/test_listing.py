@@ -105,10 +105,10 @@ def test_cost_of_one_listing_step_is_independent_of_the_queue_count(sort: str) -
         for number in range(queues):
             driver(Enqueue(f"mail-{number:04}", b"1"))
         asked = listing.ListQuery(sort=sort, contains="mail", totals=True)
-        slices = listing._places(driver.machine.store, asked, Totals())
+        slices = listing._sort_keys(driver.machine.store, asked, Totals())
         return count_instructions(lambda: next(slices))
 
     few, many = steps(500), steps(5_000)
 
     # The margin allows for garbage collection during the measurement.
-    assert many < 1.1 * few < listing.TOGETHER * 400
+    assert many < 1.1 * few < listing.SLICE_SIZE * 400

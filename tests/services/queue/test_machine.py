@@ -43,7 +43,7 @@ def full(count: int, ttl_ms: int = 0) -> QueueMachine:
     return machine
 
 
-def bury(driver: Driver, count: int, queue: str = "q", payload: bytes = b"1") -> list[int]:
+def dead_letter(driver: Driver, count: int, queue: str = "q", payload: bytes = b"1") -> list[int]:
     """Creates dead letters by enqueuing, delivering and rejecting messages. Returns their ids."""
     put(driver, count, queue, payload)
     ids = [int(message["msg_id"]) for message in driver(Dequeue(queue, count))["messages"]]
@@ -100,7 +100,7 @@ class TestLimits:
     def test_dead_letters_do_not_count_against_the_queue_limits(self, queue: Driver) -> None:
         """Otherwise the queue could stay full, because producers and consumers cannot remove dead letters."""
         queue(Configure("q", max_messages=2, max_bytes=602))
-        bury(queue, 2)
+        dead_letter(queue, 2)
 
         answers = [queue(Enqueue("q", b"1")) for _ in range(3)]
 
@@ -111,8 +111,8 @@ class TestLimits:
     def test_total_dead_letter_limit_evicts_from_the_queue_with_the_most(self, queue: Driver) -> None:
         """Dead letters use at most half of `bytes_max`."""
         queue.machine.limits.set([("bytes_max", 4 * 400)])
-        first = bury(queue, 2, "a", b"x" * 100)
-        other = bury(queue, 1, "b", b"x" * 100)
+        first = dead_letter(queue, 2, "a", b"x" * 100)
+        other = dead_letter(queue, 1, "b", b"x" * 100)
         assert queue.machine.next_due_ms() == queue.time_ms
 
         queue.advance(0)
@@ -154,7 +154,7 @@ class TestWorkPerEntry:
     ) -> None:
         """`next_due_ms` stays due until the limit is reached."""
         monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 3)
-        ids = bury(queue, 8)
+        ids = dead_letter(queue, 8)
         queue(Configure("q", max_dead=1))
         left = []
 
@@ -221,8 +221,8 @@ class TestBounds:
         assert machine.store.queues["q"].counters.expired == 1_000 + 2
 
     def test_a_request_for_many_messages_has_its_own_entry(self, queue: Driver) -> None:
-        assert [queue.machine.may_share(Dequeue("q", count)) for count in (1, 100, 101)] == [True, True, False]
-        assert not queue.machine.may_share(Purge("q", ALL_BUT_IN_FLIGHT))
+        assert [queue.machine.can_batch(Dequeue("q", count)) for count in (1, 100, 101)] == [True, True, False]
+        assert not queue.machine.can_batch(Purge("q", ALL_BUT_IN_FLIGHT))
 
 
 class TestSweeps:
@@ -231,10 +231,10 @@ class TestSweeps:
     @pytest.fixture(autouse=True)
     def few(self, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
-        monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.LOOKED_AT_PER_ENTRY_MAX", 3)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SCANNED_PER_ENTRY_MAX", 3)
 
     def test_redrive_resumes_and_skips_newer_dead_letters(self, queue: Driver) -> None:
-        bury(queue, 3)
+        dead_letter(queue, 3)
 
         first = queue(Redrive("q"))
         put(queue, 1, payload=b"late")
@@ -247,7 +247,7 @@ class TestSweeps:
 
     def test_purge_resumes_and_skips_newer_messages(self, queue: Driver) -> None:
         """The purge does not touch in-flight messages or other queues."""
-        bury(queue, 1)
+        dead_letter(queue, 1)
         put(queue, 1, payload=b"in flight")
         taken(queue)
         put(queue, 7, "other")
@@ -328,7 +328,7 @@ class TestIdleQueues:
 
     def test_used_or_configured_queue_is_not_removed(self, queue: Driver) -> None:
         put(queue, 1, "ready")
-        bury(queue, 1, "dead")
+        dead_letter(queue, 1, "dead")
         queue(Configure("configured", max_deliveries=3))
         put(queue, 1, "busy")
         queue.advance(2 * IDLE_MS)

@@ -52,7 +52,7 @@ def test_replayed_result_contains_the_complete_delivery() -> None:
     queue(Enqueue("q", b"1", headers=b'{"n":1}'))
     command = Dequeue("q")
     answer = queue(command)
-    kept = queue.machine.kept(answer)
+    kept = queue.machine.to_store(answer)
 
     assert kept["messages"][0].keys() == {"msg_id", "payload", "receipt", "delivery", "queue"}
     assert queue.machine.repeat(queue.entry(), command, kept) == answer

@@ -73,7 +73,7 @@ async def test_config_sets_labels_and_the_dead_letter_queue(served: Queues) -> N
     ("body", "what"),
     [
         ({"dead_letter_queue": "mail"}, "`dead_letter_queue` must name another queue"),
-        ({"dead_letter_queue": "a\n"}, "`dead_letter_queue` holds a control character"),
+        ({"dead_letter_queue": "a\n"}, "`dead_letter_queue` contains a control character"),
         ({"dead_letter_queue": " a"}, "`dead_letter_queue` begins or ends with a space"),
         ({"labels": {"": "x"}}, "`labels.` is empty"),
         ({"labels": {"a": 1}}, "`labels"),

@@ -12,7 +12,7 @@ from mufakat_server.services.queue.local.metrics import (
     Deliveries,
     measure,
 )
-from mufakat_server.services.queue.local.waiting import WaitingRoom
+from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.replicated.commands import Delete, Dequeue, Enqueue
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 
@@ -39,8 +39,8 @@ class Queues:
     def measured(self, *named: str) -> dict[str, dict[str, float]]:
         """Returns the metric values by metric name and queue name."""
         found: dict[str, dict[str, float]] = {}
-        room = WaitingRoom(IdleNode())
-        for family, (queue,), number in measure(Metrics(), self.machine.store, room, named, self.time_ms):
+        wait_lists = WaitLists(IdleNode())
+        for family, (queue,), number in measure(Metrics(), self.machine.store, wait_lists, named, self.time_ms):
             found.setdefault(family.name, {})[queue] = number
         return found
 

@@ -7,7 +7,7 @@ import pytest
 
 from mufakat_server.services.queue.moves import state as moves
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
-from mufakat_server.services.queue.moves.state import Moving
+from mufakat_server.services.queue.moves.state import MoveRecord
 from mufakat_server.services.queue.replicated import commands
 from tests.services.queue.driver import Driver
 
@@ -17,7 +17,7 @@ def begin(queues: Driver, queue: str = "dead", to: str = "", per_second: int = 0
     return int(queues(Move(queue, to, per_second, 5))["move_id"])
 
 
-def found(queues: Driver, move_id: int) -> Moving:
+def found(queues: Driver, move_id: int) -> MoveRecord:
     move = queues.machine.store.moves.get(move_id)
     assert move is not None
     return move

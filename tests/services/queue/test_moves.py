@@ -7,8 +7,8 @@ import pytest
 import pytest_asyncio
 
 from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
-from mufakat_server.services.queue.moves.runner import COUNT_MAX, Pace
-from mufakat_server.services.queue.moves.state import Moving
+from mufakat_server.services.queue.moves.runner import COUNT_MAX, RateLimiter
+from mufakat_server.services.queue.moves.state import MoveRecord
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.queue.server import Queues, queues
 
@@ -20,14 +20,14 @@ async def served(over: Any) -> AsyncIterator[Queues]:
         yield served
 
 
-def moving(move_id: int, per_second: int, moved: int = 0) -> Moving:
-    return Moving(Move("dead", "", per_second, 0), move_id, 1_000_000, moved)
+def moving(move_id: int, per_second: int, moved: int = 0) -> MoveRecord:
+    return MoveRecord(Move("dead", "", per_second, 0), move_id, 1_000_000, moved)
 
 
 @pytest.mark.parametrize("per_second", [1, 7, 500, 100_000])
 def test_move_does_not_exceed_the_requested_rate(per_second: int):
     """The move also reaches that rate if the log is fast enough."""
-    pace, now_s, moved = Pace(), 100.0, 0
+    pace, now_s, moved = RateLimiter(), 100.0, 0
     while now_s < 110:
         moved += sum(step.count_max for step in pace.steps([moving(1, per_second, moved)], now_s))
         now_s = max(now_s, pace.next_s)
@@ -37,7 +37,7 @@ def test_move_does_not_exceed_the_requested_rate(per_second: int):
 
 def test_moves_share_an_entry():
     """A move without a rate limit does not slow down a move with a limit. A move that is not due yet is skipped."""
-    pace = Pace()
+    pace = RateLimiter()
     assert pace.steps([], 5) == ()
     assert pace.steps([moving(1, 0), moving(2, 10, 7)], 5) == (Step(1, 0, COUNT_MAX // 2), Step(2, 7, 1))
     assert pace.steps([moving(1, 0), moving(2, 10, 8)], 5.05) == (Step(1, 0, COUNT_MAX),)
@@ -72,7 +72,7 @@ async def test_move_can_be_started_cancelled_and_listed(served: Queues):
 @pytest.mark.parametrize(
     ("changed", "told"),
     [
-        ({"to": "dead"}, "`to` must name another queue"),
+        ({"to": "dead"}, "`to` must differ from `queue`"),
         ({"to": " jobs"}, "`to` begins or ends with a space"),
         ({"queue": ""}, "`queue` is empty"),
         ({"per_second": 0}, "`per_second`"),

@@ -24,7 +24,7 @@ def all_pages(driver: Driver, state: str, limit: int, contains: str = "", queue:
         assert len(ids) <= len(driver.machine.store.messages), "the pagination does not end"
         if page["next"] is None:
             return ids
-        after = queries.place_of(page["next"], state)
+        after = queries.parse_cursor(page["next"], state)
         assert after is not None
 
 
@@ -55,7 +55,7 @@ def test_cursor_stays_valid_after_its_message_is_delivered() -> None:
     page = queries.peek(driver.machine.store, "q", "ready", 2, driver.time_ms, wall_ms=0)
     driver(Dequeue("q", 3))
 
-    after = queries.place_of(page["next"], "ready")
+    after = queries.parse_cursor(page["next"], "ready")
     rest = queries.peek(driver.machine.store, "q", "ready", 10, driver.time_ms, after, wall_ms=0)
 
     assert [message["msg_id"] for message in rest["messages"]] == ["4", "5", "6"]
@@ -121,9 +121,9 @@ def test_peek_scans_a_bounded_number_of_ids_and_bytes(monkeypatch: pytest.Monkey
         driver(Enqueue("q", b'"%d%s"' % (number, b"." * 47)))
     driver.machine.store.queues["q"].lanes[0].returned = SortedSet(range(1_000, 1_008))
 
-    monkeypatch.setattr(queries, "LOOKED_AT_MAX", 5)
+    monkeypatch.setattr(queries, "SCANNED_MAX", 5)
     of_ids = queries.peek(driver.machine.store, "q", "ready", 10, driver.time_ms, wall_ms=0)
-    monkeypatch.setattr(queries, "LOOKED_AT_MAX", 1_000)
+    monkeypatch.setattr(queries, "SCANNED_MAX", 1_000)
     monkeypatch.setattr(queries, "DELIVERY_BYTES_MAX", 100)
     of_bytes = queries.peek(driver.machine.store, "q", "ready", 10, driver.time_ms, None, "9.", wall_ms=0)
 

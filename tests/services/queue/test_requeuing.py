@@ -115,7 +115,7 @@ def test_peek_shows_a_message_group_in_delivery_order(dead_letter_queue: str, re
     for _ in range(5):
         page = queries.peek(queue.machine.store, "q", "ready", 1, queue.time_ms, after, wall_ms=0)
         payloads += [each["payload"] for each in page["messages"]]
-        after = queries.place_of(page["next"] or "", "ready")
+        after = queries.parse_cursor(page["next"] or "", "ready")
 
     assert (payloads, after) == ([b"1", b"2", b"3", b"0", b"4"], None)
 

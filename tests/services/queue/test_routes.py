@@ -293,7 +293,7 @@ async def test_retried_redrive_reports_the_total_count(
     key = {"headers": {"Idempotency-Key": "k" * 128}}
     propose, proposed = served.node.propose, []
 
-    async def propose_and_lose(command: bytes, *, parting: bool = False, **_: Any) -> Any:
+    async def propose_and_lose(command: bytes, *, is_cleanup: bool = False, **_: Any) -> Any:
         proposed.append(command)
         answer = await propose(command)
         if len(proposed) == 2:

@@ -13,7 +13,7 @@ from mufakat_server.services.queue.schedules.state import Scheduled
 from tests.services.queue.driver import Driver
 
 WEEKLY = Schedule("report", "jobs", b'{"n":1}', 5, 0, 0, "0 8 * * MON", "Europe/Berlin", 0, "last", 100, 200)
-AGAIN_MS = 9_000
+RETRY_MS = 9_000
 
 
 def found(queues: Driver, name: str = "report") -> Scheduled:
@@ -27,7 +27,7 @@ def fire(queues: Driver, *due: int, missed_ms: int = 0, next_ms: int = 0, revisi
     before = queues.machine.store.next_id
     named = found(queues).revision if revision is None else revision
     settled_ms = max([*due, missed_ms])
-    queues(Fire((Firing("report", named, due, missed_ms, settled_ms, next_ms),), AGAIN_MS))
+    queues(Fire((Firing("report", named, due, missed_ms, settled_ms, next_ms),), RETRY_MS))
     return queues.machine.store.next_id - before
 
 
@@ -83,7 +83,7 @@ def test_due_time_stays_pending_while_the_queue_is_full():
     assert fire(queues, 200, 300, next_ms=400) == 1
     assert fire(queues, 300, next_ms=400) == 0
     schedule = found(queues)
-    assert (schedule.settled_ms, schedule.next_ms, schedule.last_ms) == (200, AGAIN_MS, 300)
+    assert (schedule.settled_ms, schedule.next_ms, schedule.last_ms) == (200, RETRY_MS, 300)
     assert (schedule.outcome, schedule.fired, schedule.refused) == ("refused", 1, 1)
 
     queues(commands.Pop("jobs"))
@@ -166,7 +166,7 @@ def test_random_schedule_commands_match_the_reference_model(seed: int):
         elif kind < 0.8 and schedule is not None:
             due = tuple(range(schedule.settled_ms + 1, now_ms + 1, rng.randint(40, 900)))[-5:]
             if due:
-                command = Fire((Firing(name, schedule.revision, due, 0, due[-1], now_ms + 50),), AGAIN_MS)
+                command = Fire((Firing(name, schedule.revision, due, 0, due[-1], now_ms + 50),), RETRY_MS)
                 queues(command)
                 said_before.append(command)
                 twin.fire(name, due)

@@ -15,7 +15,7 @@ from mufakat_server.services.queue.schedules import due_times
 from mufakat_server.services.queue.schedules import operations as schedule_operations
 from mufakat_server.services.queue.schedules.commands import Fire, Schedule
 from mufakat_server.services.queue.schedules.due_times import BadZone, SharedTimes
-from mufakat_server.services.queue.schedules.runner import AGAIN_MS, MADE_UP_MAX, put_right, what_has_come
+from mufakat_server.services.queue.schedules.runner import CATCH_UP_MAX, RETRY_MS, due_firings, fix_times
 from mufakat_server.services.queue.schedules.state import Schedules
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.queue.driver import Driver
@@ -40,7 +40,7 @@ async def served(over: Any) -> AsyncIterator[Queues]:
 def said_of(schedules: Schedules, now_ms: int, since_ms: int | None = None) -> Fire:
     """Returns the next `Fire` command of a leader that has run the schedules since `since_ms` (default: `now_ms`)."""
     began_ms = now_ms if since_ms is None else since_ms
-    return Fire(tuple(what_has_come(schedules.due(now_ms), now_ms, began_ms, SharedTimes())), now_ms + AGAIN_MS)
+    return Fire(tuple(due_firings(schedules.due(now_ms), now_ms, began_ms, SharedTimes())), now_ms + RETRY_MS)
 
 
 async def passed(served: Queues, after_ms: int) -> int:
@@ -95,7 +95,7 @@ async def test_missed_times_fire_according_to_the_missed_setting(served: Queues,
 async def test_number_of_missed_times_that_fire_is_limited(served: Queues):
     await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 1, "missed": "all"})
 
-    assert await passed(served, DAY) == MADE_UP_MAX + MINUTE // 1000
+    assert await passed(served, DAY) == CATCH_UP_MAX + MINUTE // 1000
 
 
 async def test_slightly_late_time_does_not_count_as_missed(served: Queues):
@@ -119,12 +119,12 @@ async def test_full_queue_gets_the_message_when_it_has_space(served: Queues):
     await served.ok("push", {"queue": "jobs", "payload": 0})
     await served.ok("schedule", WEEKLY)
 
-    assert await passed(served, 30 * MINUTE) == await passed(served, 30 * MINUTE + AGAIN_MS) == 0
+    assert await passed(served, 30 * MINUTE) == await passed(served, 30 * MINUTE + RETRY_MS) == 0
     (schedule,) = await shown(served)
     assert (schedule["last_due"], schedule["last_outcome"]) == (AT_EIGHT, "refused")
     assert schedule["refused_total"] == 1
     served.node.log.apply(Pop("jobs"))
-    assert await passed(served, 30 * MINUTE + 2 * AGAIN_MS) == 1
+    assert await passed(served, 30 * MINUTE + 2 * RETRY_MS) == 1
 
 
 @pytest.mark.parametrize("count", [10, 10_000])
@@ -155,7 +155,7 @@ def reviewed(served: Queues, after_ms: int) -> int:
     """Runs the leader's review of all schedules `after_ms` after `NOW_MS` and returns the number of corrections."""
     schedules = served.node.machine.inner.store.schedules
     times = SharedTimes()
-    wrong = [each for each in [put_right(each, NOW_MS + after_ms, times) for each in schedules.named("", "")] if each]
+    wrong = [each for each in [fix_times(each, NOW_MS + after_ms, times) for each in schedules.named("", "")] if each]
     served.node.log.apply(Fire(tuple(wrong), 0))
     return len(wrong)
 
@@ -220,7 +220,7 @@ async def test_zone_missing_on_this_node_is_retried(served: Queues, monkeypatch:
         assert reviewed(served, 30 * MINUTE) == 0
         assert (await shown(served))[0]["next_due"] == "2026-12-21T07:00:10Z"
 
-    assert await passed(served, 30 * MINUTE + AGAIN_MS) == 1
+    assert await passed(served, 30 * MINUTE + RETRY_MS) == 1
 
 
 def _no_zone(name: str) -> ZoneInfo:
@@ -275,12 +275,12 @@ async def test_later_retry_of_a_schedule_request_is_replayed(served: Queues):
     [
         ({"cron": None}, "`cron` or `every`, and only one"),
         ({"every": 5}, "`cron` or `every`, and only one"),
-        ({"cron": "0 8 * *"}, "`cron` is no cron expression: it needs five fields"),
-        ({"cron": "0 25 * * *"}, "`cron` is no cron expression: bad hour"),
-        ({"cron": "0 0 29 2 MON#5", "zone": "Berlin"}, "`zone` must be such as `Europe/Berlin`"),
-        ({"cron": "* * */20 * 1L"}, "`cron` names a time that never comes"),
+        ({"cron": "0 8 * *"}, "`cron` is not a valid cron expression: it needs five fields"),
+        ({"cron": "0 25 * * *"}, "`cron` is not a valid cron expression: bad hour"),
+        ({"cron": "0 0 29 2 MON#5", "zone": "Berlin"}, "`zone` must be a time zone such as `Europe/Berlin`"),
+        ({"cron": "* * */20 * 1L"}, "`cron` never matches a date"),
         ({"cron": None, "every": 0.5}, "`every`"),
-        ({"cron": None, "every": 5, "zone": "Berlin"}, "`zone` must be such as `Europe/Berlin`"),
+        ({"cron": None, "every": 5, "zone": "Berlin"}, "`zone` must be a time zone such as `Europe/Berlin`"),
         ({"missed": "some"}, "`missed`"),
         ({"name": ""}, "`name` is empty"),
         ({"queue": " jobs"}, "`queue` begins or ends with a space"),

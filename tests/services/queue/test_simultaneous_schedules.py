@@ -9,12 +9,12 @@ from mufakat_server.services.queue.schedules import runner as firing
 from mufakat_server.services.queue.schedules.commands import Fire, Schedule
 from mufakat_server.services.queue.schedules.due_times import SharedTimes
 from mufakat_server.services.queue.schedules.runner import (
-    AGAIN_MS,
     CLOCK_SET_MS,
     MESSAGES_MAX,
     MISSED_AFTER_MS,
-    Keeping,
-    what_has_come,
+    RETRY_MS,
+    FiringPeriod,
+    due_firings,
 )
 from mufakat_server.services.replicated.envelope import propose
 from mufakat_server.services.replicated.machine import machine_of
@@ -36,9 +36,9 @@ def every(name: str, every_ms: int, since_ms: int) -> Schedule:
 def fire_all(queues: Driver, now_ms: int, since_ms: int) -> list[int]:
     """Fires everything that is due, as a leader active since `since_ms`. Returns the number of messages per entry."""
     store, counts = queues.machine.store, []
-    while firings := tuple(what_has_come(store.schedules.due(now_ms), now_ms, since_ms, SharedTimes())):
+    while firings := tuple(due_firings(store.schedules.due(now_ms), now_ms, since_ms, SharedTimes())):
         before = store.next_id
-        queues(Fire(firings, now_ms + AGAIN_MS))
+        queues(Fire(firings, now_ms + RETRY_MS))
         counts.append(store.next_id - before)
     return counts
 
@@ -67,7 +67,7 @@ def test_times_due_before_the_leader_started_are_missed():
 
 
 def test_leader_start_time_resets_after_a_clock_change_or_a_pause():
-    keeping = Keeping()
+    keeping = FiringPeriod()
 
     assert keeping.since(NOW_MS, 500) == NOW_MS
     assert keeping.since(NOW_MS + MINUTE, 500 + MINUTE) == NOW_MS

@@ -20,7 +20,7 @@ from tests.services.queue.server import Queues, queues
 @pytest.fixture(autouse=True)
 def quick(monkeypatch):
     """Shortens the time that a disconnected consumer has to reconnect."""
-    monkeypatch.setattr(subscribing, "RETURN_SECONDS", 0.1)
+    monkeypatch.setattr(subscribing, "GRACE_SECONDS", 0.1)
 
 
 @pytest.fixture
@@ -101,12 +101,12 @@ async def test_existing_and_new_messages_are_pushed_up_to_the_credit(served: Que
 async def test_idle_subscription_writes_no_log_entries(served: Queues):
     """Delivering a new message costs one entry."""
     consumer = await Consumer.connect(served, credit=10)
-    await eventually(lambda: served.room.waiting == 1)
+    await eventually(lambda: served.wait_lists.waiting == 1)
     before = served.node.proposed
 
     await put(served, 1)
     await eventually(lambda: consumer.payloads == [1])
-    await eventually(lambda: served.room.waiting == 1)
+    await eventually(lambda: served.wait_lists.waiting == 1)
 
     assert served.node.proposed == before + 2
 
@@ -163,7 +163,7 @@ async def test_delivery_adopted_by_another_stream_is_requeued_when_it_closes(ser
 
 async def test_each_extend_prolongs_the_time_to_reconnect(served: Queues, monkeypatch):
     """A client that needs long to extend thousands of deliveries must keep them all."""
-    monkeypatch.setattr(subscribing, "RETURN_SECONDS", 0.3)
+    monkeypatch.setattr(subscribing, "GRACE_SECONDS", 0.3)
     await put(served, 1, 2, 3)
     consumer = await Consumer.connect(served, credit=3, visibility=3600)
     await eventually(lambda: consumer.payloads == [1, 2, 3])
@@ -202,7 +202,7 @@ async def test_cancelled_subscription_keeps_its_deliveries(served: Queues):
     await put(served, 2)
 
     assert consumer.answers[1][0] == 499
-    assert served.room.waiting == 0
+    assert served.wait_lists.waiting == 0
     assert (await served.get("stats", queue="q"))[1]["in_flight"] == 1
     delivery = {name: consumer.messages[0][name] for name in ("msg_id", "receipt")}
     assert await consumer.ask("queue.ack", delivery) == (200, {"ok": True})
@@ -211,7 +211,7 @@ async def test_cancelled_subscription_keeps_its_deliveries(served: Queues):
 
 async def test_unacknowledged_messages_per_client_are_limited(served: Queues, monkeypatch):
     """When a client is at the limit, another consumer gets the next message."""
-    monkeypatch.setattr(subscribing, "HELD_MAX", 5)
+    monkeypatch.setattr(subscribing, "UNACKED_MAX", 5)
     await put(served, *range(8))
     consumer = await Consumer.connect(served, credit=100)
     await eventually(lambda: len(consumer.messages) == 5)
@@ -223,7 +223,7 @@ async def test_unacknowledged_messages_per_client_are_limited(served: Queues, mo
 
 
 async def test_ack_through_another_connection_frees_capacity(served: Queues, monkeypatch):
-    monkeypatch.setattr(subscribing, "HELD_MAX", 1)
+    monkeypatch.setattr(subscribing, "UNACKED_MAX", 1)
     monkeypatch.setattr(subscribing, "RECHECK_S", 0.05)
     await put(served, 1, 2)
     consumer = await Consumer.connect(served, credit=100)
@@ -236,12 +236,12 @@ async def test_ack_through_another_connection_frees_capacity(served: Queues, mon
 
 async def test_concurrent_consumers_get_equal_numbers_of_messages(served: Queues):
     first, second = [await Consumer.connect(served, credit=1000) for _ in range(2)]
-    await eventually(lambda: served.room.waiting == 2)
+    await eventually(lambda: served.wait_lists.waiting == 2)
 
     for number in range(40):
         await put(served, number)
         await eventually(lambda count=number + 1: len(first.messages) + len(second.messages) == count)
-        await eventually(lambda: served.room.waiting == 2)
+        await eventually(lambda: served.wait_lists.waiting == 2)
 
     assert len(first.messages) == len(second.messages) == 20
 
@@ -271,7 +271,7 @@ async def test_stopping_node_does_not_requeue_deliveries(served: Queues):
     await served.client.server.app[STREAMS].leave()
 
     assert consumer.answers[1][1]["reason"] == "stopping"
-    await asyncio.sleep(2 * subscribing.RETURN_SECONDS)
+    await asyncio.sleep(2 * subscribing.GRACE_SECONDS)
     assert len(served.node.applied) == before
 
 

@@ -1,4 +1,4 @@
-"""Tests `WaitingRoom`, a node's wait lists of consumers. `test_waiting_consumers` covers waiting over HTTP."""
+"""Tests `WaitLists`, a node's wait lists of consumers. `test_waiting_consumers` covers waiting over HTTP."""
 
 import asyncio
 from collections.abc import Iterator
@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from mufakat_server.common.api_error import ApiError
-from mufakat_server.services.queue.local.waiting import WaitingRoom
+from mufakat_server.services.queue.local.waiting import WaitLists
 from tests.services.queue.server import LoneNode
 
 
@@ -17,22 +17,22 @@ def node() -> LoneNode:
 
 
 @pytest.fixture
-def room(node: LoneNode) -> WaitingRoom:
-    return WaitingRoom(node)
+def lists(node: LoneNode) -> WaitLists:
+    return WaitLists(node)
 
 
-async def test_wake_up_cost_is_independent_of_awake_consumers(node: LoneNode, room: WaitingRoom) -> None:
+async def test_wake_up_cost_is_independent_of_awake_consumers(node: LoneNode, lists: WaitLists) -> None:
     """One entry announces 2,000 messages with one event each, and no consumer runs between the events."""
     with ExitStack() as stack:
-        tickets = [stack.enter_context(room.place("q")) for _ in range(2_000)]
-        line = room._lines["q"]
-        line.tickets = CountedTickets(line.tickets)
+        tickets = [stack.enter_context(lists.waiter_in("q")) for _ in range(2_000)]
+        line = lists._lists["q"]
+        line.waiters = CountedTickets(line.waiters)
 
         for _ in tickets:
             node.tell("queue:q", 1)
 
         assert all(ticket.awake for ticket in tickets)
-        assert line.tickets.looked_at <= len(tickets)
+        assert line.waiters.looked_at <= len(tickets)
 
 
 class CountedTickets(dict):
@@ -50,8 +50,8 @@ class CountedTickets(dict):
             yield each
 
 
-async def test_consumer_that_sleeps_again_keeps_its_position(node: LoneNode, room: WaitingRoom) -> None:
-    with room.place("q") as first, room.place("q") as second:
+async def test_consumer_that_sleeps_again_keeps_its_position(node: LoneNode, lists: WaitLists) -> None:
+    with lists.waiter_in("q") as first, lists.waiter_in("q") as second:
         node.tell("queue:q", 2)
         second.awake = False
         first.awake = False
@@ -60,30 +60,30 @@ async def test_consumer_that_sleeps_again_keeps_its_position(node: LoneNode, roo
         assert (first.awake, second.awake) == (True, False)
 
 
-async def test_woken_consumer_that_leaves_wakes_the_next(node: LoneNode, room: WaitingRoom) -> None:
+async def test_woken_consumer_that_leaves_wakes_the_next(node: LoneNode, lists: WaitLists) -> None:
     """A wake-up must not be lost when its client disconnects."""
-    with ExitStack() as leaves, room.place("another"):
-        leaves.enter_context(room.place("q"))
-        with room.place("q") as stays:
+    with ExitStack() as leaves, lists.waiter_in("another"):
+        leaves.enter_context(lists.waiter_in("q"))
+        with lists.waiter_in("q") as stays:
             node.tell("queue:q", 1)
             leaves.close()
 
             assert stays.awake
-    assert (room.waiting, room._lines) == (0, {})
+    assert (lists.waiting, lists._lists) == (0, {})
 
 
-async def test_a_wake_up_before_the_wait_is_not_lost(node: LoneNode, room: WaitingRoom) -> None:
+async def test_a_wake_up_before_the_wait_is_not_lost(node: LoneNode, lists: WaitLists) -> None:
     """A consumer tries to dequeue between joining the wait list and sleeping. A message can arrive in that gap."""
-    with room.place("q") as ticket:
+    with lists.waiter_in("q") as ticket:
         node.tell("queue:q", 1)
 
         assert await ticket.wait_woken(0.0)
         assert not await ticket.wait_woken(0.0)
 
 
-async def test_cancellation_wins_over_a_simultaneous_wake_up(node: LoneNode, room: WaitingRoom) -> None:
+async def test_cancellation_wins_over_a_simultaneous_wake_up(node: LoneNode, lists: WaitLists) -> None:
     """A subscription must stop when its client cancels it."""
-    with room.place("q") as ticket:
+    with lists.waiter_in("q") as ticket:
         sleeping = asyncio.create_task(ticket.wait_woken(60))
         await asyncio.sleep(0)
 
@@ -94,11 +94,11 @@ async def test_cancellation_wins_over_a_simultaneous_wake_up(node: LoneNode, roo
             await sleeping
 
 
-async def test_too_many_waiting_consumers_are_rejected(room: WaitingRoom, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_too_many_waiting_consumers_are_rejected(lists: WaitLists, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mufakat_server.services.queue.local.waiting.WAITING_MAX", 1)
 
-    with room.place("q"), pytest.raises(ApiError) as refused, room.place("q"):
+    with lists.waiter_in("q"), pytest.raises(ApiError) as refused, lists.waiter_in("q"):
         pass
 
     assert (refused.value.status, refused.value.reason) == (429, "quota")
-    assert room.waiting == 0
+    assert lists.waiting == 0

@@ -26,11 +26,11 @@ async def served(over: Any) -> AsyncIterator[Queues]:
 
 async def waiting_consumers(served: Queues, count: int) -> list[asyncio.Task]:
     """Starts `count` more consumers of `q` and returns their tasks when all of them are waiting."""
-    body, before = {"queue": "q", "wait": 30}, served.room.waiting
+    body, before = {"queue": "q", "wait": 30}, served.wait_lists.waiting
     tasks = []
     for number in range(before, before + count):
         tasks.append(asyncio.create_task(served.ok("deq", body)))
-        await eventually(lambda expected=number + 1: served.room.waiting == expected)
+        await eventually(lambda expected=number + 1: served.wait_lists.waiting == expected)
     return tasks
 
 
@@ -91,7 +91,7 @@ async def test_wait_returns_empty_on_timeout(served: Queues) -> None:
     assert await served.ok("deq", {"queue": "q", "wait": 0.05}) == {**EMPTY, "msg_id": None, "payload": None}
     assert await served.ok("deq", {"queue": "q", "wait": 0.05, "max": 2}) == {**EMPTY, "messages": []}
     assert await served.ok("pop", {"queue": "q", "wait": 0.05}) == EMPTY
-    assert served.room.waiting == 0
+    assert served.wait_lists.waiting == 0
 
 
 async def test_polling_an_empty_queue_writes_nothing_to_the_log(served: Queues) -> None:
@@ -120,7 +120,7 @@ async def test_disconnected_consumer_leaves_the_wait_list(served: Queues) -> Non
     gone, stays = await waiting_consumers(served, 2)
 
     gone.cancel()
-    await eventually(lambda: served.room.waiting == 1)
+    await eventually(lambda: served.wait_lists.waiting == 1)
     await served.ok("push", {"queue": "q", "payload": 1})
 
     assert (await asyncio.wait_for(stays, 5))["delivery"] == 1
@@ -130,7 +130,7 @@ async def test_wake_up_passes_from_a_disconnected_consumer_to_the_next(served: Q
     """The disconnect is noticed before the task is cancelled. The next consumer must not need its recheck."""
     call = FakeCall(host=served.host, group="queue")
     gone = asyncio.create_task(consume(call, Dequeue("q", waits=True), 30.0))
-    await eventually(lambda: served.room.waiting == 1)
+    await eventually(lambda: served.wait_lists.waiting == 1)
     (stays,) = await waiting_consumers(served, 1)
 
     call.gone = True
@@ -162,7 +162,7 @@ async def test_waiting_consumers_get_503_when_the_node_stops(served: Queues) -> 
     consumers = [
         asyncio.create_task(served.post(path, {"queue": "q", "wait": 600})) for path in ("deq", "pop", "deq")
     ]
-    await eventually(lambda: served.room.waiting == 3)
+    await eventually(lambda: served.wait_lists.waiting == 3)
 
     served.node.close(Stopping("this node is stopping"))
     answers = await asyncio.wait_for(asyncio.gather(*consumers), 5)
@@ -235,7 +235,7 @@ async def test_one_request_drops_a_bounded_number_of_messages(
 ) -> None:
     """The response is 429 `overloaded` and not `empty`. Each retry makes progress."""
     monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
-    monkeypatch.setattr("mufakat_server.services.queue.local.consuming.ASKED_MAX", 2)
+    monkeypatch.setattr("mufakat_server.services.queue.local.consuming.ATTEMPTS_MAX", 2)
     await put_behind_old_ones(served)
     key = {"Idempotency-Key": "k"}
 

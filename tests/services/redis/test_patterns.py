@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from mufakat_server.services.redis.patterns import beginning_of, glob
+from mufakat_server.services.redis.patterns import glob, prefix_of
 
 
 @pytest.mark.parametrize(
@@ -27,7 +27,7 @@ from mufakat_server.services.redis.patterns import beginning_of, glob
 )
 def test_a_pattern_matches_like_in_redis(pattern, fits, fits_not):
     assert [key for key in [*fits, *fits_not] if glob(pattern).fullmatch(key)] == fits
-    assert all(key.startswith(beginning_of(pattern)) for key in fits)
+    assert all(key.startswith(prefix_of(pattern)) for key in fits)
 
 
 def test_stars_and_question_marks_match_like_fnmatch():

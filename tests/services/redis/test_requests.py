@@ -35,7 +35,7 @@ def test_commands_are_parsed_correctly_from_random_chunks(seed):
         words if sum(len(word) + ARGUMENT_OVERHEAD_BYTES for word in words) <= bytes_max else TOO_LARGE
         for words in sent
     ]
-    assert not requests.is_under_way
+    assert not requests.has_input
 
 
 @pytest.mark.parametrize("seed", range(20))

@@ -174,7 +174,7 @@ async def test_optout_skips_only_the_command_after_caching_no(redis, writer):
 
 
 async def test_a_full_tracking_table_invalidates_the_oldest_key(monkeypatch, keeper):
-    monkeypatch.setattr(tracking, "NOTED_BYTES_MAX", 2 * (tracking.NOTE_OVERHEAD_BYTES + 1))
+    monkeypatch.setattr(tracking, "TRACKED_BYTES_MAX", 2 * (tracking.NOTE_OVERHEAD_BYTES + 1))
 
     await keeper("MGET", "a", "b")
     await keeper("GET", "c")
@@ -213,7 +213,7 @@ async def test_tracking_off_frees_all_tracking_state(redis, monkeypatch, keeper,
     await writer("SET", "e", 1)
 
     assert await quiet(keeper)
-    assert ({}, 0, []) == (found._readers, found._bytes, found._listening)
+    assert ({}, 0, []) == (found._readers, found._bytes, found._unsubscribe)
 
 
 async def test_pending_invalidations_are_dropped_when_tracking_ends(redis, keeper, writer):

@@ -8,7 +8,7 @@ from uuid import UUID
 import pytest
 import pytest_asyncio
 
-from mufakat_server.services.queue.local.waiting import WaitingRoom
+from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.replicated import delays
 from tests.helpers import eventually
 from tests.services.sqs.server import Sqs, serving_sqs
@@ -284,7 +284,7 @@ async def test_dead_letters_follow_the_redrive_policy(sqs: Sqs) -> None:
 async def test_long_poll_returns_as_soon_as_a_message_arrives(sqs: Sqs) -> None:
     url = await sqs.queue()
     waiting = asyncio.create_task(sqs.received(url, WaitTimeSeconds=20))
-    await eventually(lambda: sqs.host.parts[WaitingRoom].waiting)
+    await eventually(lambda: sqs.host.parts[WaitLists].waiting)
     await sqs.send_message(QueueUrl=url, MessageBody="1")
     assert [each["Body"] for each in await waiting] == ["1"]
 

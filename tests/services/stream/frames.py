@@ -33,10 +33,10 @@ from structlog.testing import capture_logs
 from mufakat_server.services.api.errors import ALWAYS, REFUSALS
 from mufakat_server.services.http.routes import CONTEXT
 from mufakat_server.services.http.stream import stream
-from mufakat_server.services.http.stream.frames import GOES_ON, ID_MAX, SOCKET_ID
+from mufakat_server.services.http.stream.frames import EVENT_STATUS, ID_MAX, SOCKET_ID
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.catalogue import OPERATIONS
-from mufakat_server.services.queue.local.waiting import WaitingRoom
+from mufakat_server.services.queue.local.waiting import WaitLists
 from tests.helpers import eventually, serving
 from tests.services.stream import generators
 from tests.services.test_maintenance import node_app, ready
@@ -191,9 +191,9 @@ class Client:
             assert self._refusal is None, "two error responses for the whole stream"
             self._refusal = status, body["reason"]
             return
-        name = self._owed.get(id) if status == GOES_ON else self._owed.pop(id, None)
+        name = self._owed.get(id) if status == EVENT_STATUS else self._owed.pop(id, None)
         assert name is not None or self._is_in_doubt, "response with an unknown request id"
-        if status == GOES_ON:
+        if status == EVENT_STATUS:
             assert body.keys() == {"event", "position", "data"}
         elif status == 200:
             # `node.metrics` returns text instead of an object.
@@ -240,7 +240,7 @@ def left(context: NodeContext, tasks: int) -> dict[str, float]:
         metrics.cache_fill_waiting, metrics.cache_watching,
     )  # fmt: skip
     found = {gauge.name: sum(gauge.rows().values()) for gauge in gauges}
-    found["consumers"] = context.parts[WaitingRoom].waiting
+    found["consumers"] = context.parts[WaitLists].waiting
     found["tasks"] = max(0, len(asyncio.all_tasks()) - tasks)
     return {name: number for name, number in found.items() if number}
 

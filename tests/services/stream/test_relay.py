@@ -9,7 +9,7 @@ from aiohttp.test_utils import make_mocked_request
 
 from mufakat_server.services.http.guard import TOKEN_SUBPROTOCOL
 from mufakat_server.services.http.stream import relay
-from mufakat_server.services.http.stream.relay import VOUCHED_HEADER, vouched, vouched_for
+from mufakat_server.services.http.stream.relay import CLIENT_HEADER, signed, verified
 from mufakat_server.services.http.stream.route import SUBPROTOCOL
 from mufakat_server.services.web_app import STREAMS
 from tests.helpers import eventually
@@ -108,14 +108,14 @@ async def test_the_target_node_checks_the_token():
 
 def test_a_forwarded_client_address_requires_the_cluster_secret():
     """The record of a forced release contains the client's address, so a client must not be able to forge it."""
-    said = vouched("10.0.0.7", "a-secret-of-the-cluster")
-    honest = make_mocked_request("GET", "/stream", headers={VOUCHED_HEADER: said})
-    forged = make_mocked_request("GET", "/stream", headers={VOUCHED_HEADER: said.replace("10.0.0.7", "10.0.0.8")})
+    said = signed("10.0.0.7", "a-secret-of-the-cluster")
+    honest = make_mocked_request("GET", "/stream", headers={CLIENT_HEADER: said})
+    forged = make_mocked_request("GET", "/stream", headers={CLIENT_HEADER: said.replace("10.0.0.7", "10.0.0.8")})
 
-    assert vouched_for(honest, "a-secret-of-the-cluster") == "10.0.0.7"
-    assert vouched_for(forged, "a-secret-of-the-cluster") is None
-    assert vouched_for(make_mocked_request("GET", "/stream"), "a-secret-of-the-cluster") is None
-    assert vouched_for(make_mocked_request("GET", "/", headers={VOUCHED_HEADER: vouched("10.0.0.7", "")}), "") is None
+    assert verified(honest, "a-secret-of-the-cluster") == "10.0.0.7"
+    assert verified(forged, "a-secret-of-the-cluster") is None
+    assert verified(make_mocked_request("GET", "/stream"), "a-secret-of-the-cluster") is None
+    assert verified(make_mocked_request("GET", "/", headers={CLIENT_HEADER: signed("10.0.0.7", "")}), "") is None
 
 
 async def test_the_number_of_relayed_streams_is_limited(far, near):

@@ -132,7 +132,7 @@ async def test_events_are_limited_by_the_clients_credit(served):
         ('[["a", "lock.echo"]]', "whole number"),
         ('[[1, "lock.echo", {}, {"key": 1}]]', "no field"),
         ('[[1, "lock.echo", {}, {}, 5]]', "at most length 4"),
-        ('[[1, "lock.wait"], [1, "lock.echo"]]', "under way already"),
+        ('[[1, "lock.wait"], [1, "lock.echo"]]', "already in use"),
         ("[" * 100_000, "whole number"),
     ],
 )
@@ -186,9 +186,9 @@ async def test_binary_frames_and_invalid_utf8_are_rejected(served):
 @pytest.mark.parametrize(
     ("request_", "status", "says"),
     [
-        ([1, "lock.ecko"], 404, "there is lock.echo"),
+        ([1, "lock.ecko"], 404, "try lock.echo"),
         ([1, "queue.enq"], 404, "no operation"),
-        ([1, "$credits"], 404, "`$cancel` and `$credit`"),
+        ([1, "$credits"], 404, "`$cancel`, `$credit`"),
         ([1, "lock.echo", {"txt": ""}], 400, "did you mean `text`"),
         ([1, "lock.echo", []], 400, "an object"),
         ([1, "$cancel"], 400, "`of`"),

@@ -22,7 +22,7 @@ BUGS = (
         (1, 16),
         "raft.core.state:ServerState.__init__",
         "hard_state.vote",
-        "NOBODY",
+        "NO_NODE",
     ),
     Bug(
         "vote_and_term_are_two_writes",
@@ -36,7 +36,7 @@ BUGS = (
         "two_votes_in_one_term",
         (1, 16),
         "raft.core.election:on_request_vote",
-        "(state.vote == message.sender or (state.vote == NOBODY and state.leader == NOBODY))",
+        "(state.vote == message.sender or (state.vote == NO_NODE and state.leader == NO_NODE))",
         "True",
     ),
     Bug(

@@ -13,7 +13,7 @@ BUGS = (
     Bug(
         "lease_outlives_the_leaders_own",
         (70,),
-        "raft.core.leases:on_answer",
+        "raft.core.leases:on_ack",
         "election.quorum_contact_ms(raft) + lease_ms, ",
         "raft.now_ms + lease_ms, ",
     ),
@@ -34,7 +34,7 @@ BUGS = (
     Bug(
         "lease_leaves_out_the_drift",
         (),
-        "raft.core.leases:on_answer",
+        "raft.core.leases:on_ack",
         "drift_ms = duration_ms * raft.config.lease_drift_percent // 100 + 1",
         "drift_ms = 0",
     ),
@@ -48,7 +48,7 @@ BUGS = (
     Bug(
         "lease_comes_before_the_noop",
         (),
-        "raft.core.leases:on_answer",
+        "raft.core.leases:on_ack",
         "raft.term_start_index, raft.leases.needed_index(node), raft.configurations.index_at(commit_index)",
         "raft.leases.needed_index(node), 0",
     ),

@@ -83,14 +83,14 @@ BUGS = (
     Bug(
         "refusal_is_ignored_while_replicating",
         (29, 37),
-        "raft.core.progress:Progress.on_refusal",
+        "raft.core.progress:Progress.on_rejection",
         "self.become_probe()\n        return True",
         "return False",
     ),
     Bug(
         "hint_does_not_go_back",
         (29,),
-        "raft.core.progress:Progress.on_refusal",
+        "raft.core.progress:Progress.on_rejection",
         "max(min(rejected_index, meet_index + 1), self.match_index + 1)",
         "max(rejected_index + 1, self.match_index + 1)",
     ),

@@ -4,7 +4,7 @@ from tests.simulation.planted import Planted
 
 _COHERENCE = "services.cache.local.coherence:Coherence"
 _INVALIDATIONS = "services.cache.local.invalidations:Invalidations"
-_FILLING = "services.cache.local.filling:FillLines"
+_FILLING = "services.cache.local.filling:FillCoordinator"
 _CHANGES = "services.cache.local.changes:Changes"
 _MACHINE = "services.cache.replicated.machine:CacheMachine"
 _STORE = "services.cache.replicated.store:LineStore"
@@ -86,7 +86,7 @@ PLANTED = [
         "invalidation_of_a_tag_waits_for_nobody",
         "a tag is invalidated while others serve its values",
         "cache",
-        ((f"{_INVALIDATIONS}._owe_all", "in sorted({*holders, *self._owed}):", "in ():"),),
+        ((f"{_INVALIDATIONS}._add_all_pending", "in sorted({*holders, *self._unapplied}):", "in ():"),),
     ),
     Planted(
         "fill_waits_for_nobody",
@@ -143,7 +143,7 @@ PLANTED = [
         "lease_goes_with_its_first_telling",
         "a client that was told a lease cannot fill",
         "cache",
-        ((f"{_FILLING}._question", "bool(caller.claim) and", "False and"),),
+        ((f"{_FILLING}._fill_command", "bool(caller.claim) and", "False and"),),
     ),
     Planted(
         "lease_that_no_caller_has_stays",
@@ -151,8 +151,8 @@ PLANTED = [
         "cache",
         (
             (
-                f"{_FILLING}._maybe_owe",
-                "            self._owed.add(key, (key, lease.token, told))\n",
+                f"{_FILLING}._return_if_unused",
+                "            self._to_return.add(key, (key, lease.token, grant_index))\n",
                 "            pass\n",
             ),
         ),
@@ -179,7 +179,7 @@ PLANTED = [
         "end_of_a_lease_wakes_nobody",
         "who waits for a value is not told of it",
         "cache",
-        ((f"{_FILLING}._on_lease_ended", "if line is not None:", "if False:"),),
+        ((f"{_FILLING}._on_lease_ended", "if wait_list is not None:", "if False:"),),
     ),
     Planted(
         "forgotten_history_is_no_gap",
@@ -203,7 +203,7 @@ PLANTED = [
         "changes_of_an_entry_have_one_position",
         "a watcher is told of one change of an entry alone",
         "cache",
-        (("services.cache.local.changes:_changes", "(transition.index, place)", "(transition.index, number)"),),
+        (("services.cache.local.changes:_changes", "(transition.index, ordinal)", "(transition.index, number)"),),
     ),
     Planted(
         "slow_watcher_loses_changes",
@@ -218,7 +218,7 @@ PLANTED = [
         (
             (
                 "services.cache.watching:watch_changes",
-                '        yield [Event("end", msgspec.convert({"reason": refusal.reason}, End))]\n',
+                '        yield [Event("end", msgspec.convert({"reason": error.reason}, End))]\n',
                 "",
             ),
         ),

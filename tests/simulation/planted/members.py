@@ -10,7 +10,7 @@ PLANTED = [
         (
             ("services.app:_open_node", "admitted=not is_empty(recovered)", "admitted=True"),
             (
-                "raft.transport.identity:does_answer_count",
+                "raft.transport.identity:does_reply_count",
                 'node.core.configuration.incarnation_of(peer) in ("", incarnation) and ',
                 "",
             ),

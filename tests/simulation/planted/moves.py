@@ -2,14 +2,14 @@
 
 from tests.simulation.planted import Planted
 
-_REINSTATED = "Moving(Move(*said), *fields)"
+_REINSTATED = "MoveRecord(Move(*said), *fields)"
 
 PLANTED = [
     Planted(
         "restored_move_begins_anew",
         "a node that has a move from a snapshot does not know how far it came",
         "queue",
-        (("services.queue.moves.state:Moves.reinstate", _REINSTATED, "Moving(Move(*said), *fields[:2])"),),
+        (("services.queue.moves.state:Moves.restore", _REINSTATED, "MoveRecord(Move(*said), *fields[:2])"),),
     ),
     Planted(
         "move_ends_its_leader",

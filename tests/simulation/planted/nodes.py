@@ -70,7 +70,7 @@ PLANTED = [
         "stop_waits_for_what_cannot_be_said",
         "a stop hangs as long as no leader is there",
         "lock",
-        (("raft.node:RaftNode._part", "asyncio.timeout(PARTING_SECONDS_MAX)", "asyncio.timeout(None)"),),
+        (("raft.node:RaftNode._drain", "asyncio.timeout(DRAIN_SECONDS_MAX)", "asyncio.timeout(None)"),),
     ),
     Planted(
         "turn_applies_all_that_there_is",
@@ -118,7 +118,7 @@ PLANTED = [
         "time_begins_anew_with_a_leader",
         "locks live too long after a change of leader",
         "lock",
-        (("raft.core.cluster_time:begin", "_standing_ms(raft)", "0"),),
+        (("raft.core.cluster_time:begin", "_paused_time_ms(raft)", "0"),),
     ),
     Planted(
         "neighbours_are_answered_alike",

@@ -16,14 +16,14 @@ _STANDS = """\
 _IS_THERE = """\
             message = self.store.messages.get(int(delivery["msg_id"]))
 """
-_BURY = "            self.bury(context, queue, message_id, message, reason=reason, is_late=is_late)\n"
+_BURY = "            self.dead_letter(context, queue, message_id, message, reason=reason, is_late=is_late)\n"
 _RETURNED = """\
-        self._tell_of(context, queue, back)
+        self._announce(context, queue, back)
         return "ready"
 """
 _DELAY_ENDED = """\
             self.move(queue, message_id, message, message.moved(READY, 0, message.receipt, message.deliveries))
-            self._tell_of(context, queue, message)
+            self._announce(context, queue, message)
 """
 
 PLANTED = [
@@ -31,13 +31,13 @@ PLANTED = [
         "delivery_to_nobody_stays_out",
         "a message that reached no consumer is hidden until its visibility ends",
         "queue",
-        ((f"{_CONSUMING}:ask", "    call.undo = partial(unheard.give_back, result)\n", ""),),
+        ((f"{_CONSUMING}:ask", "    call.undo = partial(undelivered.requeue, result)\n", ""),),
     ),
     Planted(
         "delivery_decided_for_nobody_stays_out",
         "a message that is delivered after its consumer has gone is hidden until its visibility ends",
         "queue",
-        ((f"{_CONSUMING}:ask", "    call.on_undelivered = unheard.give_back\n", ""),),
+        ((f"{_CONSUMING}:ask", "    call.on_undelivered = undelivered.requeue\n", ""),),
     ),
     Planted(
         "delivery_to_nobody_counts",
@@ -67,7 +67,7 @@ PLANTED = [
         "restored_queue_knows_no_deadlines",
         "what was delivered or delayed when a snapshot was taken never comes back",
         "queue",
-        ((f"{_STORE}.reinstate", "self._set_deadlines(message_id, message)", "pass"),),
+        ((f"{_STORE}.restore", "self._set_deadlines(message_id, message)", "pass"),),
     ),
     Planted(
         "nack_forgets_its_delay",
@@ -94,7 +94,7 @@ PLANTED = [
         "dead_letter_is_lost",
         "a message that was delivered too often is gone",
         "queue",
-        ((f"{_STORE}.give_back", _BURY, "            self.drop(queue, message_id, message)\n"),),
+        ((f"{_STORE}.requeue", _BURY, "            self.drop(queue, message_id, message)\n"),),
     ),
     Planted(
         "end_of_a_visibility_is_no_delivery",
@@ -112,13 +112,13 @@ PLANTED = [
         "two_of_a_group_are_under_way",
         "a message is delivered while a consumer works on another one of its group",
         "queue",
-        ((f"{_GROUPS}:MessageGroups.is_free", "group not in self._under_way and ", ""),),
+        ((f"{_GROUPS}:MessageGroups.is_free", "group not in self._in_progress and ", ""),),
     ),
     Planted(
         "group_goes_on_without_what_failed",
         "the next of a group is delivered while one that was given back waits for its delay",
         "queue",
-        ((f"{_GROUPS}:_is_under_way", "message.state == DELAYED and message.receipt > 0", "False"),),
+        ((f"{_GROUPS}:_is_in_progress", "message.state == DELAYED and message.receipt > 0", "False"),),
     ),
     Planted(
         "restored_queue_forgets_ids",
@@ -127,7 +127,7 @@ PLANTED = [
         (
             (
                 "services.queue.replicated.snapshots:read_into",
-                "                    store.take_for_window(store.queues[name], dedup_id, Recent(*fields))\n",
+                "                    store.reserve_for_window(store.queues[name], dedup_id, Recent(*fields))\n",
                 "                    pass\n",
             ),
         ),
@@ -136,7 +136,7 @@ PLANTED = [
         "expired_message_is_not_counted",
         "the counters do not add up",
         "queue",
-        ((f"{_STORE}.give_back", "            queue.counters.expired += 1\n", ""),),
+        ((f"{_STORE}.requeue", "            queue.counters.expired += 1\n", ""),),
     ),
     Planted(
         "key_is_known_at_one_node",
@@ -146,7 +146,7 @@ PLANTED = [
             (
                 "services.api.call:Call.replicate_at",
                 "        key = self.idempotency_key\n",
-                "        key = f\"{self.idempotency_key} {self.host.node_id}\"\n",
+                "        key = f\"{self.idempotency_key} {self.context.node_id}\"\n",
             ),
         ),
     ),
@@ -154,7 +154,7 @@ PLANTED = [
         "end_of_a_visibility_wakes_nobody",
         "a consumer sleeps on although a message came back",
         "queue",
-        ((f"{_STORE}.give_back", _RETURNED, _RETURNED.replace("        self._tell_of(context, queue, back)\n", "")),),
+        ((f"{_STORE}.requeue", _RETURNED, _RETURNED.replace("        self._announce(context, queue, back)\n", "")),),
     ),
     Planted(
         "end_of_a_delay_wakes_nobody",
@@ -164,7 +164,7 @@ PLANTED = [
             (
                 f"{_STORE}.end_delay",
                 _DELAY_ENDED,
-                _DELAY_ENDED.replace("            self._tell_of(context, queue, message)\n", ""),
+                _DELAY_ENDED.replace("            self._announce(context, queue, message)\n", ""),
             ),
         ),
     ),
@@ -178,12 +178,12 @@ PLANTED = [
         "wake_up_goes_with_its_consumer",
         "a message is ready, and the next consumer in line sleeps on",
         "queue",
-        ((f"{_WAITING}:ConsumerLine.leave", "if was_awake:", "if False:"),),
+        ((f"{_WAITING}:WaitList.leave", "if was_awake:", "if False:"),),
     ),
     Planted(
         "stop_wakes_no_consumer",
         "a node that stops leaves its waiting consumers without an answer",
         "queue",
-        ((f"{_WAITING}:WaitingRoom._wake_all", "in self._lines.values():", "in ():"),),
+        ((f"{_WAITING}:WaitLists._wake_all", "in self._lists.values():", "in ():"),),
     ),
 ]

@@ -9,7 +9,7 @@ PLANTED = [
         "schedule_begins_anew_with_its_leader",
         "a new leader fires once more what was fired before",
         "queue",
-        (("services.queue.schedules.runner:put_right", _GO_ON, "schedule.said.since_ms"),),
+        (("services.queue.schedules.runner:fix_times", _GO_ON, "schedule.said.since_ms"),),
     ),
     Planted(
         "restored_schedule_is_never_due",
@@ -17,7 +17,7 @@ PLANTED = [
         "queue",
         (
             (
-                "services.queue.schedules.state:Schedules.reinstate",
+                "services.queue.schedules.state:Schedules.restore",
                 "self.put(Scheduled(Schedule(*said), *fields))",
                 "self._by_name[said[0]] = Scheduled(Schedule(*said), *fields)",
             ),

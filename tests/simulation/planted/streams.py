@@ -12,7 +12,7 @@ PLANTED = [
         "queue",
         (
             (f"{_OUTBOX}.drop", "if undo is not None:", "if False:"),
-            (f"{_OUTBOX}._write_one", "if not is_told:", "if False:"),
+            (f"{_OUTBOX}._write_one", "if not is_delivered:", "if False:"),
         ),
     ),
     Planted(

@@ -8,7 +8,7 @@ _WITHDRAWALS = "services.replicated.cancellations:Cancellations"
 
 _IS_HELD = """\
         if hold is None or self._tables.has_expired(hold):
-            return {**_not_held(), "token": kept.get("token", 0)}
+            return {**_not_held(), "token": stored.get("token", 0)}
 """
 
 PLANTED = [
@@ -22,7 +22,7 @@ PLANTED = [
                 "                self.forget(key)\n",
                 "                pass\n",
             ),
-            (f"{_MACHINE}.repeat", _IS_HELD, "        if hold is None:\n            return kept\n"),
+            (f"{_MACHINE}.repeat", _IS_HELD, "        if hold is None:\n            return stored\n"),
         ),
     ),
     Planted(
@@ -43,11 +43,11 @@ PLANTED = [
         "lock",
         (
             (
-                f"{_WITHDRAWALS}._withdraw_all",
+                f"{_WITHDRAWALS}._cancel_all",
                 "                await asyncio.sleep(RETRY_S)\n                continue\n",
                 "                self._items.clear()\n                return\n",
             ),
-            (f"{_WAITING}._on_told", 'elif told.answer["ok"] and', "elif False and"),
+            (f"{_WAITING}._on_outcome", 'elif event.answer["ok"] and', "elif False and"),
         ),
     ),
     Planted(
@@ -66,14 +66,14 @@ PLANTED = [
                 "except (asyncio.CancelledError, OutcomeUnknown):",
                 "except OutcomeUnknown:",
             ),
-            (f"{_WAITING}._on_told", 'elif told.answer["ok"] and', "elif False and"),
+            (f"{_WAITING}._on_outcome", 'elif event.answer["ok"] and', "elif False and"),
         ),
     ),
     Planted(
         "stop_leaves_withdrawals_unsaid",
         "a node that stops leaves locks to clients that have gone",
         "lock",
-        (("raft.node:RaftNode.stop", "            await self._part()\n", ""),),
+        (("raft.node:RaftNode.stop", "            await self._drain()\n", ""),),
     ),
     Planted(
         "unknown_outcome_ends_a_wait_without_withdrawal",
@@ -85,7 +85,7 @@ PLANTED = [
                 "except (asyncio.CancelledError, OutcomeUnknown):",
                 "except asyncio.CancelledError:",
             ),
-            (f"{_WAITING}._on_told", 'elif told.answer["ok"] and', "elif False and"),
+            (f"{_WAITING}._on_outcome", 'elif event.answer["ok"] and', "elif False and"),
         ),
     ),
     Planted(
@@ -95,8 +95,8 @@ PLANTED = [
         (
             (
                 f"{_MACHINE}._wait",
-                "place = self._place(context, command.key, command.owner)",
-                "place = None",
+                "waiter = self._live_waiter(context, command.key, command.owner)",
+                "waiter = None",
             ),
         ),
     ),
@@ -116,13 +116,13 @@ PLANTED = [
         "no_request_passes",
         "a deadlock for a lock that no client holds",
         "lock",
-        (("services.lock.replicated.waiters:Waiters._pass_or_refuse", "if order is None:", "if True:"),),
+        (("services.lock.replicated.waiters:Waiters._resolve_cycle", "if order is None:", "if True:"),),
     ),
     Planted(
         "who_waits_does_it_again",
         "what is to be done once in a period is done twice",
         "lock",
-        (("services.lock.replicated.wait_lists:WaitLists._tell_done", "if place.period in periods]", "if False]"),),
+        (("services.lock.replicated.wait_lists:WaitLists._drop_done", "if waiter.period in periods]", "if False]"),),
     ),
     Planted(
         "who_waits_for_several_has_what_is_free",
@@ -130,10 +130,10 @@ PLANTED = [
         "lock",
         (
             (
-                "services.lock.replicated.multi_lock:SeveralLocks._wait_for_all",
-                "        return self._stand(context, asked)\n",
-                "        answer = self._stand(context, asked)\n"
-                "        for each in asked.places() if answer.get('waiting') else ():\n"
+                "services.lock.replicated.multi_lock:MultiLock._wait_for_all",
+                "        return self._add_waiter(context, asked)\n",
+                "        answer = self._add_waiter(context, asked)\n"
+                "        for each in asked.per_key() if answer.get('waiting') else ():\n"
                 "            if self._tables.locks[each.key].first is None:\n"
                 "                self._tables.add_hold(each, asked.id, ())\n"
                 "        return answer\n",
@@ -170,7 +170,7 @@ PLANTED = [
         "lock",
         (
             (
-                "services.lock.local.absent_nodes:clear_lines",
+                "services.lock.local.absent_nodes:drop_absent_waiters",
                 "    await _drop_own(node, DropWaiters(context.node_id, context.boot))\n",
                 "",
             ),
@@ -180,7 +180,7 @@ PLANTED = [
         "grants_of_other_nodes_are_taken_back",
         "a client loses a lock that it was told of",
         "lock",
-        ((f"{_WAITING}._on_told", " and told.waiter.startswith(self._prefix)", ""),),
+        ((f"{_WAITING}._on_outcome", " and event.waiter.startswith(self._prefix)", ""),),
     ),
     Planted(
         "only_the_first_request_knows_of_a_grant",

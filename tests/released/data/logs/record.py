@@ -124,10 +124,10 @@ class Recorder:
         return kind(**{name: with_tuples(asked.fields[name]) for name in names})
 
     def _shares(self) -> bool:
-        return bool(self.machine.version >= getattr(self._envelope, "SHARED_SINCE", sys.maxsize))
+        return bool(self.machine.version >= getattr(self._envelope, "BATCH_SINCE", sys.maxsize))
 
     def _may_share(self, asked: Request) -> bool:
-        return self._shares() and self.machine.inner.may_share(self._command(asked))
+        return self._shares() and self.machine.inner.can_batch(self._command(asked))
 
     def _encode(self, asked: Request, key: str | None) -> bytes:
         command = self._command(asked)

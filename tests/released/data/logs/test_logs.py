@@ -10,7 +10,7 @@ from msgspec import msgpack
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.replicated.envelope import SHARED, encode_command, fingerprint, unpack_command
+from mufakat_server.services.replicated.envelope import BATCH_OP, encode_command, fingerprint, unpack_command
 from mufakat_server.services.replicated.limits import SetLimits
 from mufakat_server.services.replicated.machine import ReplicatedMachine
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
@@ -70,7 +70,7 @@ def commands_in(entry: Entry) -> Iterator[tuple[bytes, Any]]:
     if entry.command is not None:
         op, parts, _, _ = unpack_command(entry.command)
         answer = entry.result.answer
-        yield from zip(parts, answer, strict=True) if op == SHARED else [(entry.command, answer)]
+        yield from zip(parts, answer, strict=True) if op == BATCH_OP else [(entry.command, answer)]
 
 
 def all_commands(release: str, group: str) -> Iterator[bytes]:
@@ -90,7 +90,7 @@ def outcomes(log: Log, fields: dict[str, list[str]]) -> Iterator[str]:
     several, deduplicated = set(), set()
     for entry in log.entries:
         if isinstance(entry.result.answer, list):
-            yield SHARED
+            yield BATCH_OP
         for command, answer in commands_in(entry):
             op, values, _, _ = unpack_command(command)
             yield from (f"{op} {value if name == 'reason' else name}" for name, value in answer.items() if value)

@@ -26,7 +26,7 @@ CACHED_RESPONSES = 3
 USES_MAX = 64
 
 
-class HeldLine(Struct, eq=False, gc=False):
+class LocalLine(Struct, eq=False, gc=False):
     """A line that this node may serve while its read lease is valid and the directory lists it as a holder."""
 
     version: int
@@ -46,17 +46,17 @@ class HeldLine(Struct, eq=False, gc=False):
         return answer
 
 
-class HeldLines:
+class LocalLines:
     """Locally cached lines by key, with LRU eviction."""
 
     def __init__(self, *, lines_max: int, bytes_max: int) -> None:
         self._lines_max = lines_max
         self._bytes_max = bytes_max
         #: Least recently used first.
-        self._granted: OrderedDict[str, HeldLine] = OrderedDict()
+        self._granted: OrderedDict[str, LocalLine] = OrderedDict()
         # Hot path: `find` and `touch` are bound dict methods, which saves two Python calls per hit.
         # `find` returns the line of a key without marking it as used.
-        self.find: Callable[[str], HeldLine | None] = self._granted.get
+        self.find: Callable[[str], LocalLine | None] = self._granted.get
         #: Marks the line of a key as used.
         self.touch: Callable[[str], None] = self._granted.move_to_end
         self.bytes = 0
@@ -64,7 +64,7 @@ class HeldLines:
     def __len__(self) -> int:
         return len(self._granted)
 
-    def put(self, key: str, granted: HeldLine) -> None:
+    def put(self, key: str, granted: LocalLine) -> None:
         """Adds or replaces the line of `key`, unless it is too large. May evict other lines."""
         if key in self._granted:
             self.drop(key)
@@ -87,7 +87,7 @@ class HeldLines:
             self.drop(next(iter(self._granted)))
 
 
-class TinyLfuLines(HeldLines):
+class TinyLfuLines(LocalLines):
     """Locally cached lines by key, with W-TinyLFU eviction.
 
     theine-core implements only the policy: it takes key hashes and returns the hashes to evict. It ignores sizes,
@@ -113,7 +113,7 @@ class TinyLfuLines(HeldLines):
         if len(self._uses) >= USES_MAX:
             self._report_uses()
 
-    def put(self, key: str, granted: HeldLine) -> None:
+    def put(self, key: str, granted: LocalLine) -> None:
         same = self._key_of.get(self._spread(hash(key)))
         if same is not None:
             self.drop(same)
@@ -139,11 +139,11 @@ class TinyLfuLines(HeldLines):
         self._uses.clear()
 
 
-def make_held_lines(settings: Settings) -> HeldLines:
+def make_local_lines(settings: Settings) -> LocalLines:
     """Creates the table with the configured limits and policy. Raises `SettingsError` if its package is missing."""
     bounds = {"lines_max": settings.cache_lines_max, "bytes_max": settings.cache_lines_bytes_max}
     if settings.cache_policy == "lru":
-        return HeldLines(**bounds)
+        return LocalLines(**bounds)
     assert settings.cache_policy == "w-tinylfu", settings.cache_policy
     try:
         return TinyLfuLines(**bounds)

@@ -13,15 +13,15 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 import click
 
 from mufakat_cli.errors import TOKEN_WANTED, BadUsage, CommandFailed, Conflict, NoCluster, UnknownOutcome
-from mufakat_cli.showing import Number, note, print_json
+from mufakat_cli.output import Number, note, print_json
 
 if TYPE_CHECKING:
     from asyncio import Runner
 
     from mufakat import Client, MufakatError
 
-#: Entry point group of the server package. `here` returns a `Here` for the cluster on this host, or None if no
-#: cluster is running. `examine` checks a data directory for `mufakat doctor`.
+#: Entry point group of the server package. `here` returns a `ConnectionInfo` for the cluster on this host, or None if
+#: no cluster is running. `examine` checks a data directory for `mufakat doctor`.
 GROUP = "mufakat.clusters"
 #: Timeout of a request, in addition to its `wait`. It is long enough for an election.
 TIMEOUT_SECONDS = 5.0
@@ -31,7 +31,7 @@ PAGE_MAX = 1_000
 Found = TypeVar("Found")
 
 
-class Here(NamedTuple):
+class ConnectionInfo(NamedTuple):
     """The addresses of a cluster, with its access token and its CA file if it needs them."""
 
     addresses: tuple[str, ...]
@@ -39,12 +39,12 @@ class Here(NamedTuple):
     ca: str | None = None
 
 
-def find_here() -> Here | None:
+def find_here() -> ConnectionInfo | None:
     """Returns the cluster on this host, or None if no cluster is running or the server package is not installed."""
     from importlib.metadata import entry_points
 
     for each in entry_points(group=GROUP, name="here"):
-        find: Callable[[], Here | None] = each.load()
+        find: Callable[[], ConnectionInfo | None] = each.load()
         return find()
     return None
 
@@ -85,7 +85,7 @@ class Cluster:
             self._runner.close()
 
     @functools.cached_property
-    def connection_info(self) -> Here:
+    def connection_info(self) -> ConnectionInfo:
         """The validated addresses, token and CA file.
 
         Raises:
@@ -108,7 +108,7 @@ class Cluster:
             token_of(self._token or None)
         with _as_bad_parameter("--ca"):
             ssl_context_for(ca)
-        return Here(tuple(addresses), self._token or (here.token if here else None), ca)
+        return ConnectionInfo(tuple(addresses), self._token or (here.token if here else None), ca)
 
     @functools.cached_property
     def client(self) -> "Client":

@@ -12,13 +12,13 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from mufakat_cli.showing import seconds, visible
+from mufakat_cli.output import seconds, visible
 
 if TYPE_CHECKING:
     from rich.tree import Tree
 
 
-class Waiting:
+class WaitGraph:
     """The wait-for graph of one `lock.graph` response. In each edge, an owner `holds` a key or `waits` for it."""
 
     def __init__(self, edges: Iterable[Mapping[str, Any]]) -> None:

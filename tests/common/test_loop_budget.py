@@ -1,12 +1,12 @@
-"""Tests `Turns` (common/loop_budget.py), which spreads work over iterations of the event loop."""
+"""Tests `LoopBudget` (common/loop_budget.py), which spreads work over iterations of the event loop."""
 
 import asyncio
 
-from mufakat_server.common.loop_budget import Turns
+from mufakat_server.common.loop_budget import LoopBudget
 
 
 async def test_each_loop_iteration_admits_a_budget_of_work_in_arrival_order() -> None:
-    turns, begun, turn = Turns(100), [], 0
+    turns, begun, turn = LoopBudget(100), [], 0
 
     async def work(number: int) -> None:
         await turns.wait(40)

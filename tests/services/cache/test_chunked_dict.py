@@ -1,27 +1,28 @@
-"""Compares `LongOrder`, an insertion-ordered collection that is split into pieces, with a dict."""
+"""Compares `ChunkedDict`, an insertion-ordered collection that is split into pieces, with a dict."""
 
 import random
 
 import pytest
 
-from mufakat_server.services.cache.replicated import long_order, recency
+from mufakat_server.services.cache.replicated import chunked_dict as long_order
+from mufakat_server.services.cache.replicated import recency
+from mufakat_server.services.cache.replicated.chunked_dict import ChunkedDict, add_key, discard_key, pop_last_key
 from mufakat_server.services.cache.replicated.directory import Directories
 from mufakat_server.services.cache.replicated.line import Line
-from mufakat_server.services.cache.replicated.long_order import LongOrder, add_text, discard_text, pop_last_text
 from mufakat_server.services.cache.replicated.recency import RecentLines
 
 
 @pytest.fixture(autouse=True)
 def short_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(long_order, "PIECE_MAX", 4)
-    monkeypatch.setattr(recency, "PIECE_MAX", 4)
+    monkeypatch.setattr(long_order, "CHUNK_MAX", 4)
+    monkeypatch.setattr(recency, "CHUNK_MAX", 4)
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_random_operations_match_a_dict(seed: int):
     """Keys are added singly or many at one index, and are removed from any position."""
     rng = random.Random(seed)
-    order: LongOrder[int] = LongOrder()
+    order: ChunkedDict[int] = ChunkedDict()
     twin: dict[str, int] = {}
     for index in range(1, 600):
         for number in range(rng.choice((0, 1, 1, 9))):
@@ -58,22 +59,22 @@ def test_recent_lines_are_in_the_order_of_their_last_use(seed: int):
 
 def test_number_of_pieces_stays_small():
     """When most keys are removed, the few survivors must not keep one piece each."""
-    order: LongOrder[None] = LongOrder()
+    order: ChunkedDict[None] = ChunkedDict()
     for index in range(1, 10_000):
         order.add(index, f"{index}", None)
         if index > 8 and (index - 8) % 100:
             order.discard(index - 8, f"{index - 8}")
 
     assert len(order) == 99 + 8
-    assert len(order._pieces) < 2 * len(order) / long_order.PIECE_MAX + 3
+    assert len(order._chunks) < 2 * len(order) / long_order.CHUNK_MAX + 3
 
 
 def test_small_set_grows_into_a_long_order():
-    texts: long_order.Texts = {}
+    texts: long_order.KeySet = {}
     for index in range(1, 10):
-        texts = add_text(texts, index, f"{index}")
-    assert isinstance(texts, LongOrder)
+        texts = add_key(texts, index, f"{index}")
+    assert isinstance(texts, ChunkedDict)
 
-    discard_text(texts, 2, "2")
-    assert pop_last_text(texts) == "9"
+    discard_key(texts, 2, "2")
+    assert pop_last_key(texts) == "9"
     assert list(texts) == ["1", "3", "4", "5", "6", "7", "8"]
