@@ -440,3 +440,25 @@ def test_each_check_detects_a_violation():
     assert find_cycle({"a": {"b"}, "b": {"c"}, "c": {"b"}})[1:] in (["c", "b"], ["b", "c"])
     assert find_cycle({"a": {"b", "c"}, "b": {"c"}, "c": set()}) == []
     assert {"raft.core.replication", "raft.core.server"} <= {*map(module_of, names("raft.core.raft"))}
+
+
+def qualified_names(node: ast.AST, prefix: str = "") -> Iterator[str]:
+    """Yields the `__qualname__` of every function and class below this node."""
+    for child in ast.iter_child_nodes(node):
+        if isinstance(child, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
+            yield prefix + child.name
+            separator = "." if isinstance(child, ast.ClassDef) else ".<locals>."
+            yield from qualified_names(child, prefix + child.name + separator)
+        else:
+            yield from qualified_names(child, prefix)
+
+
+def test_the_simulation_names_only_existing_tasks_and_callbacks():
+    """The simulation recognizes periodic work by name. After a rename, it would silently stop skipping idle time."""
+    assigned = (node for node in tree("services.simulation.skipping").body if isinstance(node, ast.Assign))
+    sets = {node.targets[0].id: ast.literal_eval(node.value) for node in assigned if isinstance(node.value, ast.Set)}
+    defined = {(module, name) for module in all_modules() for name in qualified_names(tree(module))}
+    calls = {name.removeprefix("mufakat_server.") for name in sets["CALLS"] if name.startswith("mufakat")}
+
+    assert sets["TASKS"] - {name for _, name in defined} == set()
+    assert calls - {f"{module}.{name}" for module, name in defined} == set()

@@ -524,12 +524,12 @@ def test_unreachable_member_is_listed_in_the_status():
         "d": {"groups": {"lock": group("follower", 1, "c")}, "refused": {}, "not_ready": {}},
     }
 
-    seats = members_of(told)
+    found = members_of(told)
 
-    assert ["unready", "running", "away", "removed"] == [member.state for member in seats if member.group == "lock"]
-    assert ["b"] == [member.node for member in seats if member.group == "cache"]
-    assert "b" == leader_of(seats, "lock")
-    assert None is leader_of(seats, "cache")
+    assert ["unready", "running", "away", "removed"] == [member.state for member in found if member.group == "lock"]
+    assert ["b"] == [member.node for member in found if member.group == "cache"]
+    assert "b" == leader_of(found, "lock")
+    assert None is leader_of(found, "cache")
 
 
 def test_status_works_over_the_client_port(run):

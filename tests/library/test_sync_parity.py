@@ -10,7 +10,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from tests.test_architecture import ring
+from tests.test_architecture import find_cycle
 
 #: Only in the sync API: `begin` gives access to the asyncio client, where `name` is an instance attribute.
 WITHOUT_ASYNCIO = {"Client": {"begin", "name"}}
@@ -76,4 +76,4 @@ def test_library_and_cli_have_no_import_cycles():
                 found |= {str(node.module), *(f"{node.module}.{alias.name}" for alias in node.names)}
         known[module] = frozenset((found & modules.keys()) - {module})
 
-    assert [] == ring(known)
+    assert [] == find_cycle(known)

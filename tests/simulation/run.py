@@ -292,7 +292,8 @@ class Run:
             for group, replica in node.context.nodes.items():
                 shown.append(
                     f"{node.name} {group} {replica.core.state.role.name.lower()} term {replica.core.state.term} "
-                    f"applied {replica.applier.applied_index} of {replica.core.log.last_index} {replica.not_ready_reason}"
+                    f"applied {replica.applier.applied_index} of {replica.core.log.last_index} "
+                    f"{replica.not_ready_reason}"
                 )
         return "; ".join(shown)
 

@@ -14,6 +14,7 @@ from typing import Any
 
 from aiohttp import WSServerHandshakeError
 
+from mufakat._client_base import ssl_context_for
 from mufakat._link import NodeLost, Unreachable
 from mufakat._nodes import open_session
 from mufakat._websocket import NoWebSocket, WebSocketLink, open_websocket
@@ -49,7 +50,7 @@ class Site:
     def __init__(self, connection_info: ConnectionInfo) -> None:
         self._addresses = [*connection_info.addresses]
         self._headers = {} if connection_info.token is None else {"Authorization": f"Bearer {connection_info.token}"}
-        self._trust = trusting(connection_info.ca)
+        self._trust = ssl_context_for(connection_info.ca)
         self._gateway: WebSocketLink | None = None
         self._streams: dict[str, WebSocketLink] = {}
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import aiohttp
 
-from mufakat_server.services.simulation.world import World, logs_told_to
+from mufakat_server.services.simulation.world import World, captured_logs
 from mufakat_server.services.version0.detection import mark_version0_logs
 from tests.released.data.store import STATE
 
@@ -70,7 +70,7 @@ def versions(world: World) -> set[int]:
 def running(world: World, names: Iterable[str]) -> Iterator[None]:
     """Starts only the named nodes and waits until every group has a leader. Closes the world on exit."""
     try:
-        with logs_told_to(world):
+        with captured_logs(world):
             for name in names:
                 world.nodes[name].start()
             world.until(lambda: all(world.leader(group) for group in world.groups), 20, "every group has a leader")

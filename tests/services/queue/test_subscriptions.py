@@ -188,7 +188,7 @@ async def test_cancelled_subscriptions_leak_no_state(served: Queues):
         await consumer.ask("$cancel", {"of": number})
         await eventually(lambda number=number: number in consumer.answers)
 
-    assert len(stream.kept) == len(stream._when_gone) == 1
+    assert len(stream.kept) == len(stream._on_disconnect) == 1
 
 
 async def test_cancelled_subscription_keeps_its_deliveries(served: Queues):
