@@ -67,7 +67,7 @@ class Disk:
         #: Incremented when a process dies. Handles with an older value are invalid.
         self.generation = 0
         #: True if the disk hangs or the next sync will fail. Operations then take the slow path.
-        self.has_fault = False
+        self.is_troubled = False
         self.root = Directory()
         #: The locked files, each with `EXCLUSIVE` or its number of shared holders.
         self.locks: dict[Inode, int] = {}
@@ -81,15 +81,15 @@ class Disk:
 
     def hang(self) -> None:
         """Blocks all new reads, writes and syncs until `resume`. Operations in progress still complete."""
-        self._hangs = self.has_fault = True
+        self._hangs = self.is_troubled = True
 
     def resume(self) -> None:
         self._hangs = False
-        self.has_fault = self._sync_fails
+        self.is_troubled = self._sync_fails
 
     def heal(self) -> None:
         """Removes all faults."""
-        self.is_full = self._hangs = self._sync_fails = self.has_fault = False
+        self.is_full = self._hangs = self._sync_fails = self.is_troubled = False
         self.delay_s, self.bytes_per_s = (0.0, 0.0), 0
 
     def wipe(self) -> None:
@@ -103,7 +103,7 @@ class Disk:
         After a failed file sync, the written data stays readable and counts as clean, but is not on the disk. After
         a failed directory sync, the changes are still unsynced.
         """
-        self._sync_fails = self.has_fault = True
+        self._sync_fails = self.is_troubled = True
 
     def space(self) -> DiskSpace:
         """Returns the free and the total space. Never blocks, even if the disk hangs."""
@@ -145,7 +145,7 @@ class Disk:
             raise os_error(errno.EBADF, path)
         if sync_bytes is not None and self._sync_fails:
             self._sync_fails = False
-            self.has_fault = self._hangs
+            self.is_troubled = self._hangs
             self._count("fault: sync failed")
             raise os_error(errno.EIO, path)
 
@@ -188,7 +188,7 @@ class DiskFile:
 
     def write(self, offset: int, data: bytes) -> None:
         disk, inode = self._disk, self._inode
-        if disk.has_fault or self.generation != disk.generation:
+        if disk.is_troubled or self.generation != disk.generation:
             self._begin()
         if not data:
             return
@@ -199,7 +199,7 @@ class DiskFile:
 
     def sync(self) -> None:
         disk, inode = self._disk, self._inode
-        if not (disk.has_fault or disk.is_slow or self.generation != disk.generation):
+        if not (disk.is_troubled or disk.is_slow or self.generation != disk.generation):
             inode.sync()
             return
         self._check_open()
@@ -235,7 +235,7 @@ class DiskFile:
 
     def _begin(self) -> None:
         self._check_open()
-        if self._disk.has_fault:
+        if self._disk.is_troubled:
             self._disk.wait(self, self.path)
 
     def _check_open(self) -> None:
@@ -362,7 +362,7 @@ class DiskFiles:
     def _begin(self, *paths: Path) -> None:
         if self.generation != self._disk.generation:
             raise os_error(errno.EBADF, *paths)
-        if self._disk.has_fault:
+        if self._disk.is_troubled:
             self._disk.wait(self, paths[0])
 
     def _directory(self, path: Path, *error_paths: Path) -> Directory:

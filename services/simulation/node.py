@@ -78,6 +78,11 @@ class Node:
         self._is_to_start = False
 
     @property
+    def here(self) -> NodeContext | None:
+        """Alias of `context`, for programs written for earlier releases."""
+        return self.context
+
+    @property
     def runs(self) -> bool:
         """True if the node has a process, even a frozen one."""
         return self.process is not None

@@ -55,7 +55,7 @@ CLAIMS_MAX = 100
 WAIT_SECONDS_MAX = 60.0
 #: Timeout for a graceful shutdown.
 STOP_SECONDS_MAX = 15.0
-RESPONSE_SECONDS_MAX = 1.0
+ANSWER_SECONDS_MAX = 1.0
 POLL_SECONDS = 0.01
 #: Number of log lines in the error for a node that exited.
 LOG_LINES = 8
@@ -291,7 +291,7 @@ class Cluster:
         if not self._runs(node):
             lines = self._log(node).read_text("utf-8", "replace").splitlines()[-LOG_LINES:]
             raise ClusterFailed("\n  ".join((f"{node} has ended. It wrote:", *lines)))
-        connection = http.client.HTTPConnection(HOST, self._ports[node], timeout=RESPONSE_SECONDS_MAX)
+        connection = http.client.HTTPConnection(HOST, self._ports[node], timeout=ANSWER_SECONDS_MAX)
         try:
             connection.request("GET", "/status")
             answer: dict[str, Any] = json.loads(connection.getresponse().read())
