@@ -1,4 +1,4 @@
-"""Scenarios that change a cache line while a node that caches it is isolated. `cache_judge` checks the responses.
+"""Scenarios that change a cache line while a node that caches it is isolated. `cache_checker` checks the responses.
 
     Replacing    A node is partitioned in one of several ways, or frozen, and the line is changed.
     Outliving    A partitioned node keeps serving under its read lease. In that time a write is retried, or another

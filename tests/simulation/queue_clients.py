@@ -1,4 +1,4 @@
-"""Simulated queue clients. They record their requests and responses, and `queues_judged` checks that history.
+"""Simulated queue clients. They record their requests and responses, and `queue_checker` checks that history.
 
 Each client is both producer and consumer: it enqueues messages, receives them, and then acknowledges, returns or
 abandons them. At the end, one client drains all queues, which reveals lost messages.

@@ -1,4 +1,4 @@
-"""Model of a register with reads, writes and swaps, for the linearizability search in `order_search`.
+"""Model of a register with reads, writes and swaps, for the linearizability search in `linearization_search`.
 
 To *place* an operation means to choose its position in the linearization. These rules keep the search small:
 

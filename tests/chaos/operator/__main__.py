@@ -3,7 +3,7 @@
     python -m tests.chaos.operator [--seconds 600] [--seed n]            (`make chaos-operator SECONDS=n SEED=n`)
 
 A round usually begins with a disaster (`disasters.py`), continues with routine actions (`actions.py`), and ends by
-healing the cluster. `judge.py` lists the rules that are checked. The program prints the seed and a table of
+healing the cluster. `checker.py` lists the rules that are checked. The program prints the seed and a table of
 actions. The exit code is 0 if no rule was broken and, in a run of 300 s or more, every action was tried. Set
 OPERATOR_TALKS=1 to print each step.
 """

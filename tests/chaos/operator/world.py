@@ -1,6 +1,6 @@
 """The environment of the random operator: a home directory, `mufakat` subprocesses and node processes.
 
-This module acts and observes. Apart from timeouts and tracebacks, `judge.py` does the checking. Nodes are found
+This module acts and observes. Apart from timeouts and tracebacks, `checker.py` does the checking. Nodes are found
 through /proc, never through the output of the commands under test.
 """
 
