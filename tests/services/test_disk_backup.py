@@ -137,7 +137,7 @@ def test_a_target_inside_the_data_directory_is_rejected(tmp_path: Path) -> None:
         (["x.backup"], "Say which group with `--group`."),
         (["--group", "lock", "--id", "node1", "x.backup"], "--id goes with --data-dir."),
         (["--data-dir", ".", "--node", "localhost:1", "x.backup"], "--node is for a running node"),
-        (["--data-dir", ".", "--id", "no id", "/tmp/x.backup"], "--id: 'no id' is no node id"),
+        (["--data-dir", ".", "--id", "no id", "/tmp/x.backup"], "--id: 'no id' is not a node id"),
     ],
 )
 def test_invalid_option_combinations_are_rejected(arguments: list[str], problem: str) -> None:

@@ -49,7 +49,7 @@ async def test_monotonic_times_are_reported_as_wall_clock_times() -> None:
     here = SimpleNamespace(
         node_id="node2",
         settings=SimpleNamespace(groups=("lock", "queue")),
-        outside=SimpleNamespace(clock_ms=lambda: 100_000, wall_us=lambda: 1_700_000_000_500_000),
+        environment=SimpleNamespace(clock_ms=lambda: 100_000, wall_us=lambda: 1_700_000_000_500_000),
         # The `queue` group is missing, as if its data were damaged.
         nodes={"lock": SimpleNamespace(elections=SimpleNamespace(records=lambda: [record]))},
     )

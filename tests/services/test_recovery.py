@@ -213,7 +213,7 @@ def test_the_node_id_comes_from_the_process_file_the_option_or_the_path(
         ("", "node9", r"node9 is not a member of the group in \S+; the members are node1, node2, node3\."),
         ('{"node": "node9"}', "", "node9 is not a member of the group"),
         ('{"node": "node1"}', "node2", "is the disk of node1, as its node has recorded"),
-        ("", "no id", "--id: 'no id' is no node id"),
+        ("", "no id", "--id: 'no id' is not a node id"),
     ],
 )
 def test_an_unclear_node_id_changes_no_data(record: str, given: str, problem: str, tmp_path: Path) -> None:
