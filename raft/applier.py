@@ -1,7 +1,7 @@
 """Applies committed entries to the state machine in log order, and passes the events to this node's listeners.
 
-No other module calls the state machine's `apply`. Every entry advances cluster time, including entries without a
-command. So timeouts take effect at the same log index on every node.
+No other module calls the state machine's `apply`. Every entry, even without a command, carries a timestamp from the
+leader (cluster time). The state machine uses only that time, so a timeout fires at the same index on every node.
 """
 
 from collections import deque
@@ -12,7 +12,7 @@ from typing import Any
 from mufakat_server.raft.core.types import Entry, EntryKind, Index, SnapshotMeta, Term
 from mufakat_server.raft.state_machine import ApplyContext, StateMachine
 
-#: An entry that takes longer is reported to `on_slow`. Four times this duration can cost the node its leadership.
+#: An entry that takes longer to apply is reported to `on_slow`. Four times as long can make a leader step down.
 SLOW_SECONDS = 0.05
 
 #: The index, term and result of an applied entry. An entry without a command has the result None.
@@ -26,9 +26,9 @@ class Applier:
         #: Index and cluster time of the last applied entry.
         self.applied_index: Index = start.index
         self.applied_time_ms = start.time_ms
-        #: Work units of the last entry: 1, plus 1 for each event, plus the units passed to `ApplyContext.spend`.
+        #: Cost of the last entry in work units: 1, plus 1 per event, plus the units of `ApplyContext.spend`.
         self.last_work = 0
-        #: Work units of the current turn of the driver, and the total since the node started.
+        #: Work units of the driver's current turn (one batch of work), and the total since the node started.
         self.turn_work = self.work = 0
         #: The clock that measures how long an entry takes, in seconds.
         self.stopwatch_s: Callable[[], float] = float
@@ -38,7 +38,7 @@ class Applier:
         self.on_slow: Callable[[Entry, float], None] = lambda entry, seconds: None
 
     def apply(self, entries: deque[Entry], work_max: float = inf, asked: Container[Index] = ()) -> list[Answer]:
-        """Pops and applies entries until `turn_work` reaches `work_max`. Returns the results for `asked`."""
+        """Pops and applies entries until `turn_work` reaches `work_max`. Returns results for `asked` indexes."""
         machine, listeners = self._machine, self._listeners
         stopwatch_s, observe_seconds = self.stopwatch_s, self.observe_seconds
         answers: list[Answer] = []
@@ -79,7 +79,7 @@ class Applier:
         self.applied_time_ms = snapshot.time_ms
 
     def subscribe(self, topic: str, callback: Callable[[Any], None]) -> Callable[[], None]:
-        """Adds a listener and returns a function that removes it. An event in delivery is not affected."""
+        """Adds a listener and returns a function that removes it. Both changes take effect with the next event."""
         self._listeners[topic] = (*self._listeners.get(topic, ()), callback)
 
         def unsubscribe() -> None:

@@ -48,7 +48,7 @@ class ClusterId:
         return bool(self.id and peer_id and self.id != peer_id)
 
     def maybe_learn(self, peer_id: str) -> bool:
-        """Adopts the id if this node has no id yet. Pass only the id of this node's authenticated leader."""
+        """Adopts the id and returns True if this node had no id. Pass only an id from the authenticated leader."""
         if self.id or not peer_id:
             return False
         try:
@@ -66,7 +66,7 @@ class ClusterId:
         try:
             await asyncio.to_thread(self._keep, self.id)
         except OSError as error:
-            # The disk may be full. If the node restarts now, it gets the id again from its settings or its leader.
+            # Not fatal: after a restart, the settings or the leader supply the id again. The disk may be full.
             self._sparse_log.warning("could not save the cluster id", error=str(error))
             return False
         self._is_kept = True

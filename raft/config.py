@@ -21,11 +21,12 @@ class NodeConfig:
     leader_wait_ms: int = 1500
     #: Maximum time that a request waits for its outcome.
     request_timeout_ms: int = 1800
-    #: Limits on the number and memory of pending commands at this node. A single command may exceed the byte limit.
+    #: Limits on the number and total memory of this node's unfinished commands. If no other command is pending, one
+    #: command may exceed the byte limit.
     proposals_max: int = 10_000
     proposals_bytes_max: int = 64 << 20
-    #: A snapshot is taken when the applied entries since the last snapshot reach one of these limits. The work
-    #: limit (`Applier.work`) keeps the log replay after a restart to a few seconds.
+    #: A snapshot is taken when the entries since the last snapshot reach one of these limits. `snapshot_work`
+    #: limits the cost of applying them (`Applier.work`), so that a restart replays the log in a few seconds.
     snapshot_entries: int = 100_000
     snapshot_bytes: int = 64 << 20
     snapshot_work: int = 500_000

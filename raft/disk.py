@@ -41,7 +41,7 @@ class DiskStatistics:
     batches: int
     #: Total size of the records in those batches.
     written_bytes: int
-    #: Number of submissions with a pending callback.
+    #: Number of `submit` calls whose callback has not run yet.
     waiting: int
     #: Time spent on the current batch, or 0.0 if the disk is idle. The value keeps growing if the disk hangs.
     busy_seconds: float
@@ -105,9 +105,8 @@ class DiskQueue:
         self._failed = threads.event()
         #: Set by `close`. Aborts a snapshot that is being saved, and a write that waits for disk space.
         self._closing = threads.event()
-        #: Number of submissions with a pending callback.
+        #: Number of `submit` calls whose callback has not run yet.
         self._waiting = 0
-        #: The futures of unfinished tasks.
         self._futures: set[asyncio.Future[Any]] = set()
         #: An item that `_gather` took from the log queue but could not add to the batch. Disk thread only.
         self._put_back: list[_Task | None] = []
@@ -180,12 +179,12 @@ class DiskQueue:
         await snapshots_ended
         self._log_queue.put(None)
         await log_ended
-        # After an error, not even a seal may be written. Sealing can need a sync, so it must not run on the loop.
+        # Do not seal after an error, when nothing may be written. Use a thread, because sealing can need a sync.
         seal = not self._failed.is_set()
         try:
             await self._loop.run_in_executor(None, lambda: self._storage.close(seal=seal))
         except OSError as error:
-            # All acknowledged writes are durable, and only the seal is missing. The failure must still be reported.
+            # Report the failure, although all acknowledged writes are durable and only the seal is missing.
             self._failed.set()
             self._on_failure(error)
         for future in tuple(self._futures):
@@ -293,7 +292,7 @@ class DiskQueue:
         assert self._loop is not None
         with contextlib.suppress(
             RuntimeError
-        ):  # The loop was closed before the queue, so the callback cannot run.
+        ):  # If the loop is already closed, drop the callback.
             self._loop.call_soon_threadsafe(callback, *arguments)
 
     def _start_thread(self, name: str, body: Callable[[], None]) -> asyncio.Future[None]:

@@ -31,17 +31,19 @@ from mufakat_server.raft.read_index import ReadIndexClient
 from mufakat_server.raft.state_machine import StateMachine
 from mufakat_server.raft.withheld import Publisher, Withheld
 
-#: Announced with the snapshot's metadata after the state machine was restored from a snapshot.
+#: Event topic for `subscribe`: the state machine was restored from a snapshot. The body is the snapshot's metadata.
 RESTORED_TOPIC = "raft.restored"
-#: A turn stops applying entries after this many work units (`Applier.turn_work`), of about 10 us each. The last
-#: entry may exceed the limit by its own cost. The limit is low because each election message waits for one or two
-#: turns, and on a busy host a turn takes several times its CPU time.
+#: A turn stops applying entries after this many work units (`Applier.turn_work`). A unit takes about 10 us. The
+#: last entry may exceed the limit. The limit is low to keep elections fast: each election message waits for one or
+#: two turns, and on a busy host a turn takes several times its CPU time.
 TURN_WORK_MAX = 1_000
 
 
 class Driver(ABC):
     """Connects the Raft core with the state machine and with the proposals and reads of this node's clients.
-    `random` chooses the first batch number and the first read context. The core has its own generator."""
+
+    `random` picks the initial ids of forwarded batches and ReadIndex requests. The core has its own generator.
+    """
 
     #: True until the state machine contains everything that was on disk when the node started.
     is_loading = False
@@ -56,9 +58,9 @@ class Driver(ABC):
         self.applier = Applier(machine, start=core.log.snapshot)
         self.proposals = Proposals(core, self.send, random)
         self.reads = ReadIndexClient(clock_ms, random)
-        #: Tracks the responses that wait for cache invalidation. Set only in a group with read leases.
+        #: Tracks responses that are delayed until cached copies are invalidated. Set only with read leases.
         self.withheld: Withheld | None = None
-        #: Returns the number of local clients that wait for the writes of other clients. The application sets it.
+        #: Set by the application. Counts local clients that wait for another client's write, such as an unlock.
         self.count_waiting: Callable[[], int] = lambda: 0
         #: Called after entries were applied, because the log may now exceed the snapshot thresholds.
         self.maybe_take_snapshot: Callable[[], object] = lambda: None
@@ -73,7 +75,7 @@ class Driver(ABC):
         #: Committed entries that wait for the next turn, or for the end of a snapshot restore.
         self._to_apply: deque[Entry] = deque()
         self._awaiting_snapshot: SnapshotMeta | None = None
-        #: Leader only: the cluster time of the state machine's next deadline, and the applied index it was read at.
+        #: Leader only: the state machine's next deadline in cluster time, cached until the applied index changes.
         self.machine_due_ms: int | None = None
         self._machine_due_at: Index = -1
         self.turn_work_max = TURN_WORK_MAX
@@ -140,14 +142,13 @@ class Driver(ABC):
             self.reads.ask_again()
 
     def expire(self, now_ms: int) -> None:
-        """Fails overdue proposals and reads."""
         if self.proposals.expire(now_ms, self.why_no_leader):
             self.wake()
         if self.reads.count:
             self.reads.expire(now_ms, self.why_loading)
 
     def expect(self, snapshot: SnapshotMeta) -> None:
-        """Pauses applying until `on_restored` reports that the empty state machine was loaded from this snapshot."""
+        """Pauses applying at startup, until `on_restored` reports that the state machine has loaded this snapshot."""
         self._awaiting_snapshot = snapshot
         self.applier.restored(SnapshotMeta())
         self.core.defers_election = True
@@ -155,7 +156,7 @@ class Driver(ABC):
     def on_restored(self, snapshot: SnapshotMeta) -> None:
         """Resumes applying entries after the state machine was restored from this snapshot."""
         if self._awaiting_snapshot == snapshot:
-            # Otherwise a newer snapshot has arrived in the meantime, and applying stays paused.
+            # Resume only for the expected snapshot. If a newer snapshot has arrived, applying stays paused.
             self._awaiting_snapshot = None
             self.core.defers_election = False
         self.applier.restored(snapshot)
@@ -187,8 +188,9 @@ class Driver(ABC):
                 self.reads.ask_again()
 
     def _on_log_changed(self, now_ms: int) -> None:
-        """Asks the leader to report the next commit immediately, if local clients may be waiting for it. While
-        entries arrive steadily, they carry the commit index, so the request is only renewed before it expires."""
+        """Asks the leader to report commits immediately, if local clients may be waiting for the new entries. Under
+        steady load the next entries carry the commit index, so the request is sent only once per `NOTIFY_MS // 2`.
+        """
         was_quiet = now_ms - self._grown_ms >= self.core.config.commit_notice_ms
         self._last_index, self._grown_ms = self.core.log.last_index, now_ms
         is_forgotten = now_ms - self._commit_wanted_ms >= NOTIFY_MS // 2
@@ -202,10 +204,10 @@ class Driver(ABC):
         self.reads.ask_again()
 
     def _apply_committed(self, withheld: Withheld) -> None:
-        """Applies committed entries before messages are sent, so that the messages carry the new lease releases.
+        """Applies committed entries before messages are sent, so that the messages can report released responses.
 
-        Only groups with read leases do this. Other groups start the disk write first, so that it overlaps with
-        applying.
+        A withheld response is released when no node can serve the old cached value. Only groups with read leases
+        use this order. Other groups start the disk write first, so that it overlaps with applying.
         """
         self._publisher.before_apply(withheld)
         if not self.core.is_installing:
@@ -224,7 +226,7 @@ class Driver(ABC):
                 self._awaiting_snapshot = ready.persist.snapshot
         self._to_apply.extend(ready.committed)
         if self._to_apply and self._apply() and self.withheld is not None:
-            # These entries were applied after this turn's release was sent. The next turn publishes their release.
+            # This turn has already published its released responses. Request another turn for these entries.
             self.wake()
         for read_state in ready.read_states:
             self.reads.on_read_state(read_state)
@@ -251,7 +253,7 @@ class Driver(ABC):
         return True
 
     def _maybe_advance(self, now_ms: int) -> None:
-        """Leader only: proposes an entry that advances cluster time, if it is due and not in the log yet."""
+        """Leader only: proposes an empty entry when a deadline is due, because only entries advance cluster time."""
         if self._machine_due_at != self.applier.applied_index:
             self._machine_due_at = self.applier.applied_index
             self.machine_due_ms = self.machine.next_due_ms()

@@ -1,8 +1,8 @@
 """Records the recent elections of a Raft group, as this replica observed them.
 
-The core's state is sampled at the end of each turn of the driver and compared with the previous sample. So the core
-does not depend on this module, and a state that begins and ends within one turn is not recorded. For example, a
-single-node group records no pre-vote.
+The core's state is sampled after each turn (one batch of work) of the driver, and compared with the previous
+sample. So the core does not depend on this module, but a state that begins and ends within one turn is not
+recorded. For example, a single-node group records no pre-vote.
 
 An election begins when this replica loses its leader, or when it requests or grants a vote while it knows no
 leader. It ends when an entry of the new leader's term is known to be committed. Until then, failed rounds and
@@ -19,7 +19,7 @@ from mufakat_server.raft.core.types import NO_NODE, NodeId, Role, Term
 
 #: Number of elections that are kept.
 ELECTIONS_MAX = 50
-#: Number of steps that are kept for one election. Beyond that, steps in the middle are only counted.
+#: Number of steps that are kept for one election. Above this limit, steps in the middle are dropped and counted.
 STEPS_MAX = 20
 
 StepName = Literal["leader_lost", "transfer", "pre_vote", "vote", "leader_heard", "elected", "committed"]
@@ -80,8 +80,6 @@ class ElectionRecord:
 
 
 class _Sample(NamedTuple):
-    """A sample of the core's election state."""
-
     term: Term
     vote: NodeId
     #: `NO_NODE` if no leader is known, or if the connection from the leader broke.
@@ -111,7 +109,7 @@ class ElectionRecords:
     def observe(self, now_ms: int) -> None:
         """Samples the core's state and records the changes. Called at the end of each turn."""
         state, election = self._state, self._election
-        # `leader_lost` is still set on a node that lost its leader and then won the election.
+        # Ignore `leader_lost` on a leader, because the flag stays set after this node has won the election.
         is_lost = election.leader_lost and state.role is not Role.LEADER
         # Hot path: build a plain tuple, and convert it to a `_Sample` only if it has changed.
         leader = NO_NODE if is_lost else state.leader
@@ -133,24 +131,23 @@ class ElectionRecords:
         if has_voted:
             self._open_record(now_ms).add(Step("vote", now_ms, now.term, now.vote))
         if now.leader != NO_NODE and leader_changed and self._open is not None:
-            # If no election is in progress, this replica has just started and has found an existing leader.
+            # Only an open record gets this step. Without one, this replica has just started and found a leader.
             self._on_leader(self._open, now, now_ms)
 
     def _open_record(self, now_ms: int) -> ElectionRecord:
-        """Returns the election in progress, and starts a new record if necessary."""
         if self._open is None:
             self._open = ElectionRecord(now_ms)
         return self._open
 
     def _on_lost(self, before: _Sample, now: _Sample, now_ms: int, *, has_voted: bool) -> None:
         led_itself = before.leader == self._core.id
-        # Contact with the new leader overwrites the time of the last contact with the old leader.
+        # The old leader's silence is unknown after a new leader's contact has overwritten `leader_contact_ms`.
         is_known = not led_itself and now.leader in (NO_NODE, self._core.id)
         silence_ms = now_ms - self._election.leader_contact_ms if is_known else None
         if led_itself:
             is_transfer = before.successor != NO_NODE
         else:
-            # A follower with a live leader grants a vote only during a leadership transfer (thesis 3.10 and 4.2.3).
+            # Only a transfer lets a follower vote so soon after contact with its leader (thesis 3.10 and 4.2.3).
             timeout_ms = self._core.config.election_timeout_min_ms
             is_transfer = has_voted and silence_ms is not None and silence_ms < timeout_ms
         if self._open is None:
@@ -162,7 +159,7 @@ class ElectionRecords:
         if (now.leader, now.term) != self._lost:
             record.add(Step("elected", now_ms, now.term, now.leader))
         elif len(record.steps) == 1:
-            # The connection broke for a moment, but there was no election.
+            # Discard the record: the connection broke for a moment, but there was no election.
             self._open = None
         else:
             record.add(Step("leader_heard", now_ms, now.term, now.leader))

@@ -1,22 +1,23 @@
 """Limits the commands that enter a node's Raft logs. A command is proposed at once, waits, or is rejected.
 
+A command is *waiting* while this module holds it back, so it has definitely not been executed. It is *in flight*
+from the moment it is proposed until it finishes. `raft.node` calls the commands in flight *pending*.
+
     commands                                     limit                                         above the limit
     in flight, of one client in one group        the client's quota                            wait
     in flight, large, in one group               `LARGE_BYTES_MAX`                             wait
     waiting because of a client's quota          `proposals_max` and `proposals_bytes_max`     rejected
-    pending at this node, in one group           the same two (`RaftNode.propose`)             rejected
+    in flight, of all clients in one group       `proposals_max` and `proposals_bytes_max`     rejected
     appended by the leader but not committed     `uncommitted_bytes_max` (`raft.core.config`)  rejected
     retained for a follower that is catching up  `catch_up_bytes_max` (`raft.core.config`)     rejected
 
-A new command waits behind all commands that are in flight (proposed and not finished). So each client has a quota
-of commands in flight. The quota is much smaller while another, light client uses this node. A client is light if it
-has few commands in flight, and heavy otherwise. Heavy clients do not reduce each other's quota.
+Every command in flight delays later commands, so each client has a quota of commands in flight. A client is *light*
+if it has few commands in flight, and *heavy* otherwise. A client's quota is much smaller while another client is
+light and uses this node. That keeps the light client fast. Heavy clients do not reduce each other's quota.
 
 A command of one megabyte occupies the event loops, streams and disks of all members for many milliseconds. Dozens
 of them at once would delay all other commands, and would time out themselves. So a node limits the bytes of large
 commands in flight, and small commands overtake the large commands that wait.
-
-A command that is still waiting in this module has definitely not been executed.
 """
 
 import asyncio
@@ -30,18 +31,20 @@ from mufakat_server.raft.errors import NoLeader, NoQuorum, NotDone, Overloaded
 
 #: A client's quota: the maximum number of commands that it has in flight in one group.
 QUOTA = 512
-#: The lower quota while another, light client is active. A client that reaches this number counts as heavy.
+#: The lower quota while another, light client is active. A client with this many commands in flight is heavy.
 CONTENDED_QUOTA = 16
-#: A client counts as heavy, or as an active light client, for this long after its last such activity.
+#: A client still counts as heavy for this long after it stops being heavy. A light client counts as active for this
+#: long after its last command finished.
 ACTIVITY_SECONDS = 1.0
 #: A command of more bytes than this counts as large.
 SMALL_BYTES_MAX = 64 << 10
 #: Maximum bytes of large commands that a node has in flight in one group. A command above this size runs alone.
 LARGE_BYTES_MAX = 1 << 20
-#: A command that waits longer than this is rejected, because its client will time out soon.
+#: A command that waits longer than this is rejected, because its client will time out soon. `LargeCommands` uses a
+#: timer. `ClientQuota` has no timer, and checks the waiting time only when a slot is freed.
 WAIT_SECONDS_MAX = 2.5
-#: Maximum number of a client's overdue commands that are rejected each time one of its commands finishes. Rejecting
-#: thousands at once would block the event loop.
+#: Maximum number of overdue commands that are rejected each time a client's slot is freed. Further overdue commands
+#: are admitted or keep waiting. Rejecting thousands at once would block the event loop.
 REJECTED_MAX = 4
 
 Result = TypeVar("Result")
@@ -54,7 +57,7 @@ class WaitList:
     __slots__ = ("_admitted", "_rejection", "_waiting")
 
     def __init__(self) -> None:
-        #: Number of admitted commands that have not resumed yet. New commands wait behind them.
+        #: Number of admitted commands that have not resumed from their `await` yet. New commands wait behind them.
         self._admitted = 0
         #: Set while all waiting commands are being rejected with this error, a few in each loop iteration.
         self._rejection: NotDone | None = None
@@ -87,7 +90,7 @@ class WaitList:
         admitted.set_result(None)
 
     def reject_waiting(self, why: NotDone) -> None:
-        """Rejects all waiting commands after one command found no leader, so that they do not time out one by one."""
+        """Rejects all waiting commands after one command found no leader. The rest would only time out, too."""
         if self._rejection is None and self._waiting:
             self._rejection = why
             self._reject_some(why)
@@ -104,7 +107,7 @@ class WaitList:
 
 
 class LargeCommands(WaitList):
-    """Limits the large commands of one group. `bytes_max` limits their total size, including waiting commands."""
+    """Limits the large commands of one group. Rejects a command if bytes in flight and waiting exceed `bytes_max`."""
 
     __slots__ = ("_bytes_max", "_in_flight_bytes", "_waiting_bytes")
 
@@ -115,7 +118,7 @@ class LargeCommands(WaitList):
         self._waiting_bytes = 0
 
     def submit(self, size: int, propose: Propose[Result]) -> Coroutine[Any, Any, Result]:
-        """Calls `propose` as soon as `size` bytes fit into the limit. Returns a coroutine that yields the result.
+        """Calls `propose` as soon as `size` bytes fit into `LARGE_BYTES_MAX`. Returns a coroutine for the result.
 
         Raises:
             Overloaded: too many bytes are waiting, or the command waited too long.
@@ -131,7 +134,7 @@ class LargeCommands(WaitList):
         if task is None:
             await self._wait_for_capacity(size)
             task = self._begin(size, propose)
-        # Cancelling the caller does not remove the command from the log, so its bytes must still be counted.
+        # Shield the task. The command stays in the log if the caller is cancelled, so its bytes must stay counted.
         return await asyncio.shield(task)
 
     def _begin(self, size: int, propose: Propose[Result]) -> asyncio.Task[Result]:
@@ -198,7 +201,8 @@ class ClientActivity:
 class NodeQuotas:
     """Holds the state that all client quotas of a node share.
 
-    Remembers when the last two light clients were active, and limits the commands that wait because of a quota.
+    Limits the commands that wait because of a quota. Also remembers when the last two light clients were active.
+    Two are enough, because a client only needs to know about one light client other than itself.
 
     Args:
         count_max: maximum number of waiting commands.
@@ -258,7 +262,9 @@ class ClientQuota(WaitList):
         return True
 
     async def wait_for_slot(self, size: int) -> None:
-        """Waits for a slot. Raises NotDone after a timeout, without a leader, or if too many commands wait."""
+        """Waits for a slot, without a timer. Raises Overloaded if too many commands wait, or if this command is
+        overdue when a slot is freed. Also raises the error that is passed to `reject_waiting`.
+        """
         self._quotas.add_waiting(size)
         try:
             await self._wait(size, self.leave)
@@ -270,7 +276,8 @@ class ClientQuota(WaitList):
         if self._count == CONTENDED_QUOTA:
             self._client.on_light()
         self._count -= 1
-        # Classify the client when a command finishes. At its start, a command may be the first of a large burst.
+        # Classify the client when a command finishes. At the first command of a burst, a heavy client still looks
+        # light.
         if not self._client.is_heavy():
             self._quotas.on_command(self._client)
         if self._waiting and self._rejection is None:

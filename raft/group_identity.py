@@ -4,17 +4,16 @@ A group gets an identity (`life` in the code) when it is created, and a new iden
 
     r0006449c1d2e3f-9c0d1e77a1b2
 
-The parts are the kind (`g` or `r`), the creation time in microseconds since 1970, and random digits. Both numbers
-are hexadecimal. After a restore, the last eight digits are the checksum of the backup.
+The parts are the kind (`g` for a new group, `r` for a restore), the creation time in microseconds since 1970, and
+random digits. Both numbers are hexadecimal. After a restore, the last eight digits are the checksum of the backup.
 
 A backup can be restored twice, and disks from both restores can end up in one cluster. Their logs have a common
 prefix, followed by different entries with the same index and term. This breaks Raft's Log Matching property. So a
 node ignores the requests and replies of a peer with a different identity (`raft.transport.identity`).
 
-A new group gets its identity from its first leader, as part of the configuration. A restored group has its identity
-from the start. Until a node has committed the identity, it is unknown and matches any identity, with one exception:
-restored data always records its identity, so an unknown identity never matches a restored identity. A node with an
-empty log matches every identity.
+The first leader of a new group assigns the identity in a configuration entry. Until a node has committed that
+entry, its identity is unknown. An unknown identity matches any identity except a restored one, because restored
+data records its identity from the start. A node with an empty log matches every identity.
 """
 
 import re

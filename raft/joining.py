@@ -1,6 +1,7 @@
 """Admits a node with an empty data directory to its Raft group, and detects a member whose disk was wiped.
 
-The configuration binds each member's id to one data directory (an incarnation). An empty node polls its peers:
+Each data directory has a random id, its *incarnation*. The Raft configuration *binds* each member's node id to one
+incarnation, so that a wiped disk is recognized. A node with an empty directory polls its peers:
 
     empty ──all peers that reply are empty, and form a majority with this node──> founder of a new group
       ├──the id is not a member, and the node may add itself──> learner with an unbound id
@@ -11,18 +12,19 @@ A node with any data participates at once. An empty node may have forgotten vote
 it acknowledged. So its core receives no input until it is admitted, and a leader admits it only after the other
 members have committed the entry that binds its id.
 
-The leader also assigns a group identity (`raft.group_identity`) if the group has no identity yet. A node whose data
-has a different identity reports the mismatch.
+The leader also assigns a group identity (`life`, see `raft.group_identity`), which distinguishes unrelated logs
+of the same group. A node whose data has a different identity reports the mismatch.
 
 Safety: a node that was removed and added again is a new server to Raft. The case that needs a proof is an empty
 node that takes over the id of a voter X that was not bound yet. Let B be the entry that binds the id, and T its
 term. X's old disk was lost before B was created, and no reply from that id counts towards committing B. So a
 majority without X stores B.
 
-- No committed entry is lost. Let E be an entry that X helped to commit. The majorities of E and B share a node S
-  other than X. If E is older than B, then B's leader had E, and so does every node that stores B. Now let E's term
-  be later than T. If S had stored E first, it would have rejected B. If S had stored B first, then E's leader had
-  B, and so did X's old disk, which is impossible.
+- No committed entry is lost. Let E be an entry that X's old disk helped to commit. If E is older than B, then B's
+  leader had E, and so does every node that stores B. E cannot follow B in term T, because X's old disk would then
+  have stored B. Now suppose that E has a later term. The majorities of E and B share a node S other than X. If S
+  had stored E first, it would have rejected B. If S had stored B first, then E's leader had B, and so did X's old
+  disk. Both cases are impossible.
 - No term has two leaders. The new node never votes in a term up to and including T. Suppose that X voted for a
   candidate in a later term, and the candidate won. Its voters and B's majority share a node other than X, which
   stored B before it voted. So the candidate had B, although B did not exist yet, which is impossible.
@@ -62,12 +64,13 @@ LEADERLESS_SECONDS_MAX = 2.0
 #: Maximum time that the leader spends on binding an id before it replies `WAIT`.
 BIND_SECONDS_MAX = 0.8
 
-#: Verdicts: the peer is empty too; admitted; rejected; retry or ask the leader; the group identities differ.
+#: Values of `JoinReply.verdict`. `EMPTY`: the peer has no data either. `WAIT`: retry, or ask the leader.
+#: `OTHER_LIFE`: the group identities differ.
 EMPTY, ADMITTED, REFUSED, WAIT, OTHER_LIFE = "empty", "admitted", "refused", "wait", "other life"
-#: The local verdict for any reply from a node of another cluster.
+#: Replaces the verdict of any reply from a node of another cluster. Never sent.
 OTHER_CLUSTER = "other cluster"
-#: The local verdict for `ADMITTED` or `EMPTY` from a node of release `fc3f489`. That release cannot report the
-#: initial log version, so this node would not know which rules to apply the entries with.
+#: Replaces `ADMITTED` or `EMPTY` from a node of the old release `fc3f489`. That release cannot report the log
+#: version that the log began with, so this node would not know how to apply the entries.
 TOO_OLD = "too old"
 
 logger = get_logger("raft.admission")
@@ -140,7 +143,7 @@ async def answer(
     try:
         node.versions.check(request.node, known)
     except ConfigurationBusy:
-        # The required version is not known yet. `change_here` below checks it again.
+        # Continue, although the required log version is not known yet. `change_here` below checks it again.
         pass
     except ConfigurationRefused as refusal:
         return JoinReply(REFUSED, reason=str(refusal))
@@ -148,7 +151,7 @@ async def answer(
     if not is_member:
         change = MemberChange(ADD, request.node, request.address)
         added = await node.membership.change_here(change, give_up, known=known)
-        # The node repeats its request, and its id is bound then.
+        # Reply `WAIT` even after a successful add. The node's next request binds its id.
         return JoinReply(REFUSED if added.outcome == "refused" else WAIT, core.state.term, reason=added.reason)
     change = MemberChange(BIND, request.node, request.address, request.incarnation)
     reply = await node.membership.change_here(change, give_up, life=given, known=known)
@@ -163,8 +166,9 @@ async def answer(
 
 
 def _knows_no_group(core: RaftCore) -> bool:
-    """Returns True if this admitted node is a founder of a group that may not exist yet: it has no entries and has
-    never seen a leader. A node that joins an existing group knows no voters before its first entry."""
+    """Returns True if this node founded the group but has no entries and has never seen a leader, so the group may
+    not exist yet. Checking `voters` excludes a node that joined, which knows no voters before its first entry.
+    """
     return core.log.last_index == 0 and not core.state.leader_changes and bool(core.configuration.voters)
 
 
@@ -332,7 +336,7 @@ class Joining:
         replies = await self._ask_all(self._request)
         refusals = _reasons(replies, REFUSED)
         if not refusals and node.core.state.leader == NO_NODE:
-            # Peers with another identity or cluster id do not matter while this node has a leader.
+            # Report a peer with another group identity or cluster id only while this node has no leader.
             refusals = _reasons(replies, OTHER_LIFE, OTHER_CLUSTER)
         if refusals:
             self._set_not_ready(refusals[0])
@@ -341,7 +345,7 @@ class Joining:
         await asyncio.sleep(CHECK_SECONDS if refusals or leader == NO_NODE else ASK_SECONDS)
 
     def _life_to_give(self, configuration: Configuration) -> str:
-        """Returns the identity to assign to the group, or "" if it is set already or a member cannot read it."""
+        """Returns the identity to assign, or "" if the group has one or a member may not support identities."""
         others = (member for member in configuration.members if member != self._node.id)
         if configuration.life or not all(map(self._knows_lives, others)):
             return ""
@@ -357,7 +361,7 @@ class Joining:
         try:
             await asyncio.to_thread(self._keep_life, life)
         except OSError as error:
-            # The identity is still in the log. The file only makes it known right after a restart.
+            # Do not retry. The log also has the identity. The file only makes it known sooner after a restart.
             logger.warning("could not save the group identity", group=self._node.group, error=str(error))
         self._kept_life = life
 

@@ -71,7 +71,7 @@ class Loading:
     def update(self) -> None:
         """Clears `is_loading` if the snapshot is restored and all recovered entries are applied."""
         node = self._node
-        # A leader may have truncated the end of the recovered log.
+        # Use the current end of the log if it is lower, because a leader may have truncated recovered entries.
         last = min(self._last, node.core.log.last_index)
         if node.snapshotter.restoring is None and node.applier.applied_index >= last:
             node.is_loading = False
@@ -85,7 +85,7 @@ class Loading:
         if node.snapshotter.restoring is not None:
             return node.snapshotter.not_ready_reason
         if node.core.log.commit_index <= node.applier.applied_index:
-            # The replay is waiting for a leader to report which entries are committed.
+            # Nothing is being replayed now. The node waits for a leader to report which entries are committed.
             return ""
         done = (node.applier.applied_index - self._first) / max(1, self._last - self._first)
         return f"the log is being replayed: {done:.0%}"

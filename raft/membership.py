@@ -27,7 +27,7 @@ from mufakat_server.raft.versions import Versions
 
 #: Time limit for a change, including the leadership transfer if the leader is removed.
 CHANGE_SECONDS_MAX = 8.0
-#: Time limit for that transfer. Afterwards the leader proposes its own removal while it is still the leader.
+#: Time limit for the leadership transfer. If it fails, the leader proposes its own removal.
 HANDOVER_SECONDS_MAX = 1.0
 #: Polling interval while a change waits to be proposed or committed.
 POLL_SECONDS = 0.01
@@ -63,10 +63,10 @@ class Membership:
         self._timeouts: dict[asyncio.Timeout, None] = {}
 
     def fail_all(self, error: RaftError) -> None:
-        """Ends the wait of all changes in progress. Called when the node stops running."""
+        """Makes all changes in progress fail now, by expiring their timeouts. Called when the node stops running."""
         self._ended = error
         for bound in self._timeouts:
-            # An expired timeout stays in the dict until its task resumes, and cannot be rescheduled.
+            # Skip a timeout that has already expired, because it cannot be rescheduled.
             if not bound.expired():
                 bound.reschedule(self._time())
 
@@ -127,7 +127,7 @@ class Membership:
                 if change.action == BIND:
                     node.versions.check(change.member, known)
                 if wanted == core.configuration:
-                    # The matching configuration can still be overwritten until it is committed.
+                    # Wait for the commit, because a new leader can still overwrite an uncommitted configuration.
                     committed = await self._committed(core.configurations.latest_index, None, give_up)
                     return MemberChangeReply("same" if committed else "unknown")
                 if change.action == ADD:
@@ -164,7 +164,7 @@ class Membership:
             return MemberChangeReply("unknown")
 
     async def _committed(self, index: Index, term: Term | None, give_up: float) -> bool:
-        """Waits until the entry at `index` is committed, with `term` if given. Returns False if that is uncertain."""
+        """Waits until `index` is committed, in `term` if given. Returns False on a timeout, stop or new term."""
         core = self._node.core
         while core.log.commit_index < index:
             if self._time() > give_up or self._ended is not None or (term is not None and core.state.term != term):
@@ -205,7 +205,8 @@ def _check_address(current: Configuration, change: MemberChange, addresses: Mapp
     if known_address == address:
         return
     if known_address:
-        # The node would set its own address again, and an address from the settings has priority anyway.
+        # Changing the address here would have no effect: the member would report its own address again, and an
+        # address from the settings has priority over the configuration.
         raise ConfigurationRefused(
             f"the group knows {member} at {known_address}, and a member's own settings define its address. If it has "
             f"moved, put its new address into MUFAKAT_CLUSTER and restart it; do the same on every node that "

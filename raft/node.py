@@ -1,8 +1,8 @@
 """Runs one replica of a Raft group on the asyncio event loop.
 
-Messages, disk completions, proposals and reads are collected in inboxes. One callback, `_run`, processes all of
-them in a turn of the driver (`raft.driver`) and never awaits. Input that arrives while the disk is busy forms the
-next batch. There is no timer, task, lock or fsync per entry.
+Messages, disk completions, proposals and reads are collected in inboxes. One callback, `_run`, processes them all
+as one batch, called a *turn* (`raft.driver`), and never awaits. Writes that arrive while the disk is busy are
+synced together. There is no timer, task, lock or fsync per entry.
 
 A node returns the result of a proposal after it has applied the entry itself, even if it is a follower. So a client
 can read its own writes at the node that it wrote through.
@@ -49,11 +49,11 @@ from mufakat_server.raft.storage import Recovered, Storage
 from mufakat_server.raft.transport.limits import COMMAND_BYTES_MAX, check_limits
 from mufakat_server.raft.versions import Versions
 
-#: Announced when this node stops accepting requests. The event body is the error that new requests get.
+#: Event topic for `subscribe`: this node stops accepting requests. The body is the error that new requests get.
 CLOSED_TOPIC = "raft.closed"
-#: Time limit for a stopping node to run the `shutdown_hooks` hooks and to finish its pending commands.
+#: Time limit for a stopping node to run `shutdown_hooks` and to finish its pending commands.
 DRAIN_SECONDS_MAX = 1.0
-#: When this many disk submissions are pending, messages that would only wait for earlier writes are dropped.
+#: When this many disk operations are queued, replies that need no write of their own are dropped (see `write`).
 DISK_WAITING_MAX = 1_000
 _BARRIER = Persist(hard_state=None, entries=())
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
@@ -113,7 +113,7 @@ class RaftNode(Driver):
         self._startup_read = StartupRead(self)
         self.admitted = admitted
         self.incarnation = incarnation
-        #: The group identity, which never changes once it is known. The log has priority over the file.
+        #: The group identity, from the snapshot or else from the data directory's file. Never changes once known.
         self._life = self.core.log.snapshot.configuration.life or life
         #: The reason why this node was rejected or is not admitted yet; otherwise empty. Set by `raft.joining`.
         self.not_ready_reason = ""
@@ -210,8 +210,8 @@ class RaftNode(Driver):
         return result
 
     async def read_index(self) -> None:
-        """Waits until this node's state machine contains everything that was committed at the time of the call. The
-        caller must then read it without another await. Raises NoLeader, Overloaded or Stopping."""
+        """Waits until this node's state machine contains everything that was committed at the time of the call.
+        Read the state next, without another await. Raises NoLeader, Overloaded, Stopping or StorageFailed."""
         if self.closed is not None:
             raise self.closed
         if self.reads.count >= self.config.core.reads_waiting_max:
@@ -222,22 +222,22 @@ class RaftNode(Driver):
         await future
 
     def may_serve_locally(self) -> bool:
-        """Returns True if this node's read lease is valid now. Read the cached value first, then call this method,
-        then respond without an await in between."""
+        """Returns True if this node's read lease is valid, so it may serve cached values without asking the leader.
+        Read the cached value first, then call this method, then respond without an await in between."""
         now_ms = self.now_ms()
         if now_ms >= self._serves_until_ms:
             self._serves_until_ms = leases.known_until_ms(self.core, now_ms)
         return now_ms < self._serves_until_ms
 
     def removal_unknown_ms(self) -> int:
-        """Returns the delay after which every node with a valid read lease knows an entry applied here."""
+        """Returns how long another node with a valid read lease may remain unaware of an entry applied here."""
         return leases.removal_unknown_ms(self.core)
 
     def applied_time_ms(self) -> int:
         return self.applier.applied_time_ms
 
     def cluster_time_ms(self) -> int:
-        """Estimates the current cluster time, for responses such as a remaining TTL. Never use it in `apply`."""
+        """Estimates the time that the leader stamps on entries now, for a remaining TTL. Never use it in `apply`."""
         return self.core.estimated_time_ms(self.now_ms())
 
     def status(self) -> NodeStatus:
@@ -248,7 +248,7 @@ class RaftNode(Driver):
         return self.core.state.role is Role.LEADER
 
     def silence_ms(self, member: NodeId) -> int | None:
-        """Returns the time since `member` last responded. Only its leader knows that; others return None."""
+        """Returns the time since `member` last responded, or None if this node is not the leader."""
         progress = self.core.progress.get(member)
         return None if progress is None else self.now_ms() - progress.acked_sent_ms
 
@@ -282,7 +282,7 @@ class RaftNode(Driver):
         if self._has_ended:
             return None
         key = (message.sender, message.sequence)
-        # A pending request with the same key was sent before the sender restarted.
+        # If a request with the same key is still pending, end it. The peer sent it before a restart.
         if (earlier := self._rpcs.pop(key, None)) is not None:
             settle(earlier, None)
         future: asyncio.Future[Message | None] = self._loop.create_future()
@@ -331,10 +331,11 @@ class RaftNode(Driver):
         await self.disk.close()
 
     async def _drain(self) -> None:
-        """Runs the `shutdown_hooks` hooks and waits for the pending commands, within a time limit.
+        """Runs `shutdown_hooks` and waits for the pending commands, within a time limit.
 
-        Clients should receive their results, or a queue message could be delivered without reaching its consumer.
-        The leader cleans up the rest: it cancels the waiting requests of a node that is absent.
+        Without this wait, a queue message could be marked as delivered although its consumer never got the
+        response. The leader later cancels the stopped node's remaining requests, such as requests that wait for a
+        lock.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_SECONDS_MAX):
@@ -346,7 +347,7 @@ class RaftNode(Driver):
     def admit(self, term: Term, vote: NodeId) -> None:
         """Lets this empty node participate, starting in `term` with its vote set to `vote`."""
         self.core.admit(term, vote, self.now_ms())
-        # Reset the history: the initial vote only accounts for the id's previous owner, and is not an election.
+        # Reset the election history. The initial vote only prevents a second vote in this term, and is no election.
         self.elections = ElectionRecords(self.core)
         self.admitted = True
         self.wake()
@@ -476,8 +477,8 @@ class RaftNode(Driver):
     def write(self, persist: Persist | None, messages: tuple[PeerMessage, ...]) -> None:
         if persist is None:
             if self.disk.statistics().waiting >= DISK_WAITING_MAX:
-                # On a full or hanging disk, each heartbeat queues another reply. Dropping a reply is safe: it looks
-                # like a lost message, and the sender retries.
+                # Drop the messages, or replies to heartbeats would pile up behind a full or hanging disk. This is
+                # safe: it looks like a lost message, and the sender retries.
                 return
             persist = _BARRIER
         if self._has_sent:

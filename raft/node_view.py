@@ -1,5 +1,6 @@
-"""Defines the interface through which the parts of a `RaftNode` use their node without importing it. A part that
-needs more members extends the protocol in its own module."""
+"""Defines the interface through which the components of a `RaftNode` use their node without importing it. A
+component that needs more attributes extends the protocol in its own module.
+"""
 
 from collections.abc import Callable
 from typing import Protocol

@@ -1,4 +1,4 @@
-"""Defines the callbacks that report metrics of the peer links. This is the only way in which `raft` exports them."""
+"""Defines the callbacks that report metrics of the connections to peers. `raft` exports them in no other way."""
 
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -9,13 +9,13 @@ from msgspec import Struct
 from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, InstallSnapshotReply, Message
 from mufakat_server.raft.core.types import Index, NodeId, Term
 
-#: Maximum commands and bytes in one `Forward`. The first command always fits. On a slow link, a large message
-#: delays all of its commands and the messages of other groups.
+#: Maximum commands and bytes in one `Forward`. A single larger command is sent alone. The limit is low because, on
+#: a slow link, a large message delays all of its commands and the messages of other groups.
 FORWARD_COMMANDS_MAX = 1024
 FORWARD_BYTES_MAX = 256 << 10
 
-#: Reasons why a node rejects a `Forward`. The sender retries after `REFUSED_NOT_LEADING`, and returns
-#: `REFUSED_OVERLOADED` to the client.
+#: Reasons why a node rejects a `Forward`. After `REFUSED_NOT_LEADING`, the follower retries. After
+#: `REFUSED_OVERLOADED`, it returns an error to its client.
 REFUSED_NOT_LEADING = "not_leading"
 REFUSED_OVERLOADED = "overloaded"
 
@@ -76,13 +76,13 @@ class SnapshotChunkReply:
 
 
 class MemberChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A request to add, remove or bind `member`. The actions are defined in `raft.membership`."""
+    """A request to add or remove `member`, or to bind its id to a data directory (see `raft.membership`)."""
 
     action: str
     member: NodeId
     #: The client address, `host:port`. The peer port is derived from it.
     address: str = ""
-    #: Set only for `BIND`.
+    #: The id of the member's data directory. Set only for `BIND`.
     incarnation: str = ""
 
 

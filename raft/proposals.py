@@ -45,14 +45,12 @@ Send = Callable[[Forward | ForwardReply], bool]
 PROPOSAL_OVERHEAD_BYTES = 500
 #: Maximum number of commands that one turn fails because they found no leader.
 EXPIRED_PER_TURN_MAX = 256
-#: Maximum commands and bytes in a shared entry. Applying an entry cannot be interrupted, so entries must be small.
+#: Maximum commands and bytes that are combined into one log entry. Applying an entry cannot be interrupted.
 SHARING_MAX = 8
 SHARING_BYTES_MAX = 32 << 10
 
 
 class Proposal(Struct, eq=False):
-    """A pending command."""
-
     command: bytes
     future: Future[Any]
     #: Deadline for reaching a leader. A command that misses it was definitely not executed.
@@ -89,8 +87,8 @@ class AppendedProposals:
 
     def __init__(self) -> None:
         self.by_index: dict[Index, list[tuple[Term, Proposal]]] = {}
-        #: Heap of `(deadline, number, index, proposal)`. A FIFO queue is not enough, because a retried proposal is
-        #: appended after younger proposals.
+        #: Heap of `(deadline, tie-breaker, index, proposal)`. A FIFO queue would not be sorted by deadline, because
+        #: a retried proposal keeps its deadline but is appended after newer proposals.
         self.by_deadline: list[tuple[int, int, Index, Proposal]] = []
         self._numbers = count()
 
@@ -113,8 +111,9 @@ class AppendedProposals:
         return everything
 
     def expire(self, now_ms: int) -> list[Proposal]:
-        """Fails overdue proposals. Removes and returns the proposals that were still waiting for their entry,
-        because that entry may never be applied."""
+        """Fails overdue proposals. Also removes failed and cancelled proposals from `by_index` and returns them,
+        because their entries may never be applied.
+        """
         removed = []
         waiting = self.by_deadline
         while waiting:
@@ -158,7 +157,8 @@ class Proposals:
         self._forwarded: dict[int, tuple[NodeId, list[Proposal]]] = {}
         self._last_batch = random.getrandbits(61)
         self.appended = AppendedProposals()
-        #: Applied proposals that the leader has not released yet (`raft.withheld`): index -> (proposals, result).
+        #: Applied proposals whose response is withheld until no node can serve the old cached value. The leader
+        #: then releases them (`raft.withheld`). Maps index -> (proposals, result).
         self.withheld: dict[Index, tuple[list[Proposal], Any]] = {}
         #: Number of pending commands and their memory use.
         self.count = self.memory_bytes = 0
@@ -352,12 +352,11 @@ class Proposals:
             proposal.fail(error)
 
     def _leave(self, proposals: list[Proposal]) -> None:
-        """Removes finished proposals from the counters."""
         self.count -= len(proposals)
         for proposal in proposals:
             self.memory_bytes -= len(proposal.command) + PROPOSAL_OVERHEAD_BYTES
         if not self.count:
-            # `expire` is not called while no command is pending, so it would not clear the heap.
+            # Clear the heap here. `expire` normally does that, but it is not called while no command is pending.
             self.appended.by_deadline.clear()
             if self._settling is not None and not self._settling.done():
                 self._settling.set_result(None)

@@ -31,7 +31,7 @@ class ReadIndexClient:
         self._clock_ms = clock_ms
         self._context = random.getrandbits(61)
         self._new: list[Read] = []
-        #: Context of the first request -> (time of the last request, reads), ordered by context.
+        #: The reads that wait for a reply: context of their first request -> (time of their last request, reads).
         self._asked: dict[int, tuple[int, list[Read]]] = {}
         #: True if a request has had no reply for `ASK_AGAIN_MS`.
         self._is_overdue = False
@@ -67,7 +67,7 @@ class ReadIndexClient:
         if not state.index:
             self._new.extend(self._asked.pop(state.context, (0, []))[1])
             return
-        # A context above the current context was used before a restart.
+        # A reply covers its own and all earlier contexts. Ignore a context above ours, which predates a restart.
         while self._asked and (first := next(iter(self._asked))) <= state.context <= self._context:
             self._known.append((state.index, self._asked.pop(first)[1]))
 

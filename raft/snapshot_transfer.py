@@ -30,7 +30,7 @@ from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, RejectedChunk
 
 #: Maximum size of a chunk.
 CHUNK_BYTES = 256 << 10
-#: Maximum number of replies without progress in one transfer. The reply to the first, empty chunk counts too.
+#: Maximum number of replies without progress in one transfer. The reply to the first, empty chunk can count too.
 SETBACKS_MAX = 4
 #: Backoff after a failed transfer. It doubles with each failure, up to the maximum.
 PAUSE_SECONDS_MIN = 0.05
@@ -57,13 +57,11 @@ class TransferFailed(Exception):
 
 
 class SnapshotSending:
-    """The leader's side of snapshot transfers."""
-
     def __init__(self, node: TransferNode, storage: Storage, transport: Transport) -> None:
         self._node = node
         self._storage = storage
         self._transport = transport
-        #: The active transfer to each follower. A transfer stops when it finds that it was replaced here.
+        #: The active transfer to each follower. A running transfer stops when a newer transfer replaces it here.
         self._active: dict[NodeId, InstallSnapshot] = {}
         #: The last backoff and the last logged error for each follower. A repeated error is logged only once.
         self._pause_seconds: dict[NodeId, float] = {}
@@ -147,8 +145,6 @@ class SnapshotSending:
 
 
 class SnapshotReceiving:
-    """The follower's side of snapshot transfers."""
-
     def __init__(self, node: TransferNode, storage: Storage) -> None:
         self._node = node
         self._storage = storage

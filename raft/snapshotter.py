@@ -8,7 +8,7 @@
              heartbeats, but committed entries wait until the restore is done.
     load     A restore from the node's own snapshot at startup (`raft.loading`).
 
-Only one operation of each kind runs at a time. A failed operation is abandoned and retried at the next opportunity.
+A node takes one snapshot at a time, and restores one at a time. A failed take or transfer is retried later.
 """
 
 import asyncio
@@ -33,8 +33,8 @@ from mufakat_server.raft.yielding import PAUSE_SECONDS, in_slices
 
 #: Maximum number of chunks that are encoded but not written yet.
 ENCODED_MAX = 16
-#: Snapshotting this many bytes takes at most as long as one work unit of the applier. The work threshold grows with
-#: the snapshot size, so that a busy node with a large state does not spend most of its time on snapshots.
+#: Converts a snapshot's size to work units, the cost measure of `Applier.work`. The `snapshot_work` threshold is
+#: raised to that cost. Otherwise a busy node with a large state would spend most of its time on snapshots.
 BYTES_PER_WORK = 128
 #: After a failed snapshot, the next attempt waits for this many more entries.
 RETRY_ENTRIES = 1_000
@@ -45,9 +45,7 @@ logger = get_logger("raft.snapshots")
 class _Ending(Enum):
     """The marker that the writer thread receives after the last chunk."""
 
-    #: All chunks were encoded.
     WHOLE = auto()
-    #: The snapshot was aborted.
     ABANDONED = auto()
 
 
@@ -76,7 +74,6 @@ class Snapshotter:
         self._storage = storage
         self._sending = SnapshotSending(node, storage, transport)
         self._receiving = SnapshotReceiving(node, storage)
-        #: True while a snapshot is being taken.
         self.taking = False
         self._not_before: Index = 0
         #: `Applier.work` at the last snapshot or restore, and the size of the last snapshot in bytes.
@@ -142,7 +139,7 @@ class Snapshotter:
     async def _take(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
         node = self._node
         encoded: _Encoded = node.disk.threads.queue(ENCODED_MAX)
-        # The disk needs no entries for lagging followers, because they are served from the in-memory log.
+        # Compact the disk log even if a follower is catching up. Its entries are sent from the in-memory log.
         retain_from = self._retain_from(meta.index)
         writing = asyncio.ensure_future(
             node.disk.save_snapshot(meta, _drain(encoded), compact_index=retain_from - 1)
@@ -162,7 +159,7 @@ class Snapshotter:
                 _abandon(encoded)
         self.taken += 1
         if meta.index > node.core.log.snapshot.index:
-            # Otherwise a newer snapshot from the leader was installed in the meantime.
+            # Compact the in-memory log, unless a newer snapshot from the leader was installed in the meantime.
             retain_from, needed_from = self._retain_from(meta.index), catching_up.needed_from(node.core)
             self.retains_extra_entries = needed_from < retain_from
             node.core.snapshot_taken(meta, min(retain_from, needed_from))
@@ -183,7 +180,7 @@ class Snapshotter:
         )
 
     def release_log(self) -> None:
-        """Drops the extra entries retained for followers, once these have caught up or are no longer waited for."""
+        """Drops the extra entries once no follower needs them, because each has caught up or was given up on."""
         core = self._node.core
         retain_from = self._retain_from(core.log.snapshot.index)
         if catching_up.needed_from(core) >= retain_from:
@@ -215,7 +212,7 @@ class Snapshotter:
         self.restore(snapshot)
 
     def restore(self, snapshot: SnapshotMeta) -> None:
-        """Rebuilds the state machine from `snapshot`, the new start of the log. Committed entries wait until then."""
+        """Rebuilds the state machine from `snapshot`, the new start of the log. No entry is applied until then."""
         again = self.restoring is not None
         self.restoring = snapshot
         self._node.proposals.on_snapshot_installed(snapshot.index)
@@ -262,7 +259,7 @@ class Snapshotter:
     def _on_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         error = None if task.cancelled() else task.exception()
-        # If the disk queue has failed, it has already reported the error to the node.
+        # Ignore DiskClosed. If the disk queue has failed, it has already reported the error to the node.
         if error is not None and not isinstance(error, DiskClosed):
             self._node.fail(error)
 

@@ -1,7 +1,8 @@
 """Performs the linearizable read that a node must complete after its start, before it is ready.
 
-A node cannot learn the commit index from its own disk. That index is not stored, and the group continued while the
-node was down. Until the read completes, the state machine may have an old log version and old settings.
+The disk does not store the commit index, and the group may have committed more entries while the node was down.
+Until the read completes, the state machine may have old settings and an old log version (the set of commands that
+the group supports, see `raft.versions`).
 """
 
 import asyncio
@@ -13,9 +14,9 @@ from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.read_index import ReadIndexClient
 from mufakat_server.raft.versions import Versions
 
-#: Announced once, when `RaftNode.is_current` becomes true.
+#: Event topic for `RaftNode.subscribe`, sent once: the read has completed, and `RaftNode.is_current` is now true.
 CURRENT_TOPIC = "raft.current"
-#: Maximum time to wait for the leader to raise the log version. The leader may not reach all members.
+#: Maximum time to wait for the leader to raise the log version, which it cannot do if a member is unreachable.
 RAISE_WAIT_MS_MAX = 1_000
 
 
@@ -35,20 +36,20 @@ class StartupRead:
         self._completed_ms: int | None = None
 
     def advance(self, now_ms: int) -> None:
-        """Starts the read, or checks whether it is done. Called after each turn until the node is current."""
+        """Starts the read, or checks whether it is done. The node calls this regularly until `is_current` is true."""
         node = self._node
         if self._read is None and node.core.state.leader != NO_NODE:
             self._read = asyncio.get_running_loop().create_future()
             # No task awaits this future. Without the callback, asyncio logs its error when the node stops.
             self._read.add_done_callback(asyncio.Future.exception)
-            # No deadline: a repeated read would get a later index, which a lagging node might never reach in time.
+            # Use no deadline. A retry would get a later index, so a lagging node might never finish a read in time.
             node.reads.add(self._read, give_up_ms=maxsize)
             node.wake()
         if self._read is None or not self._read.done() or node.closed is not None:
             return
         if self._completed_ms is None:
             self._completed_ms = now_ms
-        # A new group raises its log version right after it starts. Until then it would reject newer commands.
+        # Wait if the log version is about to rise, as in a new group. Until then, newer commands are rejected.
         if node.versions.is_about_to_rise() and now_ms < self._completed_ms + RAISE_WAIT_MS_MAX:
             return
         node.is_current = True

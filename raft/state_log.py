@@ -40,7 +40,7 @@ class StateLog:
         #: The earliest time for the next call of `observe`.
         self.due_ms = node.now_ms()
         self._leaderless_ms_max = ELECTIONS_MAX * node.core.config.election_timeout_max_ms
-        #: The last logged leader and term. None means that the last message reported a missing leader.
+        #: The last logged leader and term, or None if the last message was the warning that there is no leader.
         self._logged_leader: tuple[NodeId, Term] | None = (NO_NODE, 0)
         #: The core's `leader_changes` at the time of that message.
         self._logged_changes = 0
@@ -79,7 +79,7 @@ class StateLog:
             self._leaderless_since_ms = now_ms
         leaderless_ms = now_ms - self._leaderless_since_ms
         node = self._node
-        # It is normal for a removed node to have no leader.
+        # Warn once, and only after the time limit. Do not warn on a removed node, which normally has no leader.
         if self._logged_leader is None or leaderless_ms < self._leaderless_ms_max or not node.is_member:
             return
         self._logged_leader = None

@@ -1,7 +1,7 @@
 """Defines the interface of a replicated state machine, and the context that `apply` receives.
 
 `apply` must be a pure function of the log. It must not depend on a clock, randomness, the environment or the
-iteration order of a set. The only time is the entry's cluster time.
+iteration order of a set. Its only time source is cluster time, the timestamp that the leader puts on each entry.
 
 To notify clients, for example that a lock was granted or a queue has a message, `apply` appends to
 `context.events`. Every node applies every entry, so the node at which a client waits sees the event without a
@@ -15,9 +15,10 @@ from msgspec import Struct
 
 from mufakat_server.raft.core.types import Index
 
-#: The log version (`raft.versions`) of a group that was never upgraded. A node that reports no version supports it.
+#: The log version defines which commands a group supports (`raft.versions`). This is the version of a new group,
+#: and the version assumed for a node that reports none.
 FIRST_VERSION = 1
-#: The log version of a group that release `fc3f489` created, until it is upgraded. That release supports no other.
+#: The log version of a group that the old release `fc3f489` created, until the group is upgraded.
 VERSION_0 = 0
 
 
@@ -30,22 +31,24 @@ class ApplyContext(Struct):
     time_ms: int
     #: `(topic, body)` pairs for this node's listeners, in order. Replicated state must not depend on them.
     events: list[tuple[str, Any]] = []
-    #: `(waiter, result)` pairs: the final result of a request that first got the result "waiting", or the
-    #: cancellation of its grant. The wrapper that stores responses for idempotency keys reads them.
+    #: `(waiter id, result)` pairs for earlier requests that had to wait, such as for a lock. A pair is added when
+    #: the wait ends or the granted lock is cancelled. It updates the stored response of the request's idempotency
+    #: key.
     decided: list[tuple[str, Any]] = []
     #: The group's log version at this entry. It is the same on every replica, so `apply` may depend on it.
     version: int = FIRST_VERSION
-    #: The position of the current command within a shared entry, from 0. Time advances only with the first command.
+    #: The position of the current command in an entry with several commands, from 0. Only the first advances time.
     part: int = 0
-    #: Work units that `spend` has added. The entry itself and each event are counted separately, as one unit each.
+    #: Extra cost of this entry in work units, added by `spend`. The entry and each event already count as one unit.
     work: int = 0
-    #: Steps of resumable work that this entry has done, as counted by the state machine. Unlike `work`, this count
-    #: decides how much is left for later entries, so replicated state depends on it.
+    #: Steps of long-running work done in this entry, such as serving lock waiters. At a limit, the state machine
+    #: leaves the rest to later entries. So replicated state depends on this count, unlike on `work`.
     steps: int = 0
 
     def spend(self, things: int) -> None:
-        """Records work units for items that produced no event. The total limits the length of a turn
-        (`raft.driver.TURN_WORK_MAX`). Replicated state must not depend on it."""
+        """Adds one work unit for each processed item that produced no event. The driver yields to other tasks after
+        `raft.driver.TURN_WORK_MAX` units. Replicated state must not depend on this count.
+        """
         self.work += things
 
 
@@ -54,7 +57,8 @@ class StateMachine(Protocol):
 
     def apply(self, context: ApplyContext, command: bytes) -> Any:
         """Executes a committed command and returns its result. Deadlines up to `context.time_ms` are handled first.
-        Raises only for a command that no release can have written. The node then stops."""
+        Raises only if the command is invalid in every release. The node then stops.
+        """
 
     def advance(self, context: ApplyContext) -> None:
         """Advances cluster time to `context.time_ms`, and handles the expirations and deliveries that are due."""

@@ -17,7 +17,7 @@ from mufakat_server.raft.proposals import Proposals
 from mufakat_server.raft.read_index import ReadIndexClient
 from mufakat_server.raft.snapshotter import Snapshotter
 
-#: A node is not ready if it has more unapplied entries than this, among those that it knows to be committed.
+#: A node is not ready if more committed entries than this are waiting to be applied.
 READY_LAG_MAX = 1000
 
 
@@ -44,8 +44,6 @@ class _Node(NodeView, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class NodeStatus:
-    """The status of one replica at a point in time."""
-
     group: str
     core: CoreStatus
     applied_index: Index
@@ -73,7 +71,7 @@ class NodeStatus:
     lag: int = 0
     #: True while writes wait for free disk space.
     disk_full: bool = False
-    #: Remaining time of the read lease: 0 for an invalid lease, None for a group without read leases.
+    #: Remaining time of the lease for serving cached reads: 0 without a valid lease, None if leases are disabled.
     read_lease_ms: int | None = None
     #: Number of snapshots that were delivered to followers, and that were installed from a leader.
     snapshots_sent: int = 0
@@ -152,8 +150,8 @@ def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
         return "this node is still a learner; it votes and serves clients after it has caught up"
     if node.id not in core.voters:
         return "this node is not a member of the group"
-    # Until the entry that binds this disk is applied, the applied state may describe the previous node with this
-    # id. The check also works after a restart, when the node has data and needs no admission.
+    # Require that the applied configuration has this node's data directory. Until then, the state may describe an
+    # earlier node with the same id. `admitted` is not enough, because a node with data skips admission.
     applied = node.core.configurations.at(node.applier.applied_index)
     if node.incarnation and applied.incarnation_of(node.id) != node.incarnation:
         return "the log entry that registers this node's disk is not applied here yet"

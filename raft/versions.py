@@ -1,16 +1,16 @@
-"""Tracks the log version of a group, so that no entry is proposed that a member could not apply.
+"""Tracks the log version of a group, so that the log never has an entry that some member cannot apply.
 
 The log version is an integer that represents a set of entry kinds, which the services define. A group's version is
 part of its replicated state and never decreases. New kinds of commands are available only after an entry raises it:
 
     all members report support for 2 ──the leader appends an entry──> pending ──applied──> version 2 is in force
 
-A member that is disconnected or supports less keeps the version from rising. Once the entry is appended, a node
-that supports less is neither admitted nor promoted to voter.
+The version cannot rise while a member is disconnected or supports only a lower version. Once the entry is appended,
+a node that supports only a lower version is neither admitted nor promoted to voter.
 
 The leader checks the members' versions and appends the entry in one step, without an await. Likewise, it checks a
-new node's version and appends the configuration in one step. Otherwise each change could invalidate the other's
-check.
+new node's version and appends the configuration in one step. Otherwise an old node could be added while the version
+rises.
 """
 
 from collections.abc import Callable
@@ -32,8 +32,8 @@ class Versions:
         self.begins = FIRST_VERSION
         #: Returns the version that this node's state machine has applied.
         self.in_force: Callable[[], int] = lambda: FIRST_VERSION
-        #: Returns the version that a connected member reports, if it runs on the data directory that the group
-        #: knows. Otherwise returns None, because a disconnected member may restart with an older release.
+        #: Returns the highest version that a member supports. Returns None if the member has an unexpected data
+        #: directory, or if it is disconnected and so may restart with an older release.
         self.reported: Callable[[NodeId], int | None] = lambda member: None
         #: The term and version of this node's last proposal to raise the version.
         self._proposed: tuple[Term, int] = (0, FIRST_VERSION)
@@ -74,8 +74,7 @@ class Versions:
     def check(self, member: NodeId, known: int | None = None) -> None:
         """Leader only: checks that `member`, which supports version `known`, may be admitted.
 
-        If `known` is None, uses the version that the member reports on its connection. Passes if there is no
-        report.
+        If `known` is None, uses the version that the member reported. If it reported none, the check succeeds.
 
         Raises:
             ConfigurationRefused: the member's version is too low. The message gives the required version.

@@ -1,9 +1,9 @@
 """Connects the core's read leases with a service that withholds responses until stale cached copies are unusable.
 
-In a group with read leases (`raft.core.leases`), the response to a write is withheld until no node can serve the
-old value. The service knows which nodes may have cached that value. The core knows how far each node has applied
-the log, and when its lease expires. The driver combines the two, and the leader publishes which responses are
-released.
+A read lease lets a node serve cached values for a limited time (`raft.core.leases`). So the response to a write is
+*withheld* until no node can serve the old value, and then it is *released*. The service knows which nodes may have
+cached that value. The core knows how far each node has applied the log, and when its lease expires. The driver
+combines this information, and the leader publishes which responses are released.
 """
 
 from collections.abc import Callable
@@ -21,7 +21,8 @@ class Withheld(Protocol):
     """Tracks, on the leader, the nodes that each response waits for. Gets its input from `RaftNode.subscribe`."""
 
     def begin(self) -> None:
-        """Called when this node becomes the leader. Its initial lease wait covers the waits of old leaders."""
+        """Called when this node becomes the leader. Responses that earlier leaders withheld need no tracking,
+        because a new leader releases nothing while an old lease could still serve stale data."""
 
     def end(self) -> None:
         """Called when this node is no longer the leader."""
@@ -35,14 +36,14 @@ class Withheld(Protocol):
 
 
 class Publisher:
-    """Keeps the service's `Withheld` tracker and the core's releases consistent. The driver calls it in each turn."""
+    """Passes the released responses from the service's `Withheld` tracker to the core. The driver calls it."""
 
     def __init__(self, core: RaftCore) -> None:
         self._core = core
         self._is_done: IsDone = partial(leases.is_done, core)
         #: The first index of the term in which this node leads, or 0 if it is not the leader.
         self._led_from = 0
-        #: All entries up to this index are published as released, and wait for no node.
+        #: The applied index at which the last publication had nothing left to wait for, or 0. Saves repeated work.
         self._settled_index: Index = 0
 
     def before_apply(self, withheld: Withheld) -> None:
@@ -57,7 +58,7 @@ class Publisher:
             withheld.end()
 
     def after_apply(self, withheld: Withheld) -> None:
-        """Leader only: publishes the released entries. Called in every turn, because leases also expire with time."""
+        """Leader only: publishes the released responses. Runs even without new entries, because leases expire."""
         applied_index = self._core.applied_index
         if not self._led_from or applied_index == self._settled_index:
             return

@@ -8,8 +8,8 @@ from mufakat_server.common.loop_budget import WAKEUP_BUDGET
 
 Item = TypeVar("Item")
 
-#: The length of a slice, and of the pause after it. Clients get half of the loop's time. On a busy host, a process
-#: that sleeps regularly is also scheduled sooner than a process that never sleeps.
+#: The length of a slice, and of the pause after it. They are equal, so clients get half of the loop's time. The
+#: pause also helps on a busy host, where the kernel schedules a process sooner if it sleeps regularly.
 SLICE_SECONDS = 0.002
 PAUSE_SECONDS = 0.002
 

@@ -48,9 +48,8 @@ class BackupHead:
     #: Wall-clock time of the backup, in milliseconds since 1970.
     taken_ms: int
     group: str
-    #: The node that created the backup.
     node: str
-    #: The software version of that node.
+    #: The software version of the node that created the backup.
     version: str
     #: The cluster id. Empty if the node had none or the file has no such field.
     cluster: str = ""

@@ -86,7 +86,7 @@ def data_directories(root: Path) -> Found:
 
 
 def _holds_log(directory: Path) -> bool:
-    # Do not use `glob`, which treats an unreadable directory as empty.
+    # Use `listdir`, which raises for an unreadable directory. `glob` would treat that directory as empty.
     return any(name.endswith(SEGMENT_SUFFIX) for name in os.listdir(directory))
 
 

@@ -94,7 +94,7 @@ class Files(Protocol):
 
 
 def _adds_file_name(method: Callable[..., Any]) -> Callable[..., Any]:
-    """Decorator that adds the file name to an `OSError`. Errors from calls on a file descriptor have none."""
+    """Decorator that adds the file name to an `OSError`. Errors from calls on a file descriptor lack the name."""
 
     @wraps(method)
     def call(self: "RealFile", *arguments: Any) -> Any:
@@ -119,7 +119,7 @@ class RealFile:
         data = os.pread(self._descriptor, size, offset)
         if len(data) == size or not data:
             return data
-        parts = [data]  # One call returns at most about 2 GiB, and a signal can interrupt it.
+        parts = [data]  # Keep reading: a call returns at most about 2 GiB, and a signal can interrupt it.
         position = offset + len(data)
         while position < offset + size:
             data = os.pread(self._descriptor, offset + size - position, position)

@@ -1,6 +1,6 @@
 """Reads and writes the one-line files that identify a group's data directory.
 
-    INCARNATION     a random id of this directory (32 hex digits). The group binds the node's id to it.
+    INCARNATION     a random id of this directory (32 hex digits). The Raft configuration records it for the node.
     LIFE            the group identity (`raft.group_identity`), once the node knows that it is committed
     VERSION         the log version (`raft.versions`) with which the log began; 1 if the file is missing
     *.new           a temporary file that is synced and then renamed; ignored if a crash leaves it behind
@@ -95,7 +95,7 @@ def load_initial_version(directory: Path, *, fresh: bool, files: Files = REAL_FI
     """Returns the log version with which the log began. See `take_incarnation` for arguments and errors."""
     stored = read_line(files, directory / VERSION_NAME, _VERSION)
     if stored and fresh:
-        # The file is left over from an earlier log and does not apply to the new one.
+        # Overwrite the file, because it is left over from an earlier log and does not apply to the new log.
         save_initial_version(directory, FIRST_VERSION, files=files)
         return FIRST_VERSION
     return int(stored) if stored else FIRST_VERSION

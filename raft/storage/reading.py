@@ -1,8 +1,8 @@
 """Reads a data directory in the same way as a starting node, but without changing it.
 
-A reader other than the node takes a shared lock, so that no node writes concurrently. It reads without the lock if
-the lock file is missing (as in a copy) or inaccessible. If a node then starts on the directory, the read can fail
-or end early, but the data that was already read stays valid.
+A tool that reads the directory takes a shared lock, so that no node writes concurrently. It reads without the lock
+if the lock file is missing (as in a copy of the directory) or inaccessible. If a node starts during such a read,
+the read can fail or end early, but the data that was already read stays valid.
 """
 
 import errno

@@ -29,8 +29,7 @@ Integers are little-endian and unsigned. Every file has a 16-byte header before 
     0       8     magic     "MUFAKWAL", "MUFAKSNP" or "MUFAKBAK"
     8       4     version   format version: 2 if the file's SNAPSHOT record has `life` or `lease_ms`, otherwise 1
     12      4     seed      checksum seed. In a log it is random, so client data cannot forge a record. In a
-        snapshot
-                            it is the CRC-32 of the SNAPSHOT body, so equal snapshots give identical files.
+                            snapshot it is the CRC-32 of the SNAPSHOT body, so equal snapshots give identical files.
 
 `durable` distinguishes a torn write from corruption. Each batch is synced before the next is written. If a record's
 `durable` is beyond a damaged offset, the data there was once intact, so a power loss is not the cause. Without such
@@ -66,8 +65,6 @@ class RecordType(IntEnum):
 
 
 class Record(NamedTuple):
-    """A record that was read from a file."""
-
     offset: int
     #: Offset of the first byte after the record.
     end: int
@@ -340,8 +337,6 @@ def decode_chunk(body: bytes) -> tuple[int, bytes]:
 
 
 class SnapshotEnd(NamedTuple):
-    """The last record of a snapshot file."""
-
     chunks: int
     size: int
     checksum: int

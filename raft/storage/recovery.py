@@ -38,8 +38,8 @@ _SEQUENCE_DIGITS = 16
 
 #: The smallest unit that a disk writes atomically. A power loss keeps or loses whole sectors.
 SECTOR_BYTES = 512
-#: The search for intact records after a damaged one may checksum at most this multiple of the file size. Data that
-#: imitates records could otherwise make it arbitrarily slow. At the limit, recovery safely raises `CorruptLog`.
+#: After a damaged record, recovery searches for intact records. It checksums at most this multiple of the file
+#: size, and then raises `CorruptLog`. Without a limit, data that imitates records could make the search very slow.
 SEARCH_PASSES_MAX = 16
 
 
@@ -82,8 +82,8 @@ class LogContents:
     segments: list[Segment] = field(default_factory=list)
     #: Checksum seed of the last segment.
     seed: int = 0
-    #: Offset and bytes of the last batch in the last segment. After a failed fsync, these bytes can be readable
-    #: from the page cache although they are not on disk.
+    #: Offset and bytes of the last batch in the last segment. `Wal` writes them again at startup, because after a
+    #: failed fsync they can be readable from the page cache although they are not on disk.
     tail_offset: int = 0
     tail: bytes = b""
     #: Size of the torn write after the last intact record, without trailing zeroes.
@@ -207,7 +207,7 @@ def _read_segment(contents: LogContents, raw: bytes, path: Path, sequence: int, 
     seed = decode_file_header(raw, LOG_MAGIC, str(path))
     first = read_record(raw, FILE_HEADER_BYTES, seed) if seed is not None else None
     if seed is None or first is None or first.type != RecordType.SEGMENT:
-        # A power loss cannot cause this: a segment gets its final name only after its first records are durable.
+        # Report corruption, because a segment gets its final name only after its first records are durable.
         raise CorruptLog(str(path), 0, "the start of the segment is unreadable")
     position, durable, at = first.end, 0, first
     try:
@@ -298,8 +298,8 @@ def check_torn(raw: bytes, damaged: int, seed: int, path: str) -> None:
 
 
 def _lost_sector(raw: bytes, start: int, end: int) -> bool:
-    """Returns True if a sector between `start` and `end` is blank, which means that its write was lost. In the
-    first sector only the bytes from `start` on are checked, because the earlier bytes can be from a previous write.
+    """Returns True if a sector between `start` and `end` is all zeroes, which means that its write was lost. In the
+    first sector, ignores the bytes before `start`, because they can be from a previous write.
     """
     return any(
         not raw[max(sector, start) : sector + SECTOR_BYTES].strip(b"\0")

@@ -4,9 +4,10 @@
     lock.damaged-20260131T120000      damaged data that `mufakat repair` set aside
     lock.recovered-20260131T120000    the old data, set aside by `mufakat recover` after it made a new group from it
     lock.restoring                    output of a restore that is running or was interrupted
-    lock.recovering-20260131T120000   output of a recovery that is running or was interrupted. It must still be
-                                      renamed to `lock` if that is missing and the matching `lock.recovered-*`
-                                          exists.
+    lock.recovering-20260131T120000   output of a recovery that is running or was interrupted
+
+A recovery ends with two renames: `lock` to `lock.recovered-*`, then `lock.recovering-*` to `lock`. If `lock` is
+missing and both side directories exist, the second rename must still be done.
 
 Group names contain no dot, so a directory with a dot in its name is a side directory. A node never opens a side
 directory, and only the command that wrote it may delete it.
@@ -31,7 +32,6 @@ RESTORING_SUFFIX = ".restoring"
 
 
 def is_side_directory(directory: Path) -> bool:
-    """Returns True if `directory` is a side directory and not the live data of a group."""
     return "." in directory.name
 
 

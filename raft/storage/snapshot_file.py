@@ -36,8 +36,7 @@ from mufakat_server.raft.storage.record import (
 
 #: Approximate size of each write and read.
 BLOCK_BYTES = 256 * 1024
-#: Sync a snapshot each time this many bytes are written, so that one large final sync does not delay the log's
-#: syncs.
+#: Sync after each time this many bytes are written, so that one large final sync does not delay the log's syncs.
 SYNC_BYTES = 8 * 1024 * 1024
 
 
@@ -64,11 +63,9 @@ class SnapshotReader:
         self._file = file
         self.id = info.id
         self.meta = info.meta
-        #: Size of the file in bytes.
         self.size = info.size
 
     def read(self, offset: int, size: int) -> bytes:
-        """Returns up to `size` bytes from `offset`, or no bytes at the end of the file."""
         return self._file.read(offset, size)
 
     def close(self) -> None:
@@ -196,15 +193,14 @@ def intact_bytes(file: File, path: Path) -> int:
 
 
 def _expect(record: Record, type: RecordType) -> bytes:
-    """Returns the body of `record`. Raises MalformedBody if the record has another type."""
     if record.type != type:
         raise MalformedBody(f"expected a {type.name} record, found type {record.type}")
     return record.body
 
 
 def _read_records(file: ReadableFile, path: Path, seed: int) -> Iterator[Record]:
-    """Yields the records of a file. Also raises CorruptSnapshot at the end of the file, so the caller must stop at
-    the END record."""
+    """Yields the records of a file. The caller must stop at the END record, because reading past the end of the
+    file raises CorruptSnapshot, as a damaged record does."""
     position, start, block = FILE_HEADER_BYTES, 0, b""
     size = file.size()
     while True:

@@ -53,8 +53,6 @@ def _size_of(snapshot_id: str) -> int:
 
 @dataclass(slots=True)
 class _Part:
-    """A partially received snapshot."""
-
     id: str
     path: Path
     file: File
@@ -113,7 +111,6 @@ class Snapshots:
             yield from read_chunks(file, path)
 
     def size(self, meta: SnapshotMeta) -> int:
-        """Returns the size of a snapshot's file in bytes."""
         with closing(self._files.open_readonly(self.path(meta))) as file:
             return file.size()
 
@@ -122,8 +119,7 @@ class Snapshots:
         return inspect(self._files, self.path(meta))
 
     def open_reader(self, meta: SnapshotMeta) -> SnapshotReader:
-        """Verifies a snapshot and opens it for sending. Raises CorruptSnapshot, so that damaged data is never sent.
-        """
+        """Verifies a snapshot, so that damaged data is never sent, and opens it. Raises CorruptSnapshot."""
         info = self.inspect(meta)
         return SnapshotReader(self._files.open_readonly(info.path), info)
 
@@ -195,12 +191,11 @@ class Snapshots:
         return self._part.size
 
     def finish(self, snapshot_id: str) -> SnapshotMeta:
-        """Verifies the received file and durably makes it a snapshot. It takes effect with a RESET record in the
-        log.
+        """Verifies the received file and durably makes it a snapshot. A RESET record in the log later activates it.
 
         Raises:
-            RejectedChunk: the data is incomplete, or it is not that snapshot and was deleted.
-            DiskFull: the filesystem reported only now that it has no space. The data was deleted.
+            RejectedChunk: the data is incomplete, or it failed verification and was deleted.
+            DiskFull: the final sync found the disk full. The data was deleted.
             OSError: the disk has failed and must not be used any more.
         """
         part = self._part
@@ -249,7 +244,7 @@ class Snapshots:
         path = self._part_path(snapshot_id)
         file = self._files.create(path)
         try:
-            # Store nothing unless the whole snapshot fits, because the log needs the remaining space.
+            # Reserve the whole size first. A snapshot that does not fit must not take the space that the log needs.
             file.preallocate(_size_of(snapshot_id))
         except (OSError, OverflowError) as error:
             file.close()

@@ -120,8 +120,7 @@ class Storage:
         self._snapshots.prune(meta)
 
     def close(self, *, seal: bool = True) -> None:
-        """Closes all files and releases the lock. Pass `seal=False` after a disk error, so that nothing is written.
-        """
+        """Closes all files and releases the lock. After a disk error, pass `seal=False` to skip the last write."""
         try:
             self._wal.close(seal=seal)
         finally:

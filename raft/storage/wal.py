@@ -37,7 +37,7 @@ SEGMENT_BYTES_MIN = 4096
 
 class FailureGuard:
     """A context manager that remembers if its block ever raised `OSError`. After such an error the content of the
-    disk is unknown, and nothing may be written. `DiskFull` does not count, because it leaves the content unchanged.
+    disk is unknown, and nothing may be written. `DiskFull` is ignored, because it leaves the content unchanged.
     """
 
     __slots__ = ("ok",)
@@ -70,15 +70,14 @@ class Wal:
         self._files = files
         self._directory = directory
         self._segment_bytes = segment_bytes
-        #: Source of the segments' checksum seeds.
         self._random = random
         #: Oldest first; the last one is being written.
         self._segments: list[Segment] = contents.segments
         #: Writer of the last segment, or None after `close`.
         self._writer: SegmentWriter | None = None
-        #: Size of the last segment when it was created. A segment is not rotated until it has grown beyond this.
+        #: Size of the last segment at its creation. The log does not rotate until the segment has more data.
         self._start_bytes = 0
-        #: True if no seal is needed: the log ends with a SEAL record or with the first records of a segment.
+        #: True if `seal` has nothing to do: the log ends with a SEAL record or with the first records of a segment.
         self._sealed = False
         self._guard = FailureGuard()
         #: Bytes of entries after the newest snapshot.
@@ -87,7 +86,7 @@ class Wal:
         self._snapshot: SnapshotMeta | None = contents.snapshot
         self._last_index: Index = contents.last_index
         self._last_term: Term = contents.last_term
-        # The file names that recovery saw may not be durable yet. Sync them before relying on them.
+        # Sync the directory, because the file names that recovery saw may not be durable yet.
         files.sync_directory(directory)
         if contents.segments:
             self._continue(contents)
@@ -129,10 +128,9 @@ class Wal:
         self.entry_bytes = 0
 
     def compact(self, index: Index) -> None:
-        """Deletes the oldest segments whose entries are all at or before `index`. A marked snapshot must cover
-        `index`.
+        """Deletes the oldest segments whose entries are all at or before `index`.
 
-        After an OSError, the log must not be used any more.
+        The latest snapshot must cover `index`. After an OSError, the log must not be used any more.
         """
         self._usable()
         covered = self._snapshot.index if self._snapshot is not None else 0
@@ -244,7 +242,7 @@ class Wal:
         previous = self._segments[-1] if self._segments else None
         sequence = previous.sequence + 1 if previous is not None else 1
         if self._writer is not None:
-            self._writer.trim()  # Also syncs a trailing seal, which the next segment's `previous_bytes` includes.
+            self._writer.trim()  # Also syncs a final SEAL record, which the next segment counts as intact data.
         seed = self._random.getrandbits(32)
         start = self._encode_start(sequence, previous.size if previous is not None else 0, seed)
         path = self._directory / segment_name(sequence)

@@ -1,8 +1,7 @@
-"""Sends messages to one peer: most over a persistent stream, and by POST those that must not queue behind the
-stream.
+"""Sends messages to one peer over a persistent stream, or by POST if they must not wait behind other messages.
 
     stream  A WebSocket that this node opens to the peer's listener. It carries this node's messages for all groups,
-            many in each frame. Queued messages are written at the end of a turn of the driver (`flush`), unless the
+            many in each frame. Queued messages are written by `flush`, after each batch of work, unless the
             stream is full. Replies arrive on the stream that the peer opens.
     POST    Used for all vote requests, and for heartbeats while the stream is down or backed up. The HTTP response
             contains the reply. A heartbeat must not overtake the entries that its `prev_log_index` refers to: the
@@ -68,7 +67,7 @@ BACKLOG_BYTES_MAX = 256 << 10
 KERNEL_BYTES_MAX = 64 << 10
 #: Maximum number of concurrent POST requests to one peer.
 POSTS_MAX = 16
-#: Maximum number of heartbeats of one group among them. On a slow link, more would take bandwidth from the entries.
+#: Maximum number of concurrent heartbeat POSTs for one group. On a slow link, more would slow down replication.
 HEARTBEATS_MAX = 4
 POST_TIMEOUT_S = 1.0
 CONNECT_TIMEOUT_S = 1.0
@@ -77,7 +76,7 @@ CHUNK_TIMEOUT_S = 30.0
 #: Backoff before reconnecting the stream. It doubles with each failure, up to the maximum.
 RECONNECT_MIN_S = 0.02
 RECONNECT_MAX_S = 0.5
-#: Maximum number of concurrent latency measurements on the stream.
+#: Maximum number of unanswered AppendEntries whose send time is kept for latency metrics.
 TIMED_MAX = 1024
 
 #: Messages that need a reply on the peer's stream.
@@ -139,9 +138,9 @@ class PeerLink:
         #: The messages that are queued for the stream.
         self.waiting = SendQueue()
         self._stream: Stream | None = None
-        #: The last identity frame that this node sent on the stream.
+        #: The last text frame with this node's group identities and cluster id that was sent on the stream.
         self._sent_identity = ""
-        #: The cluster id in that frame, once all group identities are final; otherwise None.
+        #: The cluster id in that frame, or None while a group identity is unknown. `flush` uses it as a shortcut.
         self._final_cluster_id: str | None = None
         #: Number of streams that the peer has open to this node. They carry the peer's replies.
         self._peer_streams = 0
@@ -237,7 +236,7 @@ class PeerLink:
         if now != self._sent_identity:
             self._sent_identity = now
             stream.write(TEXT, now.encode())
-        # A known group identity never changes.
+        # Once all group identities are known, they never change. `flush` then has to watch only the cluster id.
         self._final_cluster_id = cluster if all(map(is_life, lives.values())) else None
 
     def on_peer_streams(self, count: int) -> None:
@@ -387,7 +386,8 @@ class PeerLink:
                 if isinstance(error, aiohttp.ClientConnectorCertificateError | aiohttp.ClientConnectorSSLError):
                     sparse_log.warning("TLS handshake failed", self.peer, peer=self.peer, error=str(error.os_error))
                 self._report_lost()
-                # An HTTP error means that the peer was reached. The exception is 400 from a port that needs TLS.
+                # Switch between TLS and plain HTTP only if the peer was not reached. An HTTP error shows that it
+                # was reached, except for 400, which a port that requires TLS returns.
                 is_reached = isinstance(error, aiohttp.WSServerHandshakeError) and error.status != 400
                 if not is_reached and self._endpoint.maybe_toggle_tls():
                     continue
@@ -428,7 +428,7 @@ class PeerLink:
         return True
 
     def _report_lost(self) -> None:
-        """Reports the lost peer to all groups. Drops the queued messages, because the groups will resend."""
+        """Reports the lost peer to all groups. Drops the queued messages, which the groups will send again."""
         self._drop_waiting()
         for receiver in self._receivers.values():
             receiver.peer_lost(self.peer)

@@ -102,12 +102,11 @@ _read_chunk_reply = unpacker(_ChunkReply)
 
 
 def _to_wire(message: PeerMessage) -> Any:
-    """Converts a message to the value that is packed."""
     if type(message) is AppendEntries:
         row = [AppendEntries.__struct_config__.tag, *astuple(message)]
         row[1 + _ENTRIES_AT] = tuple(map(_ENTRY_FIELDS, message.entries))
         if not message.time_ms:
-            # Release `fc3f489` does not know `time_ms`, which is the last field.
+            # Omit `time_ms`, the last field, because the old release `fc3f489` cannot decode it.
             del row[-1]
         return row
     if type(message) is InstallSnapshot:
@@ -132,7 +131,6 @@ def _snapshot_to_list(snapshot: SnapshotMeta) -> list[Any]:
 
 
 def _from_wire(message: Any) -> Any:
-    """Converts an unpacked value to a message. The inverse of `_to_wire`."""
     if type(message) is _AppendEntries:
         values = list(astuple(message))
         previous = values[_PREVIOUS_AT]
@@ -175,7 +173,8 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 
 def encode_chunk_reply(reply: SnapshotChunkReply) -> bytes:
     row = [reply.next_offset, reply.reply]
-    # Earlier releases expect two fields. They cannot decode a reply with `refusal`, which also ends their transfer.
+    # Omit an empty `refusal`, because earlier releases expect two fields. They cannot decode a rejection, but the
+    # decoding error ends their transfer just as well.
     return pack_known([*row, reply.refusal] if reply.refusal else row)
 
 
@@ -223,8 +222,8 @@ def encode_admission_request(request: JoinRequest) -> bytes:
 def encode_admission_reply(reply: JoinReply, *, to_version0: bool = False) -> bytes:
     """Encodes a join reply. Omits `begins` if it has its default, because earlier releases do not know that field.
 
-    Set `to_version0` for a requester of release `fc3f489`. It would found a second group if it could not decode the
-    reply of a node that has data.
+    Set `to_version0` if the requester runs the old release `fc3f489`. A node that has data then sends only the
+    fields of that release. Otherwise the requester could not decode the reply, and would create a second group.
     """
     values = astuple(reply)
     if to_version0 and reply.verdict != EMPTY:

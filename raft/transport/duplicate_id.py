@@ -45,7 +45,7 @@ async def _reaches_itself(
 ) -> bool:
     try:
         async with session.get(f"{endpoint.url}{PATH}", **endpoint.options) as answer:
-            # An earlier release does not have this route, and responds with 404.
+            # Another node responds with 409, or with 404 if it runs an earlier release that lacks this route.
             if answer.status in (404, 409):
                 log.error(
                     "another node responds at this node's address in MUFAKAT_CLUSTER",

@@ -15,8 +15,6 @@ from mufakat_server.raft.core.types import NodeId
 
 @dataclass(frozen=True, slots=True)
 class PeerTls:
-    """The TLS settings for connections between nodes."""
-
     tls: Tls
     #: True if some nodes may not use TLS yet, so that plain connections are allowed too.
     is_optional: bool = False
@@ -52,8 +50,8 @@ class Endpoint:
     def maybe_toggle_tls(self) -> bool:
         """Switches between TLS and plain HTTP after a failed connection, if TLS is optional.
 
-        Returns True if the caller should retry immediately, which is only after a failed TLS attempt. So each round
-        of attempts starts with TLS, also when a peer returns after an outage.
+        Returns True after a failed TLS attempt: the caller should try plain HTTP immediately. Returns False after a
+        failed plain attempt: the caller should pause, and its next attempt uses TLS again.
         """
         if self._tls is None or not self._tls.is_optional:
             return False

@@ -13,11 +13,11 @@ Group identities and the cluster id can change while a stream is open. So they a
 
 Replies and requests have different rules (docs/membership.md):
 
-- A reply counts only if the receiver's configuration binds the sender's id to the sender's data directory, or has
-  not bound that id yet.
-- A request from a non-member or from a different data directory is rejected only while the receiver knows another
-  leader. The reason is that a node whose log is behind may not have its leader in its configuration yet (thesis
-  4.1).
+- A reply counts only if the sender has the data directory that the receiver's Raft configuration records for the
+  sender's id, or if no directory is recorded yet. So a member with a wiped disk cannot count towards a quorum.
+- A request is accepted from a member whose replies count. It is also accepted from the receiver's leader, and from
+  any node while the receiver knows no leader, because a node whose log is behind may not have the leader in its
+  configuration yet (thesis 4.1).
 
 Neither is ever accepted from a node with a different group identity or cluster id.
 """
@@ -46,8 +46,6 @@ _CLUSTER = "cluster"
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The information that this node sends about itself."""
-
     node: NodeId
     #: The client address, `host:port`.
     address: str
@@ -88,8 +86,8 @@ class PeerClaims:
         self.known = _decode_known(headers.get(KNOWN_HEADER, ""))
         self._incarnations = _decode(headers.get(INCARNATIONS_HEADER, ""))
         self._lives = _decode(headers.get(LIVES_HEADER, ""))
-        #: Cache for `verdicts`: group -> (configuration, leader, local group identity, result). The identity is None
-        #: if it is final, because it then needs no comparison.
+        #: Cache for `verdicts`: group -> (configuration, leader, this node's group identity, result). A known group
+        #: identity never changes, so it is stored as None and is not compared again.
         self._verdicts: dict[str, tuple[object, NodeId, str | None, tuple[bool, bool]]] = {}
 
     def update(self, frame: str) -> None:
@@ -138,7 +136,7 @@ def _decode(header: str) -> dict[str, str]:
 
 
 def _decode_known(header: str) -> int:
-    """Parses the version header. Earlier releases do not send it."""
+    """Parses the version header. Returns `FIRST_VERSION` if it is invalid or missing, as in earlier releases."""
     is_number = header.isascii() and header.isdigit() and len(header) <= _KNOWN_LENGTH_MAX
     return int(header) if is_number else FIRST_VERSION
 

@@ -1,5 +1,4 @@
-"""Defines the size limits of peer messages. Each limit follows from the previous limit, and startup checks them
-all.
+"""Defines the size limits of peer messages. Each row below must fit into the row above, which startup checks.
 
     packed value  `MESSAGE_BYTES_MAX` (`common.wire`), the most that a receiver accepts
     frame         one message, or several messages with a total of `FRAME_BYTES_MAX`
@@ -17,12 +16,13 @@ from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.peer_messages import FORWARD_BYTES_MAX, FORWARD_COMMANDS_MAX
 from mufakat_server.raft.snapshot_transfer import CHUNK_BYTES
 
-#: Maximum size of a message in a frame, without its entries, commands and withheld indexes: numbers and two ids.
+#: Maximum size of a message's fixed fields (numbers and two node ids), without entries, commands or index lists.
 MESSAGE_OVERHEAD_BYTES = 512
 #: Maximum overhead of an entry or command in a message, and maximum size of a packed number.
 ENTRY_OVERHEAD_BYTES = 32
 NUMBER_BYTES = 9
-#: Maximum total size of the withheld indexes in a message. There are at most `raft.core.lease_records.HELD_MAX`.
+#: Maximum size of the list of log indexes whose responses wait for cache invalidation. A message lists at most
+#: `raft.core.lease_records.HELD_MAX` indexes.
 HELD_BYTES_MAX = 1024 * NUMBER_BYTES
 
 #: Maximum size of a packed command. An AppendEntries with only this command still fits into a frame.
@@ -44,6 +44,6 @@ def check_limits(config: CoreConfig) -> None:
         "FRAME_BYTES_MAX": FRAME_BYTES_MAX + around,
     }
     for limit, size in largest.items():
-        # A receiver also rejects a frame of exactly the limit.
+        # Use `>=`, because a receiver also rejects a frame whose size equals the limit.
         if size >= MESSAGE_BYTES_MAX:
             raise ValueError(f"{limit}: a message can have {size} bytes, but must stay below {MESSAGE_BYTES_MAX}")

@@ -143,8 +143,8 @@ class Peers:
         return peer in self._streams and peer in self._sends_lives
 
     def known_by(self, group: str, peer: NodeId) -> int | None:
-        """Returns the log version that `peer` supports, or None unless it is connected with the expected disk. A
-        stream of a dead process can still look open, so the lowest version of all streams is used."""
+        """Returns the log version that `peer` supports, or None if it is disconnected or has an unexpected disk.
+        Takes the lowest version of the peer's streams, because the stream of a dead process can still look open."""
         node = self.nodes[group]
         streams = self._streams.get(peer, ())
         versions = [each.known for each in streams if does_reply_count(node, peer, *each.of(group))]
@@ -175,7 +175,7 @@ class Peers:
             try:
                 found[peer] = peer_url(self._known.get(peer) or address or self._named.get(peer, ""))
             except ValueError:
-                # The member has not reported its address yet.
+                # Skip the member, because it has not reported its address yet.
                 continue
         return found
 

@@ -82,8 +82,8 @@ _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
     "request_vote": RequestVote,
     "append_entries": AppendEntries,
 }
-#: Replies that count towards quorums, so they are always checked strictly. A ReadIndex request counts too, but only
-#: at a leader, and a leader accepts requests only from data directories that it knows.
+#: These replies count towards quorums, so they are accepted only from the expected data directory. A ReadIndex
+#: request also counts, but only at a leader, which checks the data directory for every request anyway.
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
 logger = get_logger("raft.transport")
@@ -142,7 +142,7 @@ class PeerListener:
         try:
             reply = await node.snapshotter.receive(chunk)
         except (DiskClosed, OSError) as error:
-            # After a disk failure, the node stops and logs the cause itself.
+            # Do not log the error. After a disk failure, the node stops and logs the cause itself.
             raise web.HTTPServiceUnavailable(text="this node's storage has failed or is closed") from error
         return self._answer(encode_chunk_reply(reply))
 
@@ -169,7 +169,7 @@ class PeerListener:
             self.refused += 1
             raise web.HTTPBadRequest(text="the node id in the body differs from the header")
         life = claims.of(node.group)[1]
-        # Release `fc3f489` sends no group identities. It is never admitted, and the reply asks for a newer release.
+        # Recognize the old release `fc3f489` by its missing header. It is never admitted, and is asked to upgrade.
         is_version0 = LIVES_HEADER not in request.headers
         known = VERSION_0 if is_version0 else claims.known
         reply = await joining.answer(node, asked, life, known=known)
@@ -205,7 +205,7 @@ class PeerListener:
         if kind == TEXT:
             claims.update(data.decode("utf-8", "replace"))
         if claims.cluster != self._cluster.id and self._is_of_other_cluster(peer, claims):
-            # A cluster id was learned after the stream opened. The next handshake gets the error response.
+            # A cluster id was learned after the handshake, and it differs. Close, so that the reconnect gets a 403.
             return False
         if kind == TEXT:
             return True
@@ -244,7 +244,7 @@ class PeerListener:
         return node
 
     def _maybe_learn_cluster(self, node: RaftNode, peer: NodeId, claims: PeerClaims) -> None:
-        """Adopts the leader's cluster id if this node has no id yet. A node has no leader before it is admitted."""
+        """Adopts the sender's cluster id if this node has no id yet, and only if the sender is its leader."""
         if node.admitted and peer == node.core.state.leader:
             self._cluster.maybe_learn(claims.cluster)
 

@@ -8,17 +8,16 @@ behind its forwarded commands. A lane is FIFO, so a message never overtakes the 
 from collections import deque
 from collections.abc import Iterator
 
-#: Maximum messages and bytes in a lane. Further messages are dropped. A leader's whole window for a follower
-#: (`inflight_bytes_max` plus one command of maximum size) fits, so entries are never dropped for lack of space.
+#: Maximum messages and bytes in a lane. Further messages are dropped. Entries are never dropped, because a leader
+#: sends a follower at most `inflight_bytes_max` plus one command without an acknowledgement, and that fits.
 LANE_MAX = 4096
 LANE_BYTES_MAX = 16 << 20
-#: A lower limit for forwarded commands. The rest wait in `raft.proposals` and can still fail with `NotDone`.
+#: The lower byte limit of a lane for forwarded commands. Further commands stay in `raft.proposals`. If they time
+#: out there, the client learns that they were definitely not executed.
 FORWARDED_BYTES_MAX = 256 << 10
 
 
 class Lane:
-    """A FIFO queue of encoded messages of one group."""
-
     __slots__ = ("messages", "size", "size_max")
 
     def __init__(self, size_max: int) -> None:
@@ -42,7 +41,6 @@ class SendQueue:
         self.lanes = _Lanes()
         #: The non-empty lanes, in the order in which they are served.
         self.turns: deque[Lane] = deque()
-        #: Total bytes in all lanes.
         self.size = 0
 
     def __len__(self) -> int:
