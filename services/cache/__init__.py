@@ -1,4 +1,4 @@
-"""The cache service: a replicated key-value store with MESI coherence between the nodes."""
+"""The cache service: a replicated key-value store. Nodes serve local copies, which MESI keeps coherent."""
 
 #: The Raft group that hosts this service.
 GROUP = "cache"

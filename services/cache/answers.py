@@ -1,4 +1,7 @@
-"""Defines the response bodies of the cache API. Values are arbitrary JSON and are passed through unparsed."""
+"""Defines the response bodies of the cache API. Values are arbitrary JSON and are passed through unparsed.
+
+A (cache) line is one key with its value. A fill lease is one client's right to compute the value of a missing key.
+"""
 
 from collections.abc import Callable
 from typing import Any, Literal
@@ -14,7 +17,7 @@ from mufakat_server.services.cache.local.lines import LocalLine
 from mufakat_server.services.cache.replicated.directory import State
 from mufakat_server.services.cache.replicated.line import Line
 
-#: Source of a value: a local hit, a read through the log, or this node's possibly stale replica (`stale_ok`).
+#: Source of a value: `local` (cached here), `fill` (read through the log) or `replica` (a `stale_ok` read).
 Source = Literal["local", "fill", "replica"]
 #: Reasons for which a node ends a watch.
 EndReason = Literal["no_leader", "no_quorum", "storage_failed", "stopping"]
@@ -185,23 +188,20 @@ Found = dict[str, Any]
 
 
 def hit_of(coherence: Coherence, line: Line) -> Found:
-    """Returns the read result for a local hit on `line`."""
+    """Returns the read result for a line that this node serves from its own memory (a local hit)."""
     state = line.directory.state_of(coherence.node_id)
     return {"hit": True, "val": Raw(line.value), "state": state, "version": line.version, "source": "local"}
 
 
 def get_answer_of(found: Found) -> Hit | Miss:
-    """Converts a read result to the response of `/cache/get`."""
     return msgspec.convert(found, Hit) if found["hit"] else msgspec.convert(found, Miss)
 
 
 def item_of(key: str, found: Found) -> Item:
-    """Converts a read result to an item of `/cache/mget`."""
     return msgspec.convert({"key": key, **found} if found["hit"] else {"key": key, **found, "val": _NULL}, Item)
 
 
 def read_answer_of(found: Found) -> Read | NotFound:
-    """Converts a read result to the response of `/cache/read`."""
     if not found["hit"]:
         return msgspec.convert(found, NotFound)
     value = Value(found["state"], found["val"], found["version"])
@@ -211,7 +211,7 @@ def read_answer_of(found: Found) -> Read | NotFound:
 def encoded_hit(
     coherence: Coherence, held: LocalLine, slot: Literal["get_answer", "read_answer"], build: Callable[[Found], Any]
 ) -> bytes:
-    """Returns the encoded response to a local hit, and caches it in the line's attribute named `slot`."""
+    """Returns the encoded response to a local hit. Caches the response in the attribute of `held` named by `slot`."""
     cached: bytes = getattr(held, slot)
     if cached:
         return cached

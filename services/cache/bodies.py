@@ -23,7 +23,7 @@ from mufakat_server.services.node.context import NodeContext
 
 #: Maximum number of rows in one response of `/cache/lines`.
 LINES_LIMIT_MAX = 1000
-#: Maximum wait for another client's fill, in seconds.
+#: Maximum time that a read waits for another client to compute a missing value, in seconds.
 WAIT_S_MAX = 300
 
 Ttl = Annotated[float, Meta(gt=0, le=TTL_MS_MAX / 1000)]
@@ -145,7 +145,6 @@ def item_of(context: NodeContext, body: ItemBody) -> tuple[str, bytes, int | Non
 
 
 def commit_of(context: NodeContext, body: CommitBody) -> Commit:
-    """Validates the body and returns its `Commit` command."""
     versions = {key_of(context, key, "if_versions"): version for key, version in body.if_versions.items()}
     changes: list[Change] = []
     for item in body.items:
@@ -166,7 +165,7 @@ def commit_of(context: NodeContext, body: CommitBody) -> Commit:
 
 
 def key_of(context: NodeContext, key: str, field: str = "key", *, is_new: bool = False) -> str:
-    """Validates a key or tag and returns it. See `check_name` for `is_new`."""
+    """Validates a key or tag and returns it. Pass `is_new` if the request may create the key or tag."""
     return check_name(key, field, context.settings.name_bytes_max, is_new=is_new)
 
 

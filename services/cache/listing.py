@@ -1,8 +1,8 @@
-"""Builds the directory rows for `/cache/line` and `/cache/lines`.
+"""Builds the rows for `/cache/line` and `/cache/lines`. A row shows one key and its MESI state at each node.
 
-A listing does not wait for invalidations, only for a ReadIndex round. So a row may show a version whose write has
-not been acknowledged yet. Only the leader knows the nodes with pending invalidations. One query fetches them for
-all rows, and `pending` is null if no leader replies.
+A listing waits for a ReadIndex round, but not for other nodes to invalidate their cached copies. So a row may show
+a version whose write has not been acknowledged yet. `pending` lists the nodes that may still serve an old copy.
+Only the leader knows these nodes. One query fetches them for all rows, and `pending` is null if no leader replies.
 """
 
 from collections.abc import Iterable
@@ -40,8 +40,8 @@ async def _with_pending(context: NodeContext, rows: list[Row]) -> list[Row]:
 
 
 def _rows(context: NodeContext, machine: CacheMachine, keys: Iterable[str]) -> list[Row]:
-    """Returns the rows of the keys that exist. Checks expiry again, because the state machine knows only the time
-    of its last entry."""
+    """Returns the rows of the keys that exist. Checks expiry against the current time, because the state machine's
+    clock advances only when an entry is applied."""
     now_ms = context.nodes[GROUP].cluster_time_ms()
     found = filter(None, map(machine.line, keys))
     return [_row(context, line, now_ms) for line in found if line.is_live(now_ms)]

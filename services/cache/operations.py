@@ -1,8 +1,8 @@
 """Defines the operations of the cache API, in the order in which the docs list them.
 
-An operation validates its request, proposes one command and builds the response. The response always comes from the
-result of `apply`, never from a later read of the state machine. See `reading` for reads, `listing` for directory
-rows and `watching` for change events.
+A write validates its request, proposes one command and builds the response. The response always comes from the
+result of `apply`, never from a later read of the state machine. See `reading` for reads, `listing` for the MESI
+states of cache lines (keys with their values), and `watching` for change events.
 """
 
 from collections.abc import AsyncIterator
@@ -58,7 +58,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
 
 
 def _attach_parts(context: NodeContext, node: RaftNode, coherence: Coherence) -> None:
-    """Sets up the fill wait lists, the watchers and their metrics."""
+    """Sets up the wait lists of reads that wait for a missing value, the watchers, and their metrics."""
     metrics = context.metrics
     asker = f"{context.node_id}:{context.boot}"
     fills = context.parts[FillCoordinator] = FillCoordinator(node, asker, context.background)
@@ -196,7 +196,7 @@ async def invalidate(call: Call, body: bodies.InvalidateBody) -> answers.Invalid
     command = Invalidate(bodies.key_of(call.context, body.tag, "tag"))
     node = call.node()
     call.context.parts[WriteBatcher].close()
-    # Until all nodes support `exact`, the count includes dead lines that have not been swept yet.
+    # Until all nodes support `exact`, the count includes expired and invalidated lines that are still in memory.
     exact = machine_of(node).version >= Invalidate.FIELDS_SINCE["exact"]
     return done_of(await call.replicate_at(node, replace(command, exact=exact), command), answers.Invalidated)
 

@@ -1,8 +1,10 @@
-"""Implements cache reads. A read takes one of three paths:
+"""Implements cache reads. A line is a key with its value. A read takes one of four paths:
 
-- A locally cached line is served from memory, with no message (`source: local`).
-- A missing key costs a ReadIndex round and no log entry (`hit: false`).
-- Any other read is a `Fill` command in the log. This includes a read that may take a fill lease.
+- A line that this node has cached is served from memory, with no message (a local hit, `source: local`).
+- Otherwise, a read with `stale_ok` is served from this node's replica, which may be outdated (`source: replica`).
+- A missing key costs a ReadIndex round and no log entry (`hit: false`), unless the key was removed recently.
+- Any other read is a fill: a `Fill` command in the log, after which this node may cache the line. With `wait` or
+  `lease_ttl`, a missing key always needs a fill, which may grant the fill lease (the right to compute the value).
 
 Only `services.cache.local.coherence` decides whether a read is a local hit. The result of a fill comes from
 `apply`, never from a later read of the state machine.
@@ -35,16 +37,16 @@ MGET_BYTES_MAX = 16 * 1024 * 1024
 #: Maximum number of retries of a fill after an unknown outcome.
 FILL_RETRIES_MAX = 3
 
-#: Upper limit of `retry_in_s` in a `filling` response.
+#: Upper limit of `retry_in_s`, the suggested delay for a client while another client holds the fill lease.
 RETRY_S_MAX = 1.0
 
 _ABSENT = {"hit": False, "val": None, "state": "I"}
-#: The minimal result that `_count_reads` counts as a local hit.
+#: A placeholder result, passed to `_count_reads` once for each local hit.
 _HELD = {"hit": True}
 
 
 def find(call: Call, asked: ReadBody) -> LocalLine | None:
-    """Returns the locally cached line if this node may serve it. Raises `ApiError` (400, 403) for a bad request."""
+    """Returns the line if the read is a local hit, otherwise None. Raises `ApiError` (400, 403) for a bad request."""
     context = call.context
     _check_lease_read(call, asked)
     held: LocalLine | None = context.parts[Coherence].hit(asked.key)
@@ -69,7 +71,7 @@ async def read_one(call: Call, asked: ReadBody) -> dict[str, Any]:
         result = _filled(coherence, key, await _replicate_read(call, Fill(key, context.node_id)))
     _count_reads(context, [result])
     if "lease" in result:
-        # If the response cannot be delivered, another caller must get the lease.
+        # Register an undo, so that another caller gets the fill lease if this response cannot be delivered.
         call.undo = partial(context.parts[FillCoordinator].undo, key, result["lease"])
     return result
 
@@ -94,7 +96,8 @@ async def read_many(call: Call, asked: KeysBody) -> list[Item]:
 
 
 class SupersededLine(Struct, frozen=True):
-    """The result of a read whose line has changed since. Its expiry time is no longer known."""
+    """The value that a fill returned, if the line was changed or removed before the result arrived here. The result
+    has no expiry time, so the expiry of this value is unknown."""
 
     value: bytes
     version: int
@@ -130,9 +133,11 @@ async def _read_through_log(call: Call, coherence: Coherence, keys: list[str]) -
 
 
 async def existing_keys(call: Call, keys: list[str]) -> list[str]:
-    """Returns the keys of a listing page that exist. Waits until no node can serve a key that the result omits.
+    """Returns those `keys` that exist, for a listing. Before it omits a key, no other node may still serve that
+    key.
 
-    Another node may not have applied a removal yet, or its estimate of the cluster time may be behind.
+    Another node may serve a key that it has not yet seen removed or expired. In that case this function replicates
+    a `Barrier`, whose result arrives only after all nodes have stopped serving such keys.
     """
     node = call.node()
     coherence: Coherence = call.context.parts[Coherence]
@@ -143,14 +148,13 @@ async def existing_keys(call: Call, keys: list[str]) -> list[str]:
     removals = coherence.removals
     now_ms = (await _replicate_read(call, Barrier()))["time_ms"]
     coherence.settle_removals(removals)
-    # A key may have been given a new expiry in the meantime.
+    # Look up the omitted keys again, because a key may have got a later expiry while the barrier was running.
     find_line = coherence.machine.line
     return [key for key, line in zip(keys, lines, strict=True) if (line and line.is_live(now_ms)) or find_line(key)]
 
 
 async def _replicate_read(call: Call, command: Fill | FillMany | Barrier) -> dict[str, Any]:
-    """Replicates a read command and returns its result. Retries if the outcome is unknown, which is safe for reads.
-    """
+    """Replicates a read command and returns its result. Retries after an unknown outcome, which is safe for reads."""
     for _ in range(FILL_RETRIES_MAX):
         with suppress(OutcomeUnknown):
             return await call.replicate_without_key(command)
@@ -165,7 +169,7 @@ def _check_lease_read(call: Call, asked: ReadBody) -> None:
     if asked.stale_ok:
         raise bad_request("The field `stale_ok` cannot be combined with `wait` or `lease_ttl`.")
     if call.role == "reader":
-        # A reader cannot write the value, so its lease would only block other clients.
+        # Reject the role `reader`. It cannot write the value, so its lease would only block other clients.
         raise refused("forbidden", "A fill lease requires a token with the role `client`; read without `wait`.")
 
 
@@ -185,7 +189,7 @@ async def _read_with_lease(call: Call, asked: ReadBody, key: str) -> dict[str, A
 
 
 def _read_stale(coherence: Coherence, key: str) -> dict[str, Any]:
-    """Reads `key` from this node's replica and marks the result as stale. The node does not become a holder."""
+    """Reads `key` from this node's replica and marks the result as stale. The line is not cached for later reads."""
     held = coherence.machine.line(key)
     if held is None:
         return {**_ABSENT, "stale": True}

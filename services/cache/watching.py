@@ -1,10 +1,10 @@
-"""Implements `cache.watch`, which streams the changes of cache lines to a client.
+"""Implements `cache.watch`, which streams the changes of cache lines (keys with their values) to a client.
 
 Each watch is one loop that sends its buffered changes and waits for more. A slow client blocks only its own loop.
 The events are:
 
-    ready     the watch reports all changes after this position
-    write     a line changed (likewise fill, delete, expire, evict, invalidate)
+    ready     the watch reports all changes after this position in the log
+    write     a line changed; likewise delete, expire, evict, invalidate, and fill (another node cached the line)
     gap       changes were missed, so the client must read its keys again
     end       this node is stopping or has no leader; a WebSocket stream then also gets the error
 """
@@ -60,7 +60,7 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
     key = None if query.key is None else key_of(context, query.key)
     since = position_of(query.since)
     changes = context.parts[Changes]
-    # Scanning the history takes about 1 ms, and many clients may reconnect at the same time.
+    # Let resuming watches take turns. Each scans the history for about 1 ms, and many may reconnect at once.
     await changes.turns.wait(0 if since is None else EVENTS_PER_SLICE_MAX)
     watcher = changes.watch(key=key, prefix=query.prefix or "", since=since)
     checking = None
@@ -105,9 +105,9 @@ async def _is_current(call: Call) -> bool:
 
 
 async def _check_position(call: Call, watcher: Watcher) -> None:
-    """Checks whether this node will ever reach the client's start position.
+    """Sends a gap if the client's start position is not in the log, so that this node would never reach it.
 
-    The watch stays open during the check. No change can be missed, because no changes arrive without a leader.
+    The check is retried until there is a leader. The watch stays open, because no changes arrive without a leader.
     """
     while watcher.ended is None:
         if await _is_current(call):
@@ -116,8 +116,8 @@ async def _check_position(call: Call, watcher: Watcher) -> None:
 
 
 def position_of(text: str | None) -> Position | None:
-    """Parses `since`, which is an event id such as `124-0` or a version. A version means after all changes of that
-    entry. Raises `ApiError` (400) if the text is invalid."""
+    """Parses `since`, which is an event id such as `124-0`, or a version (a log index). A version selects the
+    position after all changes of its entry. Raises `ApiError` (400) if the text is invalid."""
     if text is None:
         return None
     found = _POSITION.fullmatch(text)
@@ -147,5 +147,4 @@ def event_of(items: Change | Gap) -> Event:
 
 
 def _states(directory: Directory) -> dict[str, State]:
-    """Returns the state of each holder. Nodes in state I are omitted."""
     return dict(directory.holders)

@@ -28,7 +28,7 @@ BATCH_BYTES_MAX = 32 << 10
 async def write(call: Call, command: Any) -> dict[str, Any]:
     """Replicates a write command and returns its result, or raises an error of `Call.replicate`. This node may then
     serve the written values locally."""
-    # This call raises if the group's data on this node is damaged. The parts used below do not exist then.
+    # Fail early if the group's data on this node is damaged, because `WriteBatcher` does not exist in that case.
     call.node()
     write_batcher: WriteBatcher = call.context.parts[WriteBatcher]
     is_plain = type(command) is Put and command.if_version is None and command.lease is None
@@ -51,8 +51,7 @@ class WriteBatcher:
         self._open: _Batch | None = None
 
     def close(self) -> None:
-        """Proposes the open batch now, so that earlier requests, for example of the same stream, come first in the
-        log."""
+        """Proposes the open batch now. Call this before proposing another write, to keep the order of requests."""
         if self._open is not None:
             self._propose(self._open)
 
@@ -99,8 +98,6 @@ class WriteBatcher:
 
 
 class _Batch:
-    """A batch of writes and its result."""
-
     __slots__ = ("answer", "bytes", "items")
 
     def __init__(self) -> None:
@@ -117,9 +114,9 @@ class _Batch:
 
 
 def _on_result(context: NodeContext, command: Any, answer: dict[str, Any]) -> dict[str, Any]:
-    """Updates the metrics and grants the written versions to this node. Call this as soon as the result arrives."""
+    """Updates the metrics and lets this node serve the written values locally. Call this when the result arrives."""
     if answer["ok"]:
-        # `keys_of` would include the keys that a commit only compares.
+        # For a commit, take only the changed keys. `keys_of` would include the keys that the commit only compares.
         keys = [key for key, *_ in command.changes] if isinstance(command, Commit) else keys_of(command)
         context.metrics.served.cache_writes += len(keys)
         if answer.get("state") == M:

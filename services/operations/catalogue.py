@@ -37,14 +37,14 @@ class Service:
     """One service (lock, queue or cache), which runs on its own Raft group."""
 
     machine: Callable[[], ServiceMachine]
-    #: Creates the state machine for log version 0.
+    #: Creates the state machine for log version 0, the log format of the oldest release.
     version0_machine: Callable[[], Version0Machine]
     operations: Operations
     #: Registers gauges and listeners. Called once at startup, before the first entry is applied.
     attach: Callable[[NodeContext, RaftNode], None]
     #: An optional background task that runs as long as the node does.
     chore: Callable[[NodeContext, RaftNode], Coroutine[Any, Any, None]] | None = None
-    #: True if the nodes hold read leases, and responses are withheld until cached copies are invalidated.
+    #: True if nodes serve cached copies under read leases, so responses wait until old copies are invalidated.
     has_leases: bool = False
 
     def replicated(self, begins: int = FIRST_VERSION, known: int = KNOWN) -> ReplicatedMachine:

@@ -8,7 +8,7 @@ from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.parsers import GROUPS
 from mufakat_server.services.api.call import Call
 
-#: The enum appears only in the JSON schema. `single_group` validates the value.
+#: The enum only documents the names in the JSON schema. `single_group` validates the value.
 GroupName = Annotated[str, Meta(extra_json_schema={"enum": [*GROUPS]})]
 
 
@@ -30,7 +30,7 @@ def requested_groups(call: Call, group: str | None) -> tuple[str, ...]:
 
 
 def single_group(call: Call, group: str | None) -> str:
-    """Returns `group`, or the only hosted group if it is None. Raises ApiError 400 if that is not possible."""
+    """Returns `group`, or the only hosted group if it is None. Raises ApiError 400 if no hosted group is selected."""
     hosted = call.context.settings.groups
     if group is None and len(hosted) == 1:
         return hosted[0]

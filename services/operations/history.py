@@ -1,7 +1,7 @@
 """Implements `GET /history`, which returns this node's metrics of the last 15 minutes for charts.
 
-The samples are read from existing metrics, so they add no cost to requests. Each service registers its own columns
-in its `attach` function.
+The samples are read from existing metrics, so they add no cost to requests. A column is one series of samples. Each
+service registers its own columns in its `attach` function.
 """
 
 import asyncio
@@ -89,7 +89,6 @@ def watch_node(context: NodeContext, table: Table) -> None:
 
 
 def writes_of(metrics: Metrics, group: str) -> list[int]:
-    """Returns the histogram `counts` of the group's proposal latency."""
     return metrics.raft_propose_seconds.labels(group).counts
 
 
@@ -101,7 +100,7 @@ class Requests:
         self._by_http = metrics.http_request_seconds.children()
         self._by_stream = metrics.mufakat_stream_request_seconds.children()
         self._table = table
-        #: A cache of the histograms by group, and the number of histograms when the cache was built.
+        #: The histograms by group, and their number when this dict was built. A new histogram causes a rebuild.
         self._counted: dict[str, list[RequestSeries]] = {}
         self._known = 0
 

@@ -1,7 +1,7 @@
 """Implements `/admin/limits`, which shows and changes the limits of this node's groups.
 
 A change is one log entry (`services.replicated.limits`), so all nodes apply it at the same index. Null resets a
-limit to its default. Lowering a limit removes no existing data.
+limit to its default. Lowering a limit removes no existing data, except cached values and stored responses.
 """
 
 from collections.abc import Callable, Iterable, Mapping

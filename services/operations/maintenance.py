@@ -98,7 +98,7 @@ async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
     get("/admin/hash"),
     refuses=("not_ready", "storage_failed"),
     right="admin",
-    # A HEAD request would copy the whole state and then discard the result.
+    # Disable HEAD, which would copy the whole state and then discard the result.
     has_head=False,
     example={"group": "lock"},
 )

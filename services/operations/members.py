@@ -54,7 +54,7 @@ class Member(Struct):
     #: The client address, if it is known.
     address: str | None
     role: Literal["voter", "learner"]
-    #: True if the group has recorded the incarnation of the member's data directory.
+    #: True if the group has recorded the random id (incarnation) of the member's data directory.
     bound: bool
 
 
@@ -122,7 +122,7 @@ async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotA
         except RaftError as error:
             if not any(changed.values()):
                 raise
-            # Another group has already changed, so the outcome is partial. The client must retry.
+            # An earlier group has already changed, so report an unknown outcome, which makes the client retry.
             raise OutcomeUnknown(f"{group}: {error}") from error
     logger.info("members changed", action=change.action, member=change.member, groups=changed)
     if change.action == REMOVE and not any(changed.values()):

@@ -1,7 +1,7 @@
 """Implements `GET /metrics`, and registers the metrics that are computed at scrape time.
 
-A scrape must not slow down clients, and waits only for other scrapes. It reads existing counters and requests each
-replica's status once. Scrapes are encoded one at a time.
+A scrape must not slow down clients. It only reads existing counters and requests each replica's status once.
+Scrapes are encoded one at a time, so a scrape may wait for other scrapes, but for nothing else.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 #: The values of the metric `mufakat_membership`.
 _MEMBERSHIP_NUMBERS = {"none": 0, "learner": 1, "voter": 2}
 
-#: Maximum number of `queue` parameters. A query string has at most 32 parameters.
+#: Maximum number of `queue` parameters. It stays below the limit of 32 parameters per query string.
 QUEUES_NAMED_MAX = 30
 
 _OPENMETRICS = "application/openmetrics-text"
@@ -82,8 +82,8 @@ async def metrics(call: Call, body: MetricsQuery) -> Text | Counted:
         accept = _OPENMETRICS if wanted == "openmetrics" else ""
     encode, content_type = _encoder(accept)
     counted = call.context.metrics
-    # A scrape yields to the event loop after each time slice. A hundred concurrent scrapes would run a hundred
-    # slices per iteration and delay heartbeats.
+    # Encode one scrape at a time. Each scrape runs one time slice per iteration of the event loop, so a hundred
+    # concurrent scrapes would delay heartbeats.
     async with counted.scraping:
         return Text(content_type, await _encoded(counted.scrape(tuple(dict.fromkeys(body.queue))), encode))
 
@@ -175,8 +175,6 @@ def link_observers(metrics: Metrics) -> Observers:
 
 
 def watch_links(metrics: Metrics, links: Mapping[NodeId, "PeerLink"]) -> None:
-    """Exports the connection state of each peer."""
-
     def connected() -> Iterable[Row]:
         return [((peer,), link.connected) for peer, link in links.items()]
 
@@ -199,7 +197,7 @@ def request_series(metrics: Metrics, table: Table) -> Iterator[RequestSeries]:
 def watch_requests(metrics: Metrics, table: Table) -> None:
     """Exports request counts by operation and outcome. They are derived from the latency histograms.
 
-    Only `"ok": false` responses need their own counter (`Metrics.declined`), because they also have status 200.
+    The histograms count `"ok": false` responses as successes (status 200). `Metrics.declined` corrects that.
     """
 
     def read(_: Collection[str]) -> Iterable[Sample]:
@@ -214,7 +212,6 @@ def watch_requests(metrics: Metrics, table: Table) -> None:
 
 
 def outcome_of(status: int) -> str:
-    """Returns the `outcome` label for a response status."""
     if status < 400:
         return "done"
     if status == CLIENT_CLOSED_REQUEST:

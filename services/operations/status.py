@@ -97,12 +97,12 @@ class GroupStatus(GroupHealth, kw_only=True):
     uptime_s: float
     log_bytes: int
     snapshot_index: int
-    #: The group identity, once the group has one.
+    #: The group identity, once the group has one. It changes with each restore or recovery.
     life: str | None
     log_memory_bytes: int
     proposals_bytes: int
     membership: Literal["voter", "learner", "none"]
-    #: The group's log version, and the highest log version that this node supports.
+    #: The group's log version (the features that all members support), and the highest one that this node supports.
     version: int
     known: int
     #: Number of committed entries that this node has not applied yet.
@@ -213,7 +213,7 @@ def warnings(context: NodeContext) -> list[str]:
 
 
 def is_alone(context: NodeContext) -> bool:
-    """Returns True if neither the settings nor the membership of any group include another node."""
+    """Returns True if this is the only node, both in the settings and in the membership of every group."""
     if context.settings.peers or context.settings.join:
         return False
     groups = [node.status().core for node in context.nodes.values()]
@@ -229,8 +229,8 @@ def _reasons_not_ready(context: NodeContext) -> dict[str, str]:
     reasons = {group: "has not started yet" for group in context.settings.groups}
     for group, node in _nodes(context):
         reason = node.status().not_ready_reason
-        # If this node's id is a duplicate, hide the group's advice (such as removal), which concerns the other
-        # node.
+        # If another node has the same id (`namesake`), report that instead. The group's own advice, such as
+        # removing the member, would affect the other node.
         reasons[group] = reason and (context.namesake or reason)
     reasons.update((group, str(damage)) for group, damage in context.damaged.items())
     return {group: reason for group, reason in reasons.items() if reason}

@@ -4,8 +4,9 @@
        ^                                     │
        └──── another node changed a key ─────┘
 
-This is optimistic concurrency control. Commands read this node's replica, which may be stale. The commit checks the
-versions of all keys that they read. If a version has changed, the commands run again.
+This is optimistic concurrency control. Commands read this node's replica, which may be stale. The commit is a log
+entry with the batch's changes and the versions of all keys that the commands read. If a version has changed, the
+commit fails and the commands run again. A `Sender` replicates one commit at a time.
 
 A command waits if it reads a key that a pending commit of this node changes. Commands on other keys may overtake
 it. So clients of the same node never conflict. `services.redis.retry_priority` prevents starvation between nodes.
@@ -35,15 +36,14 @@ from mufakat_server.services.redis.scripts.lua import Interpreter
 from mufakat_server.services.redis.sender import Sender
 from mufakat_server.services.redis.staging import CHANGED, RowNotRead, StagedChanges
 
-#: Maximum number of small commits in progress. A second commit keeps the nodes busy; more would only shrink
-#: batches.
+#: Maximum number of small commits in progress. Two keep the nodes busy; more would only make the batches smaller.
 COMMITS_MAX = 2
-#: Maximum number of additional commits with large values. Small commits do not wait for them.
+#: Maximum number of additional commits above `CHANGED_BYTES_MAX` (large commits). Small ones do not wait for them.
 LARGE_COMMITS_MAX = 8
 #: Maximum number of retries of a command after conflicts with other nodes.
 TRIES_MAX = 200
-#: Limits of a batch: commands, bytes changed, bytes read or written, and script steps. A larger command gets its
-#: own batch.
+#: Limits of a batch: commands, bytes changed, bytes read or written, and CPU time of scripts (in steps of 0.1 us).
+#: A command that changes more bytes gets its own batch.
 COMMANDS_MAX = 500
 CHANGED_BYTES_MAX = 32 << 10
 VALUES_BYTES_MAX = 512 << 10
@@ -65,8 +65,7 @@ class _Request(Struct, eq=False):
     answered: asyncio.Future[list[Any]]
     #: A request with this callback gets its own batch.
     on_done: OnDone | None
-    #: For each command that has run: its reply or error, the versions that it read, and its
-    #: `StagedChanges.replaced`.
+    #: For each command that has run: its reply or error, the versions that it read, and its undo log.
     outcomes: list[Any] = []
     versions: list[Mapping[str, int]] = []
     replaced: list[list[tuple[str, Change | None]]] = []
@@ -99,9 +98,10 @@ class Batches:
         #: Number of large commits in progress.
         self._large = 0
         self._waiting: dict[_Request, None] = {}
-        #: Requests that need a script which this node does not know. It may have been loaded at another node.
+        #: Requests that need a script which this node does not know. They wait until this node has caught up with
+        #: the log, because the script may have been loaded at another node.
         self._behind: list[_Request] = []
-        #: Number of commands that must run in batches of one, because their batch was rejected.
+        #: Number of commands that must each run in a separate batch, because their shared batch exceeded a quota.
         self._singles = 0
         self._interpreter = Interpreter(context.environment.random.getrandbits(31))
         #: Local script cache, used while a group member runs a release that does not replicate scripts.
@@ -210,7 +210,7 @@ class Batches:
     async def _catch_up(self) -> None:
         """Waits until this node has applied all entries that were committed when the `_behind` requests arrived."""
         behind, self._behind = self._behind, []
-        # Without a leader, the script is reported as missing. Clients then send it again.
+        # Without a leader, go on and report the script as missing. Clients then send the script again.
         with suppress(RaftError):
             await self._call.linearizable()
         for request in behind:
@@ -294,7 +294,7 @@ class Batches:
             if all(map(self._is_current, batch)):
                 return 0
             if not all(request.has_read for request in batch):
-                # This read makes the node a holder of the lines, so the next run may need no entry.
+                # Read the keys linearizably, so that this node caches them. The next run may then need no entry.
                 await read_rows(self._call, versions)
                 for request in batch:
                     request.has_read = True
@@ -303,7 +303,7 @@ class Batches:
         answer = await sender.send(versions, staged)
         if answer["ok"]:
             index: int = answer["version"]
-            # Before log version 8, the result has no time. The time of staging is a lower bound.
+            # Before log version 8, the result has no `time_ms`. Use the earlier time at which the commands ran.
             late = LateReplies(self._node, staged.changes, index, answer.get("time_ms", staged.now_ms))
             if await late.find_expired(self._node.now_ms() - sent_ms):
                 for request in batch:
@@ -335,7 +335,6 @@ class Batches:
         return True
 
     def _settle(self, staged: StagedChanges, batch: list[_Request], index: int) -> None:
-        """Passes the outcomes of a batch to its clients."""
         self._singles = max(0, self._singles - sum(len(request.outcomes) for request in batch))
         if not self._senders[0].is_known:
             for text in staged.loaded.values():

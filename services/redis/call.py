@@ -50,9 +50,10 @@ class RedisCall(Call):
         return super().replicate(command, step=step, group=group)
 
     async def _replicate_once_known(self, command: Command) -> dict[str, Any]:
-        """Waits until the log version supports `command`, and then replicates it.
+        """Waits until the log version (the features that all nodes support) allows `command`, then replicates it.
 
-        A new cluster agrees on its log version shortly after it starts. Redis clients would not retry an error.
+        A new cluster agrees on its log version shortly after it starts. Waiting is better than an early error,
+        which Redis clients would not retry.
         """
         node = self.node()
         is_raised = asyncio.Event()

@@ -60,12 +60,12 @@ class RedisConnection(asyncio.Protocol):
         self._on_close = on_close
         self.session: Session | None = None
         self.transport: asyncio.Transport | None = None
-        #: True if the next `GET` may take the fast path.
+        #: True if `data_received` may reply to a locally cached `GET` at once, without the parser (the fast path).
         self._is_fast_path_open = False
         #: True while a command runs. `task` is set if it runs in a task.
         self._is_serving = False
         self.task: asyncio.Task[None] | None = None
-        #: End of input. Connection lost.
+        #: `_is_eof`: the client has stopped sending. `_is_lost`: the connection was lost while a command ran.
         self._is_eof = self._is_lost = False
         self._replies: list[bytes] = []
         self._reply_bytes = 0
@@ -75,7 +75,7 @@ class RedisConnection(asyncio.Protocol):
         self._broken: RedisError | None = None
         #: Set while writing is paused. Completes when the client has read enough of its replies.
         self._drained: asyncio.Future[None] | None = None
-        #: Returns the next push message.
+        #: The callback from `push_soon` that builds the next push message, or None.
         self._next_push: Callable[[], Any] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -105,7 +105,7 @@ class RedisConnection(asyncio.Protocol):
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
         if self._is_serving:
-            # As in Redis, the commands that were already received still run.
+            # Delay `on_close`. As in Redis, the commands that were already received still run.
             self._is_lost = True
         else:
             self._on_close(self)
@@ -182,8 +182,9 @@ class RedisConnection(asyncio.Protocol):
             self.transport.abort()
 
     def progress(self) -> tuple[object, int] | None:
-        """Reports progress for slow-client detection. Returns the activity that the server waits for (sending a
-        command or reading replies) and a counter that rises with progress, or None if it waits for neither."""
+        """Reports progress for slow-client detection. Returns `(activity, counter)`: the server waits for the
+        client to send a "command" or to read "replies", and the counter rises as it does. Returns None for other
+        clients."""
         if self.transport is None or self.session is None:
             return None
         if self._drained is not None or self.transport.is_closing():
@@ -212,7 +213,7 @@ class RedisConnection(asyncio.Protocol):
         )
 
     def _local_reply(self, key: str) -> bytes | None:
-        """Returns the encoded reply to a `GET` if it is a local hit."""
+        """Returns the encoded reply to a `GET` if this node may serve the key from memory (a local hit), or None."""
         held = self._hit(key)
         if held is None or held.line is None:
             return None
@@ -339,7 +340,7 @@ class RedisConnection(asyncio.Protocol):
                 batch, following = self._collect_batch(session, further)
             self._write()
         except Exception as error:
-            # The replies may no longer match the commands, so the connection is unusable.
+            # Abort the connection, because later replies might no longer match their commands.
             log.error("a connection failed", repr(type(error)), exc_info=error)
             transport.abort()
         finally:
@@ -347,7 +348,6 @@ class RedisConnection(asyncio.Protocol):
         self._end(session, transport)
 
     async def _answer(self, session: Session, arguments: Arguments) -> None:
-        """Runs one command by itself and buffers its reply."""
         try:
             reply = await session.answer(arguments)
         except Exception as error:
@@ -374,8 +374,8 @@ class RedisConnection(asyncio.Protocol):
     def _reply_error(self, session: Session, name: str, error: Exception) -> None:
         """Buffers the error reply to a command.
 
-        If the outcome is unknown, closes the connection instead. Redis clients assume that an error means no
-        effect.
+        If the outcome is unknown, closes the connection instead, because Redis clients assume that a command with
+        an error reply had no effect.
         """
         rejection: Exception | None = error if isinstance(error, ApiError | RedisError) else from_raft(error)
         if rejection is None:

@@ -44,7 +44,6 @@ _KNOWN_CODES = frozenset(
 
 
 def from_api(error: ApiError) -> RedisError:
-    """Converts an API error to a Redis error."""
     return RedisError(f"{CODES[error.reason]} {error.detail}")
 
 

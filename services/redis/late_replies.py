@@ -1,6 +1,6 @@
 """Corrects the reply to a command whose key expired before the node could reply.
 
-A partitioned or paused node learns late that its commit was applied. By then a lock from `SET key token NX PX` may
+A partitioned or paused node learns late that its write was applied. By then a lock from `SET key token NX PX` may
 have expired, and another client may hold it. A reply of `OK` would make both clients act as the holder.
 """
 
@@ -12,15 +12,15 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.cache.replicated.commands import Change
 from mufakat_server.services.redis.replies import OK, RedisError
 
-#: A faster reply never counts as late, even with a very short time to live. The network delays replies, too.
+#: A reply counts as late after this time, however short the time to live is. Networks cause short delays anyway.
 LATE_MS = 250
 
 _EXPIRED = RedisError("ERR the command was carried out, but its key expired before this reply")
 
 
 class LateReplies:
-    """Finds the keys of one commit that expired before its commands got their replies. `index` is the commit's log
-    index, and `applied_ms` is the cluster time at which it was applied."""
+    """Finds the keys of one commit (a batch of writes) that expired before its commands got their replies. `index`
+    is the commit's log index, and `applied_ms` is the cluster time at which it was applied."""
 
     def __init__(self, node: RaftNode, changes: Mapping[str, Change], index: int, applied_ms: int) -> None:
         self._node = node
@@ -28,7 +28,7 @@ class LateReplies:
         self._index = index
         self._applied_ms = applied_ms
         self._is_late = False
-        #: Expired key -> True if another command may have written it since.
+        #: Expired key -> True if another command may have written the key after this commit.
         self._expired: dict[str, bool] = {}
 
     async def find_expired(self, waited_ms: int) -> bool:
@@ -36,7 +36,7 @@ class LateReplies:
         self._is_late = waited_ms >= LATE_MS
         keys = self._keys_expired_after(waited_ms)
         if keys and self._is_late:
-            # After a pause, a node first reads old messages, so its cluster time and its replica are stale.
+            # Catch up first. After a pause, a node reads old messages, so its cluster time and replica are stale.
             try:
                 await self._node.read_index()
             except RaftError:
@@ -55,10 +55,10 @@ class LateReplies:
             is_replaced = self._expired[key]
             is_pinned = self._changes[key][4]
             if outcome == OK and is_pinned and (is_replaced or self._is_late):
-                # Lock libraries retry after a nil reply.
+                # The key was set with `NX` and an expiry, as a lock is. Reply nil, so that lock libraries retry.
                 return None
             if is_replaced and self._is_late:
-                # A script may have had other effects, so clients must not retry it automatically.
+                # Reply with an error, not nil, to avoid an automatic retry. A script may have had other effects.
                 return _EXPIRED
         return outcome
 

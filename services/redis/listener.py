@@ -97,7 +97,7 @@ class RedisListener:
         await asyncio.wait(tasks, timeout=CLOSE_SECONDS_MAX)
         for task, connection in tasks.items():
             if task.cancel():
-                # The client is not reading its replies.
+                # Abort the connection, because its task did not end in time. The client is not reading its replies.
                 connection.abort()
         await asyncio.wait(tasks)
 

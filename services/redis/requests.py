@@ -27,12 +27,12 @@ _ARRAY, _BULK = ord("*"), ord("$")
 #: Lookup tables for the most common array headers and bulk string headers.
 _COUNTS = {b"*%d" % count: count for count in range(1, 16)}
 _LENGTHS = {b"$%d" % length: length for length in range(1024)}
-#: Input with at least this many lines probably contains several commands.
+#: Input with at least this many lines is probably a pipeline, so `_split_uniform` is tried first.
 PIPELINE_LINES_MIN = 14
 #: Line prefixes of HTTP requests. They are rejected, because a web page can make a browser send HTTP to any port.
 _HTTP_PREFIXES = (b"POST ", b"GET /", b"HOST:")
 
-#: Prefix of a three-letter command with one argument, and maximum size of the input for `key_of_read`.
+#: `key_of_read` is only called for input with this prefix (a command like `GET key`) and at most this size.
 GET_PREFIX = b"*2\r\n$3\r\n"
 READ_BYTES_MAX = 512
 #: Cache size of `key_of_read`.
@@ -53,11 +53,11 @@ class Requests:
         #: The unparsed input starts at `_at`.
         self._data = b""
         self._at = 0
-        #: Pieces of an incomplete argument, their total size, and the size at which parsing resumes.
+        #: Pieces of an incomplete argument, their total size, and the total size that parsing waits for.
         self._pieces: list[bytes] = []
         self._waiting = 0
         self._needed = 0
-        #: Number of future bytes to discard.
+        #: Number of bytes of an oversized argument that have not arrived yet. They are discarded when they arrive.
         self._skipped = 0
         #: The partly parsed command, its size up to now, and the number of its missing arguments.
         self._command: list[bytes] | None = None
@@ -116,8 +116,8 @@ class Requests:
     def _split_commands(self, data: bytes) -> list[list[bytes]]:
         """Fast path: parses `data` by splitting it into lines. Returns the commands in reverse order.
 
-        Returns an empty list unless all commands are complete and short and contain no CRLF in an argument. An
-        argument with CRLF is detected because its line is shorter than its announced length.
+        Returns an empty list if a command is incomplete or long, or if an argument contains CRLF. Such an argument
+        is detected because its line is shorter than its announced length.
         """
         lines = data.split(b"\r\n")
         if lines.pop() or len(data) + ARGUMENT_OVERHEAD_BYTES * len(lines) > self.bytes_max:

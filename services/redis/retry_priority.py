@@ -1,8 +1,9 @@
 """Prevents starvation when several nodes change the same key.
 
-A node retries a commit that failed because another node changed a key. Nodes closer to the leader would always win
-that race. So when a failed commit appears in the log, its sender gets priority: the other nodes delay their changes
-of that key until it succeeds. This affects only fairness, because the version checks protect the data.
+A node replicates Redis writes as a commit, which fails if another node changed one of its keys. The node retries,
+but nodes closer to the leader would always win again. So when a failed commit appears in the log, its sender gets
+priority: other nodes delay their commits on that key until the retry succeeds. This affects only fairness; the
+version checks of each commit protect the data.
 """
 
 import asyncio
@@ -12,7 +13,7 @@ from contextlib import suppress
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
 
-#: Maximum time that the other nodes wait. The failed node may have died, or may no longer need the key.
+#: Maximum time that the other nodes wait. The node with priority may have died, or may no longer need the key.
 PRIORITY_SECONDS_MAX = 0.05
 
 
@@ -39,7 +40,8 @@ class RetryPriority:
         return has_waited
 
     def _ends(self, names: Set[str]) -> float | None:
-        """Returns the time at which another node's priority for one of these keys ends, or None."""
+        """Returns when another node's priority for one of these keys ends. Returns None if no other node has
+        priority, or if a commit of this node failed earlier."""
         if self._failed:
             now = asyncio.get_running_loop().time()
             for sender, (key, until) in self._failed.items():

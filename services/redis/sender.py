@@ -1,4 +1,4 @@
-"""Replicates the staged changes of Redis commands, one commit at a time."""
+"""Replicates the changes of a batch of Redis commands as one `Commit` log entry, one commit at a time."""
 
 from collections.abc import Mapping, Set
 from typing import Any
@@ -53,11 +53,11 @@ class Sender:
             except OutcomeUnknown as error:
                 unknown = error
             except RaftError as error:
-                # This attempt was not applied, but an earlier attempt may have been.
+                # This attempt was not applied. Report that only if no earlier attempt may have been applied.
                 if unknown is None:
                     raise
                 if isinstance(error, NoQuorum):
-                    # This node is partitioned, so an election will not help. Its clients should use another node.
+                    # Stop retrying. This node is partitioned, so its clients should use another node.
                     break
         assert unknown is not None, "it was sent"
         raise unknown

@@ -1,14 +1,13 @@
 """Emulates Redis Sentinel, so that client libraries fail over to another node when their node dies.
 
-Any available node can act as the master. The name that a client requests selects the node:
+Any available node can act as the master. The master name that a client requests selects the node:
 
     a node id        that node, or the next available node while it is unavailable
     any other name   this node, or the next available node while it is unavailable
 
 Clients that require several Sentinels to agree must use a node id, because all nodes resolve it in the same way.
-
-A node checks its own health, and treats another node as available if it is connected. It names other nodes only if
-the setting `redis_site` has their addresses.
+A node checks its own health, and treats another node as available if it is connected. It reports another node to
+clients only if the setting `redis_site` (node id -> Redis address) has that node's address.
 """
 
 from dataclasses import dataclass
@@ -71,7 +70,7 @@ class Sentinel:
         found, now_ms = self._node.status(), self._node.now_ms()
         if found.ready:
             self._ready_ms = now_ms
-        # Do not send clients away during an election, because it affects the other nodes too.
+        # Stay available during a short election. Other nodes have no leader either, so a failover would not help.
         was_ready = self._ready_ms is not None and now_ms - self._ready_ms < LEADERLESS_SECONDS * 1000
         serves = was_ready and self._node.closed is None and not found.disk_full
         before = self._serving
@@ -82,8 +81,7 @@ class Sentinel:
             self._announce(node, is_gone=False)
 
     def master(self, name: str, reached: Address) -> NodeAddress | None:
-        """Returns the available node that `name` resolves to, if any. `reached` is the address that the client
-        used."""
+        """Returns the available node for the master name, if any. `reached` is the address that the client used."""
         nodes = sorted({self.node_id, *self._site})
         first = nodes.index(name if name in self._site else self.node_id)
         serving = [node for node in (*nodes[first:], *nodes[:first]) if node in self._serving]
@@ -141,7 +139,7 @@ class Sentinel:
         }
 
     def _announce(self, node: str, *, is_gone: bool) -> None:
-        """Announces that `node` is down, together with the new master of each name, or that it is up again."""
+        """Announces that `node` is down or up again. If it is down, also announces the new master for each name."""
         address = self._site.get(node)
         if address is None:
             # Without an address in `redis_site`, there is nothing to announce.

@@ -40,7 +40,8 @@ class PushTarget(Protocol):
 
 @dataclass(slots=True)
 class QueuedBytes:
-    """Total memory of the commands that a node's clients have queued. A transaction may stay open for hours."""
+    """Total memory of the commands that this node's clients have queued with `MULTI`. It may stay in use for hours.
+    """
 
     count: int = 0
 
@@ -80,7 +81,7 @@ class Session:
 
     @property
     def can_read_directly(self) -> bool:
-        """True if reads may skip the checks of the session state."""
+        """True if reads may bypass `answer`: the client is authorized and uses no `MULTI`, tracking or Pub/Sub."""
         return (
             self.queue is None
             and self.tracked is None
@@ -91,7 +92,7 @@ class Session:
 
     @property
     def can_write_directly(self) -> bool:
-        """True if writes may skip the checks of the session state."""
+        """True if writes may bypass `answer`, too, because the client's role permits them."""
         return self.can_read_directly and (not self.has_tokens or self.call.token_role in ("client", "admin"))
 
     async def answer(self, arguments: Arguments) -> Any:
@@ -123,7 +124,7 @@ class Session:
             reply = command.on_session(self, arguments)
             return await reply if isawaitable(reply) else reply
         if command.is_read and (len(keys := command.keys_of(arguments)) <= 1 or command.name == "mget"):
-            # MGET reads each key separately. Other multi-key reads promise an atomic snapshot, which needs the log.
+            # Read without a batch. `MGET` reads each key separately; other multi-key reads must be atomic.
             try:
                 return await self._read(command, arguments, keys)
             except RowNotRead:
@@ -225,7 +226,6 @@ def _parts(command: Command, arguments: Arguments) -> list[Arguments]:
 
 
 def run_one(session: Session, command: Command, arguments: Arguments, staged: StagedChanges) -> Any:
-    """Runs one command of a batch or transaction, and returns its reply."""
     if command.on_staged is not None:
         return command.on_staged(staged, arguments)
     assert command.on_session is not None, "a command has on_staged or on_session"

@@ -1,7 +1,7 @@
 """Provides the view of the keys that Redis commands read and write before their changes are replicated.
 
-    rows ──> commands run on a `StagedChanges` in order ──> one `Commit`, valid if the rows still have their
-        versions
+Commands run in order on one `StagedChanges`, which reads rows (stored values with their versions) and collects the
+changes. The changes become one `Commit` log entry, which succeeds only if the rows still have the same versions.
 
 All methods are synchronous. So one implementation of a command works alone, in a pipeline, in `MULTI` and in a
 script.
@@ -25,7 +25,7 @@ from mufakat_server.services.redis.values import from_json, to_json
 VALUES_BYTES_MAX = 16 << 20
 #: Cache size of `name_of`. Most keys are used repeatedly.
 NAMES_MAX = 16_384
-#: Version of a key that an earlier command of the same batch has changed. No stored row has this version.
+#: The version that is reported for a key that this batch has already changed. No stored row has this version.
 CHANGED = -1
 
 
@@ -80,18 +80,18 @@ class StagedChanges:
         self.value_bytes_max = value_bytes_max
         self.interpreter = interpreter
         self._find_script = find_script
-        #: Changes of all commands.
+        #: Changes of all commands, by key.
         self.changes: dict[str, Change] = {}
         #: All keys that were read or changed.
         self.names: set[str] = set()
         #: Scripts that the batch loads, by digest. The value `FLUSH` means that all earlier scripts are removed.
         self.loaded: dict[str, bytes | None] = {}
-        #: Bytes of the values in `changes` plus the loaded scripts; and bytes of all values that were read or
+        #: `changed_bytes` counts `changes` and the loaded scripts. `values_bytes` counts all values read or
         #: written.
         self.changed_bytes = self.values_bytes = 0
-        #: Number of commands, and number of steps that their scripts took.
+        #: Number of commands, and the CPU time of their scripts in steps of 0.1 us.
         self.commands = self.steps = 0
-        #: `Commit.absent_since`, if a transaction watches a key that does not exist.
+        #: If a transaction watches a missing key: the log index since which that key must have stayed missing.
         self.absent_since = 0
         # The remaining attributes describe the current command, transaction or script.
         # Versions of the rows that the command has read.
@@ -100,15 +100,14 @@ class StagedChanges:
         self.script_steps = 0
         #: True if the command needed a script that this node does not know.
         self.misses_script = False
-        #: Undo log: the changes that the command replaced, the keys that it used first, and the scripts loaded
-        #: before it.
+        #: Undo log of the command: the earlier change of each key that it changed, the keys that it added to
+        #: `names`, and the value of `loaded` before it.
         self.replaced: list[tuple[str, Change | None]] = []
         self._new_names: list[str] = []
         self._loaded_before = self.loaded
         self._values_bytes_max = VALUES_BYTES_MAX
 
     def name(self, key: bytes) -> str:
-        """Validates a key and returns it as a string. Raises `RedisError` if it is invalid."""
         return name_of(key, self._name_bytes_max)
 
     def begin(self) -> None:
@@ -207,7 +206,7 @@ class StagedChanges:
             return
         before = self.changes.get(name)
         if before is not None:
-            # A pinned key stays pinned, as in the store.
+            # A pinned key (one that is never evicted) stays pinned when it is rewritten, as in the store.
             is_pinned |= before[4]
             if ttl_ms == KEEP_EXPIRY:
                 ttl_ms = None if before[1] is None else before[2]

@@ -17,7 +17,7 @@ ALL_KEYS: KeyPositions = (1, -1, 1)
 NO_KEYS: KeyPositions = (0, 0, 0)
 
 OnStaged = Callable[[StagedChanges, Arguments], Any]
-#: The first argument is the client's `Session`. That module imports this one, so the type is `Any`.
+#: The first argument is the client's `Session`. Its type is `Any` here, to avoid a circular import.
 OnSession = Callable[[Any, Arguments], Any]
 
 
@@ -28,7 +28,7 @@ class Command:
     arity: int
     right: Right
     keys: KeyPositions = NO_KEYS
-    #: The implementation. Exactly one of the two is set.
+    #: The implementation. Exactly one of `on_staged` and `on_session` is set.
     on_staged: OnStaged | None = None
     on_session: OnSession | None = None
     is_queued: bool = True

@@ -1,11 +1,11 @@
 """Implements client-side caching (`CLIENT TRACKING`): notifies clients when keys that they have cached change.
 
-    a client reads key k             the node tracks k for that client
-    an entry changes or removes k    the client gets `invalidate [k]` once
-    the changes are unknown          all clients get `invalidate null` and clear their caches
+    a client reads key k                the node tracks k for that client
+    a log entry changes or removes k    the client gets `invalidate [k]` once
+    the node may have missed changes    all clients get `invalidate null` and clear their caches
 
-Each value that a client may cache is either tracked here or followed by an invalidation. Extra invalidations are
-harmless, so the oldest keys are invalidated early when the table is full.
+For each value that a client may cache, the node either tracks the key or sends an invalidation. Extra invalidations
+are harmless, so the oldest keys are invalidated early when the table is full.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ CHANGED_BYTES_MAX = 64 * 1024
 CHANGED_OVERHEAD_BYTES = 100
 #: Maximum number of `BCAST` clients per node. Every change is checked against each of them.
 BROADCASTS_MAX = 500
-#: Tracked keys of a former client that are removed before yielding to the event loop.
+#: After a client stops tracking, this many of its keys are removed per iteration of the event loop.
 DROPPED_PER_SLICE_MAX = 1_000
 
 
@@ -45,7 +45,7 @@ class TrackedClient:
         self.prefixes: tuple[str, ...] = ()
         #: `optin`, `optout` or empty.
         self.choice = ""
-        #: True if `CLIENT CACHING` reverses the default for the current command, and for the next command.
+        #: True if `CLIENT CACHING` reverses the default of `choice`: for the current command, and for the next one.
         self._is_overridden = self.is_next_overridden = False
         #: `NOLOOP`: the client gets no invalidations for its own changes.
         self.skips_own = False
@@ -61,7 +61,7 @@ class TrackedClient:
         return not self.prefixes and self._is_overridden == (self.choice == "optin")
 
     def on_command(self, name: bytes) -> None:
-        """Records that the client has started a command or a whole transaction."""
+        """Applies an earlier `CLIENT CACHING` to the command or whole transaction that the client now starts."""
         if name.upper() != b"CLIENT":
             self._is_overridden, self.is_next_overridden = self.is_next_overridden, False
 
@@ -113,7 +113,7 @@ class Tracking:
         self._unsubscribe: list[Callable[[], None]] = []
 
     def begin(self, client: TrackedClient, prefixes: tuple[str, ...]) -> None:
-        """Starts tracking a client: all keys with one of the `prefixes`, or without prefixes the keys that it
+        """Starts tracking a client. With `prefixes`, tracks all matching keys; otherwise the keys that the client
         reads. Raises `RedisError` if there are too many `BCAST` clients."""
         if prefixes and client not in self._broadcasts:
             if len(self._broadcasts) >= BROADCASTS_MAX:
@@ -146,7 +146,7 @@ class Tracking:
         for key, version in versions.items():
             line = machine.line(key)
             if version != (0 if line is None else line.version):
-                # The key changed after it was read.
+                # The key changed after it was read, so invalidate it at once.
                 client.on_changed(key, 0)
             elif key not in client.keys:
                 client.keys.add(key)
@@ -169,7 +169,7 @@ class Tracking:
                 client.on_changed(key, index)
 
     def _drop(self, client: TrackedClient) -> None:
-        """Removes the tracked keys of a former client, in batches."""
+        """Removes the keys of a client that has stopped tracking, in batches."""
         for _ in range(min(len(client.keys), DROPPED_PER_SLICE_MAX)):
             key = client.keys.pop()
             readers = self._readers.get(key, set())
@@ -199,7 +199,7 @@ class Tracking:
                     client.on_changed(key, transition.index)
 
     def _on_lost(self, _: Any) -> None:
-        """Clears all client caches, because changes are unknown after a snapshot or without a leader."""
+        """Clears all client caches. This node may miss changes when it installs a snapshot or has no leader."""
         self._readers.clear()
         self._bytes = 0
         for key in tuple(self._expiry_timers):

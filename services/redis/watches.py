@@ -1,8 +1,8 @@
 """Implements the checks of `WATCH` for transactions.
 
-The commit of `EXEC` compares the version of each watched key. That is not enough for a missing key, which may be
-created and removed again. So the node follows the log for such keys. The state machine checks the entries that this
-node has not applied yet (`services.cache.replicated.removals`).
+The log entry of `EXEC` compares the version of each watched key. That is not enough for a missing key, which may be
+created and removed again. So this node checks each entry that it applies for changes of such keys. The state
+machine checks the remaining entries, up to the entry of `EXEC` (`services.cache.replicated.removals`).
 """
 
 from collections.abc import Callable, Iterable
@@ -70,6 +70,6 @@ class Watches:
             watch.is_dirty = True
 
     def _on_restored(self, _: object) -> None:
-        """Marks all missing keys as changed, because a snapshot does not show the entries that it replaces."""
+        """Marks all watched missing keys as changed, because an installed snapshot hides the individual writes."""
         for key in self._by_missing_key:
             self._on_changed(key)

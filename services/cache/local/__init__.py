@@ -1,1 +1,1 @@
-"""Cache state that is local to one node and not replicated: cached lines, callers that wait for fills, watchers."""
+"""Cache state that one node keeps without replication: cached lines, reads that wait for a value, and watchers."""

@@ -35,9 +35,9 @@ HISTORY_MAX = 10_000
 BUFFER_MAX = 10_000
 #: Maximum number of watched changes that have not been distributed to their watchers yet.
 UNDELIVERED_MAX = 100_000
-#: Deliveries (one change to one watcher) before yielding to the event loop. They take 1 to 2 ms.
+#: Maximum deliveries (one change to one watcher) before yielding to the event loop. This takes 1 to 2 ms.
 DELIVERED_PER_SLICE_MAX = 5_000
-#: Events that all watches together encode before yielding to the event loop. They take 1 to 2 ms.
+#: Maximum events that all watches together encode before yielding to the event loop. This takes 1 to 2 ms.
 EVENTS_PER_SLICE_MAX = 200
 #: Maximum number of watchers per node.
 WATCHERS_MAX = 500
@@ -70,7 +70,7 @@ class Watcher:
         self.prefix = prefix
         #: The watch starts after this position. The client has the earlier changes or did not request them.
         self.after = after
-        #: Changes up to this position were already offered, or precede the start.
+        #: `offer` ignores changes up to this position. They were offered already, or the watch starts after them.
         self.offered = after
         #: The error that ended the watch.
         self.ended: RaftError | None = None
@@ -79,7 +79,6 @@ class Watcher:
         self._news: asyncio.Future[None] | None = None
 
     def begin(self, after: Position) -> None:
-        """Restarts the watch after the given position."""
         self.after = self.offered = after
         self._waiting.clear()
         self._gap = None
@@ -92,9 +91,8 @@ class Watcher:
         return key == self.key if self.key is not None else key.startswith(self.prefix)
 
     def offer(self, change: Change) -> None:
-        """Buffers a change of a watched key."""
         if change.position <= self.offered:
-            # The history already supplied this change, or the client got it from a node that was further ahead.
+            # Skip a duplicate. The change came from the history, or the client got it from a node further ahead.
             return
         self.offered = change.position
         self._waiting.append(change)
@@ -149,7 +147,7 @@ class Changes:
     def __init__(self, node: RaftNode, gaps: Counter) -> None:
         self._node = node
         self._gaps = gaps
-        #: Runs of changes from one entry, as `(number of the first change, transitions)`.
+        #: Recent changes, in runs. A run is `(number of its first change, consecutive changes of one entry)`.
         self._history: deque[tuple[int, Sequence[Transition]]] = deque()
         self._history_changes = 0
         #: The history contains every change after this position.
@@ -171,7 +169,6 @@ class Changes:
         node.subscribe(LEADERLESS_TOPIC, self._end)
 
     def __len__(self) -> int:
-        """Returns the number of watchers."""
         return self._count
 
     def now(self) -> Position:
@@ -215,14 +212,14 @@ class Changes:
     def begin(self, watcher: Watcher) -> None:
         """Starts the watcher at the current position.
 
-        Call this after a ReadIndex round. Before that, a restarted node may still be applying old entries.
+        Call this after a ReadIndex round. Otherwise a restarted node could report old entries as new changes.
         """
         watcher.begin(self.now())
 
     def is_ahead(self, watcher: Watcher) -> bool:
         """Returns whether the watch starts at a position that this node has not applied.
 
-        The client may have got the position from another node, or from a log history that no longer exists.
+        The client may have got the position from another node, or from an earlier log that no longer exists.
         """
         return watcher.after > self.now()
 
@@ -230,7 +227,7 @@ class Changes:
         """Restarts the watcher with a gap if its position is still ahead of this node.
 
         Call this after a ReadIndex round. This node has then applied every change that any node had reported when
-        the watch began. A position that is still ahead belongs to another log history.
+        the watch began. So a position that is still ahead cannot come from the current log.
         """
         if self.is_ahead(watcher):
             self.begin(watcher)
@@ -281,7 +278,7 @@ class Changes:
             self._history_changes -= len(oldest)
 
     def _queue(self, changes: Sequence[Change]) -> None:
-        """Queues the changes for delivery to their watchers."""
+        """Queues the changes for `_deliver`. If the queue overflows, all watchers get a gap instead."""
         if not changes:
             return
         self._undelivered.extend(changes)

@@ -1,15 +1,15 @@
 """Decides whether a node may serve a read from its own memory (a local hit). See docs/coherence.md.
 
-A local hit needs no message and is linearizable. It requires three conditions:
+A local hit on a cache line (a key with its value) needs no message and is linearizable. It has three conditions:
 
-1. The directory, as far as this node has applied the log, lists this node as a holder of the line.
-2. This node was granted exactly this version, by the released response to its own write or fill (a read through the
-   log). The leader releases a response when no node can serve an older version.
+1. This node's replica lists this node as a holder of the line, which means a node that may cache the line.
+2. This node has received the response to its own write or fill (a read through the log) of exactly this version.
+   The leader releases such a response only when no node can serve an older version. `grant` records the version.
 3. This node's read lease is valid by its own clock. The lease is checked after the value is read.
 
-Only this module makes that decision; operations must not inspect the directory for it. They call `may_serve` and
-respond with exactly the returned line, with no `await` in between. `services.cache.local.lines` limits the number of
-granted lines.
+Only this module makes that decision; operations must not inspect the holders for it. They call `may_serve` and
+respond with exactly the returned line, with no `await` in between. `services.cache.local.lines` limits the number
+of lines that a node may serve.
 """
 
 from collections import OrderedDict
@@ -30,29 +30,28 @@ from mufakat_server.services.cache.replicated.line import Line, Transition
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 
-#: Maximum number of recently removed keys that are tracked individually. After an overflow, every missing key
-#: counts as recently removed until the forgotten removals are old enough.
+#: Maximum number of recently removed keys that are tracked individually. After an overflow, the oldest removal is
+#: forgotten. Every missing key then counts as removed at the time of that removal, which is the safe assumption.
 REMOVED_MAX = 100_000
 #: Maximum number of old removals that one call discards.
 FORGOTTEN_PER_CALL_MAX = 100
 
 
 class Coherence:
-    """Tracks the lines that one node may serve locally. Without `held`, it creates a table with the default limits.
-    """
+    """Tracks the lines that one node may serve locally. `held` stores them; by default it has the default limits."""
 
     def __init__(self, node: RaftNode, metrics: Metrics, *, held: LocalLines | None = None) -> None:
         self.node_id = node.id
         self._node = node
         self._held = make_local_lines(Settings()) if held is None else held
-        #: Removed key -> local time at which this node applied the removal, oldest first. The entry's timestamp
-        #: would be unsafe, because an entry may commit long after the leader stamped it.
+        #: Removed key -> local time at which this node applied the removal, oldest first. The entry's own timestamp
+        #: would be too early, because an entry may commit long after the leader created it.
         self._removed: OrderedDict[str, int] = OrderedDict()
         #: Every missing key that is not in `_removed` counts as removed at this time.
         self._all_removed_ms = node.now_ms()
-        #: Number of removals that this node has applied. Its start counts as one removal.
+        #: Number of removals that this node has applied. The node's start counts as one, and so does a snapshot.
         self.removals = 1
-        #: Number of these removals that all nodes are known to have applied.
+        #: Number of these removals whose keys no node can serve any longer, as a `Barrier` has confirmed.
         self._settled_removals = 0
         count = metrics.cache_transitions_total
         #: `(from state, to state)` -> counter, with the labels bound in advance.
@@ -78,13 +77,13 @@ class Coherence:
             return None
         line = self._node.machine.inner.line(key)
         if line is not granted.line or line is None:
-            # Lines are immutable, so these checks are needed only if the object has changed.
+            # Check the version and the holders again. Lines are immutable, so an unchanged object needs no check.
             if line is None or line.version != granted.version or line.directory.state_of(self.node_id) == I:
                 return None
             granted.line = line
             granted.get_answer = granted.read_answer = granted.redis_answer = b""
         if line.expires_at is not None and line.expires_at <= self._node.cluster_time_ms():
-            # The line has expired by this node's estimate. A fill will decide by the time in the log.
+            # The line has expired by this node's estimate. Read through the log, where the entry's time decides.
             return None
         if not self._node.may_serve_locally():
             return None
@@ -92,8 +91,7 @@ class Coherence:
         return granted
 
     def grant(self, key: str, version: int) -> None:
-        """Lets this node serve `version` of `key`. Call this when the response to its own write or fill is
-        released."""
+        """Lets this node serve `version` of `key`. Call this when the result of its own write or fill arrives."""
         line = self._node.machine.inner.line(key)
         if line is None or line.version != version:
             return
@@ -103,8 +101,8 @@ class Coherence:
     def is_surely_absent(self, key: str) -> bool:
         """Returns whether a miss on `key` may be reported without a log entry. Call this after a ReadIndex round.
 
-        A holder that has not applied a recent removal may still serve the key. In that case the read needs a fill,
-        which waits for the holder.
+        If the key was removed recently, a holder that has not applied the removal may still serve the key. The read
+        must then go through the log, so that the leader delays the response until that holder has stopped.
         """
         if self.machine.has(key):
             return False
@@ -124,7 +122,9 @@ class Coherence:
         return latest_ms > self._node.now_ms() - self._node.removal_unknown_ms()
 
     def settle_removals(self, removals: int) -> None:
-        """Records that a `Barrier` has completed. `removals` is the value of `self.removals` when it was proposed."""
+        """Records that a `Barrier` command has completed, so no node can serve a key that was removed before it.
+        `removals` is the value of `self.removals` when the barrier was proposed.
+        """
         self._settled_removals = max(self._settled_removals, removals)
 
     def on_transitions(self, transitions: Sequence[Transition]) -> None:

@@ -4,17 +4,19 @@ One caller in the cluster gets the fill lease, which is the right to compute the
 value. Only the leases are replicated. The wait lists are local, so a caller that disconnects leaves its list at
 once, and the lists of a crashed node disappear.
 
-This node has at most one `Fill` command in progress per key. All callers that arrived before it was proposed share
-its result. So a stampede costs one log entry per round trip and node.
+The log command `Fill` reads a key, and takes the lease if the key is missing. This node has at most one `Fill` in
+progress per key. All callers that arrived before it was proposed share its result. So even a stampede costs each
+node only one log entry per round trip. A caller's claim is the `Idempotency-Key` of its request.
 
 A lease that was granted to this boot (process run) of the node is always in one of three states: a caller has it, a
-`Fill` is in progress that may pass it to a caller, or it is queued to be returned. The state machine, not the
-result of the `Fill`, determines which leases this node has. So a lost result, caller or connection cannot leak a
-lease (`_return_if_unused`).
+`Fill` is in progress that may pass it to a caller, or it is queued to be returned. This node looks up its leases in
+the state machine and does not rely on the result of the `Fill`. So a lost result, caller or connection cannot leak
+a lease (`_return_if_unused`).
 
-When a lease ends for any reason, the wait list proposes a new `Fill`. Its result is the value, a lease for the next
-caller, or the notice that another node got the lease. Callers never get the value directly from the write event,
-because only the result of a `Fill` is withheld while another node may serve an older value.
+When a lease ends for any reason, this node proposes a new `Fill` for the waiting callers. Its result is the value,
+a lease for the next caller, or `filling` (another node got the lease). Callers never get the value directly from
+the write event, because another node may still serve an older value. The leader delays a `Fill` result until no node
+can serve such a value.
 """
 
 import asyncio
@@ -57,7 +59,7 @@ class Caller:
         self.until = until
         self.outcome: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
         self.timer: asyncio.TimerHandle | None = None
-        #: The outcome to report at the deadline: a `filling` result, or the error of the last attempt.
+        #: The outcome to report at the deadline: `filling` (another caller has the lease), or the last error.
         self.last: dict[str, Any] | Exception = {}
 
     def settle(self, answer: dict[str, Any] | Exception) -> bool:
@@ -100,7 +102,7 @@ class HeldLease(Struct, eq=False):
     """A lease that callers at this node hold."""
 
     token: int
-    #: Number of callers that got the lease and did not disconnect first. Copies of one request each count.
+    #: Number of callers that got the lease and did not disconnect first. A retried request counts once per attempt.
     callers: int = 0
 
 
@@ -109,7 +111,7 @@ class FillCoordinator:
 
     Args:
         asker: identifies this boot of the node. Leases are granted to this name.
-        background: the node's owner of tasks that outlive their request.
+        background: runs the tasks that must continue after their request has ended.
     """
 
     def __init__(self, node: RaftNode, asker: str, background: Background) -> None:
@@ -119,8 +121,8 @@ class FillCoordinator:
         self._wait_lists: dict[str, WaitList] = {}
         #: Leases that callers at this node hold, by key.
         self._held_leases: dict[str, HeldLease] = {}
-        #: Leases to return, because they were granted to this node and no caller has them. Log version 0 has no
-        #: `ReturnLeases`; there, a `Delete` of the missing key with the token ends the lease.
+        #: Leases to return, because they were granted to this node and no caller has them. Log version 0 (the
+        #: oldest format) has no `ReturnLeases`, so it uses a `Delete` with the lease's token instead.
         self._to_return: Cancellations[Grant] = Cancellations(
             node, ReturnLeases, lambda grant: Delete(grant[0], lease=grant[1]), background
         )
@@ -155,7 +157,7 @@ class FillCoordinator:
         if self.waiting >= WAITING_MAX:
             raise refused("quota", f"{WAITING_MAX} reads already wait at this node; try another node or retry later.")
         if self._node.machine.version < Fill.FIELDS_SINCE["claim"]:
-            # In older log versions, a lease belongs to the node and not to a request.
+            # Ignore the claim. In older log versions, a lease belongs to the node and not to a request.
             claim = ""
         caller = Caller(lease_ms, claim, asyncio.get_running_loop().time() + wait_s)
         wait_list = self._wait_lists.setdefault(key, WaitList())
@@ -192,7 +194,7 @@ class FillCoordinator:
             self._return_if_unused(key)
 
     def _on_cancelled(self, key: str, caller: Caller) -> None:
-        """Undoes the lease of a caller that was cancelled just as it got its result."""
+        """Calls `undo` if the caller was cancelled after it got a lease, but before it could use the result."""
         outcome = caller.outcome
         if outcome.done() and not outcome.cancelled() and outcome.exception() is None:
             token = outcome.result().get("lease")
@@ -200,7 +202,7 @@ class FillCoordinator:
                 self.undo(key, token)
 
     def _return_if_unused(self, key: str) -> None:
-        """Queues the lease of `key` for return if this node has it and no caller holds it or is about to get it."""
+        """Queues this node's lease of `key` for return, unless a caller has it or is about to get it."""
         wait_list = self._wait_lists.get(key)
         lease = self._node.machine.inner.fill_lease(key)
         grant_index = None if lease is None else lease.grant_index_of(self._asker)
@@ -228,8 +230,7 @@ class FillCoordinator:
                 try:
                     answer = await propose(self._node, await self._fill_command(key, claimant))
                 except RaftError as error:
-                    # There is no leader, or the outcome is unknown. A retry is safe: it returns the same lease
-                    # again.
+                    # There is no leader, or the outcome is unknown. Retry: a repeated `Fill` gets the same lease.
                     if any([caller.keep_waiting(error) for caller in callers]):
                         wait_list.news = True
                         await asyncio.sleep(RETRY_S)
@@ -245,8 +246,7 @@ class FillCoordinator:
             self._return_if_unused(key)
 
     def _claimant(self, key: str, callers: tuple[Caller, ...]) -> Caller:
-        """Returns the caller for the next `Fill`: the one that took the current lease, or else the first in the
-        list."""
+        """Chooses whose claim the next `Fill` carries: the caller that took the current lease, or else the first."""
         lease = self._node.machine.inner.fill_lease(key)
         if lease is not None and lease.claim:
             for caller in callers:
@@ -259,11 +259,11 @@ class FillCoordinator:
         `RaftError`."""
         needed = Fill.FIELDS_SINCE["beside" if caller.claim else "claim"]
         if self._node.machine.version < needed:
-            # A node that has just started may not have applied the current log version yet.
+            # Catch up first. A node that has just started may not have applied the current log version yet.
             await self._node.read_index()
         version = self._node.machine.version
         claim = caller.claim if version >= Fill.FIELDS_SINCE["claim"] else None
-        # An earlier attempt of this request may have got the lease through another node, which must keep it.
+        # An earlier attempt may have got the lease at another node. `beside` lets that node keep the lease, too.
         beside = bool(caller.claim) and version >= Fill.FIELDS_SINCE["beside"]
         return Fill(key, self._node.id, caller.lease_ms, self._asker, claim, beside)
 
@@ -286,7 +286,7 @@ class FillCoordinator:
             del filling["lease"]
             filling.pop("replayed", None)
             if lease is None or lease.token != token:
-                # The lease ended after the `Fill` was applied.
+                # The lease ended after the `Fill` was applied, so propose another `Fill`.
                 wait_list.news = True
             else:
                 self._pass_lease(key, token, claim, answer, callers)
@@ -299,7 +299,8 @@ class FillCoordinator:
     def _pass_lease(
         self, key: str, token: int, claim: str, answer: dict[str, Any], callers: tuple[Caller, ...]
     ) -> None:
-        """Passes the lease to all callers with `claim`. If `claim` is empty, only the first such caller gets it."""
+        """Passes the lease to all callers with `claim`. If `claim` is empty, only one caller without a claim gets
+        it."""
         given = self._held_leases.get(key)
         if given is None or given.token != token:
             given = HeldLease(token)
@@ -325,11 +326,11 @@ class FillCoordinator:
 
     def _on_lease_granted(self, lease: FillLease) -> None:
         if lease.asker == self._asker:
-            # The caller may have given up after an unknown outcome. The lease must then be returned.
+            # Return the lease if no caller wants it. The caller may have given up after an unknown outcome.
             self._to_return.forget(lease.key)
             self._return_if_unused(lease.key)
         elif lease.grant_index_of(self._asker) is None:
-            # The lease may have moved away from this node, because its client retried at another node.
+            # Forget the lease. It may have moved to another node, because its client retried there.
             self._to_return.forget(lease.key)
             self._held_leases.pop(lease.key, None)
 
@@ -358,7 +359,7 @@ class FillCoordinator:
             _settle(tuple(wait_list.callers), why)
 
     async def _finish_fills(self) -> None:
-        """Waits for the fills in progress and returns their unused leases, before this node leaves."""
+        """Waits for the `Fill` commands in progress and returns their unused leases, before this node stops."""
         if self._fill_tasks:
             await asyncio.wait(tuple(self._fill_tasks))
         await self._to_return.flush()

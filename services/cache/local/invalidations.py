@@ -1,26 +1,27 @@
 """Tracks pending invalidations on the leader, and withholds responses until no node can serve an older value.
 
-A write, deletion, expiry or eviction makes every previous holder of the line pending. A holder stays pending until
-it has applied that entry or its read lease has expired. Successive writes of a key each add their own pending
-holders. The leader never waits for itself, because it has already applied the entry.
+A line is a key with its value, and its holders are the nodes that may serve it from their own memory. A write,
+deletion, expiry or eviction makes every previous holder "pending": the holder may still serve the old value. It
+stays pending until it has applied that entry or its read lease has expired. Each write of a key adds its own
+pending holders. The leader is never pending, because it has already applied the entry.
 
 The response to entry i is withheld while one of its keys has a holder that is pending for an index <= i. A writer's
 response does not wait for the writer's own node, because that node responds only after it has applied the entry.
-The writer's node must still be recorded as pending. Otherwise another node's fill could return the new value while
-the writer's node still serves the old one.
+The writer's node must still be recorded as pending. Otherwise a read at another node could return the new value
+while the writer's node still serves the old one.
 
-A tag invalidation is tracked under a special key (`tag_key`). It waits for all holders of lines with the tag, and
-for all nodes that are already pending. A node that has applied that entry serves no line with the tag, even before
-the lines are swept. Later entries wait only on the keys that they name: the first entry that touches such a line
-removes it, which makes its holders pending again.
+A tag invalidation is tracked under a special key (`tag_key`). Its response waits for all holders of lines with the
+tag, and for all nodes that are already pending. A node that has applied that entry serves no line with the tag,
+even if the line is still in memory. Later entries need not wait on the special key. The first entry that touches an
+invalidated line removes the line, which makes its holders pending for the line's own key.
 
-Each withheld response is filed under one `(key, node)` pair that blocks it, and is checked again only when that
-pair is done. With a stopped node under load, thousands of responses wait on one key, and checking all of them at
-each step took seconds. A pair that is done never blocks the same response again, because later invalidations block
-only later responses.
+Each withheld response is filed under one blocker: a pending `(key, node)` pair. The response is checked again only
+when that pair is no longer pending. (With a stopped node under load, thousands of responses wait on one key, and
+checking all of them at each step took seconds.) A pair never blocks the same response twice, because later
+invalidations block only later responses.
 
-The leader tracks invalidations from the first entry of its term. The wait after an election covers earlier ones
-(`raft.core.leases.is_open`). Other nodes query the leader with `pending_of`.
+The leader tracks invalidations from the first entry of its term. To cover earlier invalidations, a new leader waits
+before it releases any response (`raft.core.leases.is_open`). Other nodes query the leader with `pending_of`.
 """
 
 from collections import deque
@@ -37,7 +38,7 @@ from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC, TR
 
 #: Transition causes that invalidate the copies at the holders of a line.
 INVALIDATING = frozenset({"write", "delete", "expire", "evict", "invalidate"})
-#: Maximum number of pending invalidations that are completed in one turn of the Raft driver.
+#: Maximum number of pending invalidations that are completed in one turn (batch of work) of the Raft driver.
 SETTLED_PER_TURN_MAX = 10_000
 
 #: `(key, node)`: the node may still serve an old value of the key.
@@ -99,8 +100,8 @@ class Invalidations:
                         self._add_pending(transition.index, transition.key, node)
 
     def on_invalidated(self, invalidated: Invalidated) -> None:
-        # A node that has not applied an earlier invalidation may still serve a tagged line that was replaced or
-        # removed before this entry. The tags of such lines are not recorded, so wait for all these nodes.
+        # Also wait for all nodes that are already pending. Such a node may still serve a line that was replaced or
+        # removed before this entry, and the leader does not know whether that line had the tag.
         self._add_all_pending(invalidated.index, tag_key(invalidated.tag), invalidated.holders)
 
     def on_barrier(self, barrier: tuple[int, tuple[str, ...]]) -> None:
@@ -171,7 +172,7 @@ class Invalidations:
         return next(self._blockers(answer), None) is not None
 
     def _blockers(self, answer: ResultKeys) -> Iterator[Blocker]:
-        """Yields each `(key, node)` that is pending for this entry or an earlier one. The check is lazy.
+        """Yields each `(key, node)` that is pending for this entry or an earlier one, checked only when requested.
 
         Invalidations by later entries are ignored. Otherwise repeated writes of one key by several nodes could
         withhold the first response forever.

@@ -1,11 +1,11 @@
-"""Stores the lines that this node may serve from its own memory, limited by count and by bytes.
+"""Stores the cache lines (keys with their values) that this node may serve locally, limited by count and by bytes.
 
-Eviction is silent, as in a CPU cache. The directory still lists this node, so the next writer waits no longer than
-it would have without the eviction. The next read of the line at this node is a fill (a read through the log).
+As in a CPU cache, other nodes are not notified of an eviction. They still assume that this node has the line, so
+the next writer waits for this node as it would without the eviction. The next read here goes through the log.
 
 The table is not replicated, so each node may have its own limits and eviction policy:
 
-    lru         evicts the line that was least recently served or granted
+    lru         evicts the line that was least recently served or added
     w-tinylfu   evicts the line with the fewest recent reads, so that one-time reads do not displace popular lines
                 (Einziger, Friedman and Manes, "TinyLFU")
 """
@@ -27,12 +27,12 @@ USES_MAX = 64
 
 
 class LocalLine(Struct, eq=False, gc=False):
-    """A line that this node may serve while its read lease is valid and the directory lists it as a holder."""
+    """A line that this node may serve while its read lease is valid and its replica lists it as caching the line."""
 
     version: int
     #: Bytes that count against the limit of the table.
     size: int
-    #: The `Line` object that last passed the coherence checks. None before the first read.
+    #: The `Line` object that last passed the checks in `Coherence.hit`. None before the first read.
     line: Line | None = None
     #: Cached encoded responses for that `Line` object.
     get_answer: bytes = b""
@@ -95,7 +95,7 @@ class TinyLfuLines(LocalLines):
     """
 
     def __init__(self, *, lines_max: int, bytes_max: int) -> None:
-        # The package is optional. Only this policy needs it.
+        # Import here, because the package is optional and only this policy needs it.
         from theine_core import TlfuCore, spread
 
         super().__init__(lines_max=lines_max, bytes_max=bytes_max)

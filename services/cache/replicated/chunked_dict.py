@@ -1,8 +1,8 @@
 """Provides an insertion-ordered collection of string keys that never pauses for a large resize.
 
 A dict also keeps insertion order, but it copies all items when it grows. With 700,000 items, that blocks the node
-for 50 to 100 ms. This collection is split into chunks, and each chunk covers a range of log indexes. To remove a
-key, the caller passes the log index at which the key was added.
+for 50 to 100 ms. This collection is split into chunks. Each chunk has the keys that were added in one range of Raft
+log indexes. To remove a key, the caller passes the log index at which the key was added, which selects the chunk.
 """
 
 from bisect import bisect_right
@@ -61,7 +61,7 @@ class ChunkedDict(Generic[Value]):
     def first(self) -> Value:
         """Returns the oldest value. The collection must not be empty."""
         while not self._chunks[0]:
-            # The next chunk takes over the start index of the removed chunk.
+            # Remove the empty chunk. Keep `_starts[0]`, so that the next chunk also covers the removed range.
             del self._chunks[0], self._starts[1]
         return next(iter(self._chunks[0].values()))
 
@@ -73,7 +73,6 @@ class ChunkedDict(Generic[Value]):
         return self._chunks[-1].popitem()[0]
 
     def values(self) -> list[Value]:
-        """Returns a list of the values in insertion order."""
         return [*chain.from_iterable(map(dict.values, self._chunks))]
 
     def _begin(self, index: int) -> dict[str, Value]:

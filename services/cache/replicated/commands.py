@@ -3,8 +3,8 @@
 Commands are stored on disk, so an `OP` never changes its meaning. Add a new field at the end, with a default. Also
 list it in `ADDED`, so that an `Idempotency-Key` from before the upgrade still matches its request.
 
-Values are raw JSON bytes, exactly as the client sent them. `node` is the id of the node that serves the client and
-becomes a holder of the line.
+Values are raw JSON bytes, exactly as the client sent them. A line is a key with its value. `node` is the id of the
+node that serves the client. That node becomes a holder of the line, which means that it may cache the line.
 """
 
 from typing import Any, ClassVar
@@ -17,7 +17,7 @@ KEYS_MAX = 1000
 #: Maximum time to live: one year.
 TTL_MS_MAX = 365 * 24 * 3600 * 1000
 
-#: Maximum and default duration of a fill lease.
+#: Maximum and default duration of a fill lease, which is one caller's right to compute the value of a missing key.
 LEASE_MS_MAX = 300_000
 LEASE_MS_DEFAULT = 10_000
 
@@ -34,7 +34,7 @@ Change = tuple[str, bytes | None, int | None, tuple[str, ...], bool]
 KEEP_VALUE = b""
 #: `ttl_ms` of a change that keeps the current expiry.
 KEEP_EXPIRY = -1
-#: `ttl_ms` of a removal that replaces a write in the same commit. The key counts as changed even if it was missing.
+#: `ttl_ms` that marks the removal of a key written earlier in the same commit. `WATCH` must see that as a change.
 TRANSIENT = 0
 
 
@@ -67,11 +67,10 @@ class PutMany(Struct, frozen=True):
 class Commit(Struct, frozen=True):
     """Changes several lines atomically, if each key in `versions` has the given version (0 means missing).
 
-    The keys in `changes` are distinct. A pinned line stays pinned while it has an expiry and only commits write it.
-
-    With `sender` and `number`, a retried commit is applied only once (see `last_commits`). `scripts` are Lua
-    scripts to load, even if a version check fails. With `absent_since`, a key with version 0 must also not have
-    existed after that log index (see `removals`).
+    The keys in `changes` are distinct. A pinned line is unpinned if it loses its expiry or another type of command
+    writes it. With `sender` and `number`, a retried commit is applied only once (see `last_commits`). `scripts` are
+    Lua scripts to load, even if a version check fails. With `absent_since`, a key with version 0 must have been
+    missing ever since that log index (see `removals`).
     """
 
     OP: ClassVar[str] = "commit"
@@ -90,15 +89,15 @@ class Commit(Struct, frozen=True):
 class Fill(Struct, frozen=True):
     """Reads one value and makes `node` a holder of its line.
 
-    With `lease_ms`, a missing key is leased to `asker` (the current boot of the serving node), unless another
-    caller has the fill lease.
+    With `lease_ms`, the fill lease of a missing key is granted to `asker`, unless another caller has the lease.
+    `asker` identifies the current process of the serving node.
 
     `claim` is the request's `Idempotency-Key`, or empty. A retry with the same claim gets the same lease, through
-    any node. `claim` is None in entries of log version 0. Granting a lease again changed no state in that version,
-    so a replay of such an entry must not change it either.
+    any node. `claim` is None in entries of log version 0 (the oldest format). In that version, granting a lease
+    again changed no state, so replaying such an entry must not change the state either.
 
-    With `beside`, the node that got the lease before also keeps it until it returns it. Otherwise the lease moves
-    to `asker`.
+    If the retry comes through another node, the lease moves to `asker`. With `beside`, the previous node also keeps
+    the lease until that node returns it.
     """
 
     OP: ClassVar[str] = "fill"
@@ -155,8 +154,7 @@ class Incr(Struct, frozen=True):
 
 
 class Invalidate(Struct, frozen=True):
-    """Removes all values with `tag`. With `exact`, the count omits lines that had already expired or been
-    invalidated."""
+    """Removes all values with `tag` and counts them. With `exact`, expired or invalidated lines are not counted."""
 
     OP: ClassVar[str] = "invalidate"
     ADDED: ClassVar[dict[str, Any]] = {"exact": False}
@@ -168,8 +166,8 @@ class Invalidate(Struct, frozen=True):
 class Barrier(Struct, frozen=True):
     """Changes nothing and returns the entry's cluster time.
 
-    The response is withheld until no node can serve a line that was removed before this entry or has expired by
-    that time.
+    The leader delays the response until no node can serve a line that was removed before this entry, or that had
+    expired at the entry's time.
     """
 
     OP: ClassVar[str] = "barrier"

@@ -1,11 +1,11 @@
-"""Schedules the removal of expired lines in a queue of time buckets.
+"""Schedules the removal of expired cache lines (keys with their values) in a queue of time buckets.
 
 A key is in exactly one bucket, and leaves it when its line is rewritten or removed. So rewrites leave no stale
-items behind. (A heap with lazy deletion would grow, and cleaning it up would block the node.)
+items behind. (A heap with lazy deletion would grow, and removing its stale items would block the node.)
 
 A line expires exactly at `expires_at`, which the state machine checks on every access. The bucket only determines
-when the memory is freed, at most 1/32 of the time to live later. At this precision there are at most about 2,000
-buckets.
+when the memory is freed. The delay after the expiry is at most 16 ms or 1/32 of the time to live, whichever is
+longer. At this precision there are at most about 2,000 buckets.
 """
 
 import heapq
@@ -14,7 +14,7 @@ from mufakat_server.services.cache.replicated.chunked_dict import KeySet, add_ke
 
 #: The narrowest bucket spans 2**4 ms.
 _WIDTH_BITS_MIN = 4
-#: A bucket spans at most 2**-5 of the time to live.
+#: A bucket's width has this many fewer bits than the time to live, so it spans at most 1/32 of that time.
 _PRECISION_BITS = 6
 
 

@@ -1,7 +1,7 @@
-"""Defines the MESI transition table and the directory, which records the holders of a line and their states.
+"""Defines the MESI transition table and the directory, which records the nodes that cache a line and their states.
 
-Only `TRANSITIONS` defines state changes. A transition that it does not list raises `IllegalTransition`. Each node
-has its own state for a line:
+A line is a key with its value, and a node that caches it is a holder. Only `TRANSITIONS` defines state changes. A
+transition that it does not list raises `IllegalTransition`. Each node has its own state for a line:
 
     M  this node wrote the line last, and no other node has read it since
     E  only this node holds the line, and it did not write it
@@ -9,8 +9,8 @@ has its own state for a line:
     I  this node does not hold the line
 
 A `Directory` is the immutable set of holders of a line. Only a few distinct sets exist: one M and one E per node,
-plus the sets of sharers. `Directories` interns them, so a line needs one pointer, and a transition needs one dict
-lookup.
+plus the sets of nodes in state S. `Directories` interns them, so a line needs one pointer, and a transition needs
+one dict lookup.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -146,8 +146,8 @@ class Directories:
         return iter(self._known.values())
 
     def of(self, holders: Iterable[tuple[str, State]]) -> Directory:
-        """Returns the directory with these holders, given in any order. Asserts that an M or E holder is the only
-        one."""
+        """Returns the directory with these holders, in any order. Asserts that an M or E holder is the only holder.
+        """
         key = tuple(sorted((node, state) for node, state in holders))
         found = self._known.get(key)
         if found is None:
@@ -158,7 +158,7 @@ class Directories:
         return found
 
     def count_by_state(self, node: str) -> dict[State, int]:
-        """Counts the lines by their state at `node`. I counts the lines that `node` does not hold."""
+        """Counts the lines by their state at `node`. The lines that `node` does not hold count as state `I`."""
         counted = dict.fromkeys(STATES, 0)
         for directory in self._known.values():
             counted[directory.state_of(node)] += directory.lines

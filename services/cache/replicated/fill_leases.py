@@ -3,9 +3,9 @@
 See "Scaling Memcache at Facebook", section 3.2.1.
 
 A key has at most one lease. Its token permits a write only if nothing has happened that could make the computed
-value stale. A write or removal of the key ends the lease. The tags of a value are unknown while it is being
-computed. So a tag invalidation is remembered while an older lease exists, and is compared with the tags of the
-write.
+value stale. A write or removal of the key ends the lease. A tag invalidation can make the value stale, too, but the
+value's tags are unknown until the write. So each invalidated tag is remembered while an older lease exists, and a
+write with that tag under such a lease is rejected.
 
 Times are cluster time. A token is the log index of the entry that took the lease, so tokens increase.
 """
@@ -19,7 +19,7 @@ import msgspec
 
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 
-#: Maximum number of additional node boots that can have the same lease. Further nodes get a `filling` result.
+#: A retried request can get its lease through this many additional nodes. After that, it gets `filling` (wait).
 EXTRA_GRANTS_MAX = 16
 
 #: Maximum number of remembered tag invalidations. After an overflow, older leases cannot write values with tags.
@@ -34,7 +34,7 @@ class FillLease(msgspec.Struct, frozen=True, gc=False):
     token: int
     #: Cluster time at which the lease ends, in milliseconds.
     expires_at: int
-    #: Bucket in `Deadlines`.
+    #: Time of the bucket in `Deadlines` at which the expired lease is removed.
     sweep_at: int
     #: The node boot (one process run) to which the lease was last granted.
     asker: str
@@ -47,10 +47,10 @@ class FillLease(msgspec.Struct, frozen=True, gc=False):
     beside: tuple[tuple[str, int], ...] = ()
 
     def belongs_to(self, asker: str, claim: str) -> bool:
-        """Returns whether the lease belongs to the requester.
+        """Returns whether the lease belongs to the requester. `claim` is the request's `Idempotency-Key`, or empty.
 
         Without a claim, the same node boot may get the lease again. The first result may have been lost, and only
-        that node knows.
+        that node knows whether a caller has received the lease.
         """
         return claim == self.claim and (claim != "" or asker == self.asker)
 
@@ -61,7 +61,7 @@ class FillLease(msgspec.Struct, frozen=True, gc=False):
 
 class FillLeases:
     def __init__(self) -> None:
-        #: Oldest first, so tokens increase. Includes expired leases that have not been swept yet.
+        #: Oldest first, so tokens increase. Includes expired leases that have not been removed yet.
         self.by_key: OrderedDict[str, FillLease] = OrderedDict()
         self.deadlines = Deadlines()
         #: Tag -> log index of its last invalidation, lowest index first. Kept only while an older lease exists.
@@ -88,8 +88,8 @@ class FillLeases:
     def grant_again(self, lease: FillLease, index: int, asker: str, *, beside: bool) -> FillLease | None:
         """Grants the lease to `asker` again, in the entry at `index`. The expiry does not change.
 
-        A later return of an earlier grant to `asker` has no effect. With `beside`, the previous node also keeps the
-        lease. Returns None if too many nodes would have it.
+        This grant replaces an earlier grant to `asker`, so returning the earlier grant has no effect. With
+        `beside`, the previous node also keeps the lease. Returns None if too many nodes would have it.
         """
         others = tuple(each for each in lease.beside if each[0] != asker)
         if beside and asker != lease.asker:
@@ -125,7 +125,7 @@ class FillLeases:
         return all(max(self._forgotten_index, self._invalidated.get(tag, 0)) < token for tag in tags)
 
     def on_invalidated(self, tag: str, index: int) -> None:
-        """Records a tag invalidation. It makes stale all values with this tag that are being computed."""
+        """Records a tag invalidation, so that the current leases cannot be used to write a value with this tag."""
         if not self.by_key:
             return
         self._invalidated[tag] = index

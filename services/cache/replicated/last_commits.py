@@ -1,8 +1,8 @@
-"""Stores the result of each sender's last commit, so that a commit with an unknown outcome can be retried.
+"""Stores the result of each sender's last `Commit`, so that a commit with an unknown outcome can be retried.
 
-A sender numbers its commits, and sends the next commit only after it knows the outcome of the previous one. So one
-result per sender is enough, and a late duplicate is recognized by its number. Section 6.3 of Ongaro's dissertation
-calls this a session.
+A sender (`services.redis.sender`) numbers its commits, and sends the next commit only after it knows the outcome of
+the previous one. So one result per sender is enough, and a late duplicate is recognized by its number. Section 6.3
+of Ongaro's dissertation calls this a session.
 """
 
 from collections import OrderedDict
@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec import Struct
 
-#: Maximum number of senders. Each boot of a node has about ten. The least recently active sender is evicted.
+#: Maximum number of senders. Each node process creates about ten. The least recently active sender is evicted.
 SENDERS_MAX = 1000
 
 #: The result of a commit that is older than its sender's last commit. The sender no longer waits for it.

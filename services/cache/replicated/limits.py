@@ -1,4 +1,4 @@
-"""Defines the replicated limits of the cache (see `services.replicated.limits`).
+"""Defines the replicated limits of the cache (see `services.replicated.limits`). A line is a key with its value.
 
 Eviction is part of applying the log, so all replicas must use the same limits. The number of lines that a node
 serves from its own memory is a separate, local setting (`services.cache.local.lines`).

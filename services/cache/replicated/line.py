@@ -1,12 +1,12 @@
-"""Defines cache lines, the events of the state machine, and the snapshot format of lines.
+"""Defines cache lines (keys with their values), the events of the state machine, and the snapshot format of lines.
 
 A snapshot has these rows:
 
     ["machine", time_ms, evicted, expired]
-    ["dead", tag, index]                                        one per unswept generation, see `Tags`
+    ["dead", tag, index]                                        an invalidated tag with lines left, see `Tags`
     ["commit", ...], ["removals", ...], ["script", ...]         see `LastCommits`, `Removals`, `Scripts`
     ["lease", ...], ["invalidated", ...], ["forgotten", ...]    see `FillLeases.rows`
-    ["directory", node, state, node, state, ...]                one per set of holders, numbered from 0
+    ["directory", node, state, node, state, ...]                one per set of caching nodes, numbered from 0
     ["line", key, value, version, touched, expires_at, sweep_at, directory number, tag, ...]
     ["pinned", ...]                                             same fields as "line", after all "line" rows
 """
@@ -34,7 +34,7 @@ class Line(msgspec.Struct, frozen=True, gc=False):
     value: bytes
     #: Log index of the last write.
     version: int
-    #: Log index of the last write or fill. The line with the lowest index is evicted first.
+    #: Log index of the last write or fill (read through the log). The line with the lowest is evicted first.
     touched: int
     #: Cluster time at which the line expires, in milliseconds, or None.
     expires_at: int | None
@@ -75,10 +75,11 @@ class Transition(msgspec.Struct, frozen=True, gc=False):
 
 
 class ResultKeys(msgspec.Struct, frozen=True, gc=False):
-    """Event: an entry produced a result about `keys`. The leader withholds it while a node may serve older values.
+    """Event: an entry produced a result about `keys`. The leader delays the response while a node may serve old
+    values.
 
-    `writer` is the node that wrote the keys. That node responds only after it has applied the entry. `writer` is
-    empty if the command was a read or a deletion, or was rejected.
+    `writer` is the node that wrote the keys. The leader need not wait for that node, which responds only after it
+    has applied the entry. `writer` is empty if the command was a read or a deletion, or was rejected.
     """
 
     index: int
@@ -89,13 +90,13 @@ class ResultKeys(msgspec.Struct, frozen=True, gc=False):
 class Invalidated(msgspec.Struct, frozen=True, gc=False):
     """Event: an entry invalidated all lines with a tag, immediately and permanently.
 
-    The transitions of the lines follow later, when the lines are accessed or swept.
+    The `Transition` event of each line follows later, when a command accesses the line or its memory is freed.
     """
 
     tag: str
     #: Log index of the entry.
     index: int
-    #: The nodes that held a line with the tag.
+    #: The nodes that may have cached a line with the tag.
     holders: tuple[str, ...]
     lines: int
 

@@ -1,9 +1,9 @@
 """Implements the cache's state machine, which applies commands deterministically.
 
-A command reads lines through `_live`, so it never sees an expired or invalidated line. It changes lines only
-through the methods of `services.cache.replicated.store`. Each command ends by adding one `ResultKeys` event to
-`context.events`. The leader uses this event to withhold the response while a node may still serve an older value of
-the command's keys.
+A command reads lines (keys with their values) through `_live`, so it never sees an expired or invalidated line. It
+changes lines only through the methods of `services.cache.replicated.store`. Each command ends by adding one
+`ResultKeys` event to `context.events`. The leader uses this event to withhold (delay) the response while a node may
+still serve an older value of the command's keys.
 """
 
 import re
@@ -41,17 +41,17 @@ INTEGER_MAX = 2**63 - 1
 
 #: Event topic: one `ResultKeys` for each command.
 RESULT_TOPIC = "cache.answer"
-#: Event topic: `(index, nodes that hold any line)` for each `Barrier`.
+#: Event topic: `(index, nodes that may have cached any line)` for each `Barrier`.
 BARRIER_TOPIC = "cache.barrier"
-#: The special key on which a `Barrier` waits. Real keys cannot contain control characters.
+#: The response to a `Barrier` is withheld under this special key. Real keys cannot contain control characters.
 BARRIER_KEY = "\1"
 
-#: Commands that give the writing node state M.
+#: Commands that give the writing node the MESI state M (modified).
 WRITES = (Put, PutMany, Commit, Incr)
 
 SINGLE_KEY_COMMANDS = (Put, Fill, Delete, Incr)
 
-#: The result of a write that is rejected because eviction is too far behind.
+#: The result of a write that is rejected because the store is far above a limit and is still evicting lines.
 _EVICTION_BEHIND = {
     "ok": False,
     "reason": "overloaded",
@@ -61,7 +61,7 @@ _EVICTION_BEHIND = {
 #: `(key, value, expires_at, tags, is_pinned)` of a line that a commit writes.
 Written = tuple[str, bytes, int | None, tuple[str, ...], bool]
 
-#: `detail` of the error for too many pinned lines.
+#: `detail` of the error for too many pinned lines (lines that are never evicted).
 _PINNED_FULL = "Pinned lines may take half of this limit, and do; wait until some expire, or raise it."
 
 _INTEGER = re.compile(rb"-?(0|[1-9][0-9]{0,18})")
@@ -107,12 +107,13 @@ class CacheMachine(LineStore):
         return answer
 
     def repeat(self, context: ApplyContext, command: Any, kept: dict[str, Any]) -> dict[str, Any]:
-        """Returns the stored result of a retried command. The response waits on the same keys as the first one."""
+        """Returns the stored result of a retried command. The response is withheld for the same keys as originally.
+        """
         context.events.append((RESULT_TOPIC, ResultKeys(context.index, keys_of(command), "")))
         return kept
 
     def advance(self, context: ApplyContext, command: Any = None) -> None:
-        """Advances cluster time to the entry's time and sweeps dead lines. Sweeps less if a command follows."""
+        """Advances cluster time and frees expired and invalidated lines. Frees fewer if a command follows."""
         self._sweep(context, SWEPT_PER_ENTRY_MAX if command is None else len(keys_of(command)))
 
     # Writing
@@ -179,9 +180,9 @@ class CacheMachine(LineStore):
         for text in command.scripts:
             self.scripts.load(text)
         answer = self._commit(context, command)
-        # The sender may get this result much later, and must find out which keys have expired since.
+        # Add the time. The sender may get this result much later, and must find the keys that expired in between.
         answer["time_ms"] = context.time_ms
-        # Omit `state`, because a repeated result does not give the sender state M again.
+        # Store the result without `state`, because a repeated result does not give the sender state M again.
         kept = {name: value for name, value in answer.items() if name not in ("state", "found")}
         self._last_commits.keep(command.sender, command.number, kept)
         context.events.append((COMMITTED_TOPIC, Committed(command.sender, answer.get("key", ""))))
@@ -283,8 +284,8 @@ class CacheMachine(LineStore):
         return {"hit": True, "val": line.value, "state": state, "version": line.version, "source": "fill"}
 
     def _lease(self, context: ApplyContext, command: Fill, absent: dict[str, Any]) -> dict[str, Any]:
-        """Grants the fill lease of a missing key, or reports `filling` if another caller has it. A requester that
-        already has the lease gets it again (`FillLease.belongs_to`)."""
+        """Grants the fill lease (the right to compute the value) of a missing key. Reports `filling` if another
+        caller has the lease. A requester that already has the lease gets it again (`FillLease.belongs_to`)."""
         leases = self._fill_leases
         asker, claim = intern(command.asker), command.claim or ""
         lease = leases.of(command.key, context.time_ms)
@@ -328,7 +329,7 @@ class CacheMachine(LineStore):
 
 
 def keys_of(command: Any) -> tuple[str, ...]:
-    """Returns the keys on which the response to a command waits. Tags and barriers have special keys."""
+    """Returns the keys whose old values delay the response to a command. Tags and barriers have special keys."""
     if isinstance(command, SINGLE_KEY_COMMANDS):
         return (command.key,)
     if isinstance(command, PutMany):
@@ -341,7 +342,7 @@ def keys_of(command: Any) -> tuple[str, ...]:
         return (tag_key(command.tag),)
     if isinstance(command, Barrier):
         return (BARRIER_KEY,)
-    # The result of `ReturnLeases` reveals nothing about any line.
+    # `ReturnLeases` need not wait, because its result reveals nothing about any line.
     return ()
 
 

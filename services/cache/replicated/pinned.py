@@ -1,4 +1,4 @@
-"""Stores pinned lines, which are never evicted. Clients rely on them until they expire, for example as locks.
+"""Stores pinned cache lines, which are never evicted. Clients rely on them until they expire, for example as locks.
 
 Pinned lines have their own table outside the LRU order, so eviction never has to skip them. They may use only part
 of the store, because a write must always find a line to evict.
@@ -28,8 +28,8 @@ class PinnedLines:
     def exceeded_limit(self, limits: Mapping[str, int], keys: Iterable[str], pinned: Iterable[Line]) -> str | None:
         """Returns the name of the limit that a commit would exceed with its pinned lines, or None.
 
-        The commit changes `keys` and pins the lines in `pinned`. A commit that does not increase the usage is
-        always allowed, because a limit may have been lowered.
+        The commit changes `keys` and pins the lines in `pinned`. The usage may already be above a limit that was
+        lowered, so a commit that does not increase the usage is always allowed.
         """
         replaced = [self.by_key[key] for key in keys if key in self.by_key]
         written = list(pinned)

@@ -1,4 +1,4 @@
-"""Stores the evictable lines by key and in LRU order."""
+"""Stores the evictable cache lines (keys with their values) by key and in LRU order."""
 
 from bisect import bisect_right
 
@@ -8,7 +8,7 @@ from mufakat_server.services.cache.replicated.line import Line
 
 
 class RecentLines(ChunkedDict[Line]):
-    """The evictable lines of one store, least recently used first. A write or a fill counts as a use."""
+    """The evictable lines of one store, least recently used first. Only writes and reads through the log are uses."""
 
     __slots__ = ("parts",)
 

@@ -1,29 +1,29 @@
 """Records recently removed keys, to support Redis's `WATCH` on a missing key.
 
-A missing key always has version 0, so its version does not show whether the key existed in between. The table only
-has to cover the entries between a node's check and its commit. If the table does not reach back far enough, the
-commit fails and runs again.
+A missing key always has version 0, so its version does not show whether the key was created and removed after
+`WATCH`. A node checks the entries that it has applied. This table covers only the later entries, up to the commit
+of `EXEC`. If the table does not reach back far enough, the commit fails and the node runs the transaction again.
 """
 
 from collections.abc import Iterator
 from typing import Any
 from zlib import crc32
 
-#: Maximum number of keys in each of the two generations of the table.
+#: When the newer of the table's two dicts (generations) has this many keys, the older dict is discarded.
 GENERATION_KEYS_MAX = 1024
 #: The log version from which removals are recorded.
 REMOVALS_SINCE = 8
-#: Event topic: a key that one commit both created and removed. It never had a line, so there is no `Transition`.
+#: Event topic: a key that one commit both created and removed. It was never stored, so there is no `Transition`.
 TRANSIENT_TOPIC = "cache.transient"
 
 
 class Removals:
-    """The versions of removed lines, by key checksum. Checksums make the table size independent of key length."""
+    """The last version of each removed key, by key checksum. With checksums, long keys need no extra memory."""
 
     def __init__(self) -> None:
         self._recent: dict[int, int] = {}
         self._older: dict[int, int] = {}
-        #: The highest version among the lines that the table has forgotten.
+        #: The highest version among the removed keys that the table has forgotten.
         self._forgotten = 0
 
     def add(self, key: str, version: int) -> None:

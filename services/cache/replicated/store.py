@@ -1,18 +1,19 @@
-"""Stores the cache lines and their indexes: directories, LRU order, deadlines, byte count and tags.
+"""Stores the cache lines (keys with their values) and their indexes: LRU order, deadlines, byte count and tags.
 
-Every change of a line goes through `_write`, `_touch` or `_drop`. They keep the indexes consistent and add a
-`Transition` to `context.events`. Lines are immutable, so a copy of the references is a point-in-time snapshot.
+A line's directory lists its holders, the nodes that may cache it. Every change of a line goes through `_write`,
+`_touch` or `_drop`. They keep the indexes consistent and add a `Transition` to `context.events`. Lines are
+immutable, so a copy of the references is a point-in-time snapshot.
 
-Eviction removes the least recently written or filled line. Local hits never reach the log, so they do not count as
-use. Lines that must not be evicted have their own table (`PinnedLines`).
+Eviction removes the line that was least recently written or filled (read through the log). Reads from a node's own
+memory do not count as use. Lines that must not be evicted have their own table (`PinnedLines`).
 
 A line is dead as soon as it expires or one of its tags is invalidated, and no later command sees it. `_sweep` frees
 dead lines later, at most `SWEPT_PER_ENTRY_MAX` at a time, so that a million dead lines do not block the node.
 
 The store is limited by line count and by bytes. Replicas must evict the same lines, so these limits are replicated
 (`services.replicated.limits`). One large value may displace more small lines than one entry may evict. Later
-entries then continue the eviction. Until they finish, the store exceeds its limit by at most 1/16 plus
-one entry, and writes beyond that are rejected (`_is_eviction_behind`).
+entries then continue the eviction. Meanwhile the store may exceed its limit by 1/16, plus the size of one entry.
+Further writes are rejected (`_is_eviction_behind`).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -49,18 +50,19 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 #: Maximum number of items that one entry sweeps, per kind: expired lines, invalidated lines, expired leases.
 SWEPT_PER_ENTRY_MAX = 1000
-#: Items that a command sweeps per key. This is more than the command can leave behind, but few enough that
-#: responses stay fast after a million lines have expired.
+#: Items that a command sweeps for each of its keys. Sweeping thus removes more than the commands add, but responses
+#: stay fast even after a million lines have expired.
 SWEPT_PER_KEY = 16
 #: Maximum evictions per entry. An entry cannot write more lines than this, so the line count stays within its
 #: limit.
 EVICTED_PER_ENTRY_MAX = 1000
-#: Work budget of one entry since log version 8, in steps of about 4 us. Sweeping stops at the first number and
-#: eviction at the second. The command's own writes also count, but are never cut short.
+#: Work budget of one entry from log version 8 on, in steps of about 4 us. Sweeping stops at `SWEEP_STEPS_MAX`, and
+#: eviction stops at `STEPS_MAX`. The command's own writes also use steps, but always complete.
 SWEEP_STEPS_MAX, STEPS_MAX = 1_000, 2_500
-#: Number of tags that cost one step, and number of tags that cost one unit of `context.work`.
+#: Number of tags that cost one step, and that cost one unit of `context.work` (the Raft driver's own budget).
 TAGS_PER_STEP, TAGS_PER_WORK = 2, 8
-#: Maximum number of tagged lines that an entry inspects to count them, before and since log version 8 (a few ms).
+#: Maximum lines that a tag invalidation inspects for an exact count (a few ms). The first value applies before log
+#: version 8, and the second from that version on.
 COUNTED_PER_ENTRY_MAX, COUNTED_MAX = 10_000, 2_000
 #: Number of inspected lines that cost one unit of `context.work`.
 COUNTED_PER_WORK = 16
@@ -73,7 +75,7 @@ TRANSITION_TOPIC = "cache.line"
 #: Event topic: an `Invalidated`.
 INVALIDATED_TOPIC = "cache.tag"
 
-#: Event topic: a key whose fill lease has ended, for any reason.
+#: Event topic: a key whose fill lease (a caller's right to compute the missing value) has ended, for any reason.
 LEASE_ENDED_TOPIC = "cache.lease"
 
 #: Event topic: a `FillLease` that was granted, for the first time or again.
@@ -102,8 +104,7 @@ class LineStore:
         #: Evictions and steps that remain for the current entry. Steps are unlimited before log version 8.
         self._evictable = 0
         self._steps_left: float = inf
-        #: True if the entry has used up either budget; and the number of lines that it added minus those that it
-        #: evicted.
+        #: `_is_spent`: the entry has used up its evictions or steps. `_net_added`: lines added minus lines evicted.
         self._is_spent, self._net_added = False, 0
         self._directories = Directories()
         self._deadlines = Deadlines()
@@ -131,8 +132,8 @@ class LineStore:
     def _sweep(self, context: ApplyContext, keys: int) -> None:
         """Advances cluster time to the entry's time, and frees dead lines and expired leases.
 
-        The amount of work depends on `keys`, the number of keys in the command. Any remaining work is due
-        immediately.
+        The amount of work depends on `keys`, the number of keys in the command. If work remains, `next_due_ms`
+        reports it as due immediately.
         """
         assert context.time_ms >= self._time_ms, "cluster time ran backward"
         self._time_ms = context.time_ms
@@ -182,8 +183,7 @@ class LineStore:
         return self._lines.get(key) or self._pinned.by_key.get(key)
 
     def _live(self, context: ApplyContext, key: str) -> Line | None:
-        """Returns the line of `key`, or None. If the line has expired or was invalidated, removes it and returns
-        None."""
+        """Returns the line of `key`, or None. A dead line is removed and gives None."""
         line = self._lines.parts[hash(key) & PART_MASK].get(key) or self._pinned.by_key.get(key)
         if line is None:
             return None
@@ -259,7 +259,7 @@ class LineStore:
         return line
 
     def _drop(self, context: ApplyContext, line: Line, cause: str) -> None:
-        """Removes the line from the store. Its state becomes I at every node."""
+        """Removes the line from the store. Its MESI state becomes I (invalid) at every node."""
         key, before, after = line.key, line.directory, self._directories.empty
         self._keys.remove(key)
         if key not in self._pinned.by_key:
@@ -298,8 +298,8 @@ class LineStore:
         holders = self._holders(keys)
         self._tags.invalidate(tag, context.index)
         self._fill_leases.on_invalidated(tag, context.index)
-        # Emit the event even if no line has the tag. A node may still serve a line that was just replaced or
-        # removed.
+        # Emit the event even if no line has the tag, so that the leader delays the response. A node may still serve
+        # a tagged line that was just replaced or removed.
         context.events.append((INVALIDATED_TOPIC, Invalidated(tag, context.index, holders, lines)))
         self._sweep_dead(context, SWEPT_PER_ENTRY_MAX)
         return lines
@@ -313,8 +313,7 @@ class LineStore:
         return sum(self.line(key) is not None for key in keys)
 
     def _holders(self, keys: KeySet) -> tuple[str, ...]:
-        """Returns the holders of these keys. If there are too many keys to inspect, returns the holders of any
-        line."""
+        """Returns the holders of these keys, or the holders of all lines if there are too many keys to inspect."""
         if len(keys) > COUNTED_MAX:
             directories = {each for each in self._directories if each.lines}
         else:
@@ -328,7 +327,7 @@ class LineStore:
     def _evict(self, context: ApplyContext) -> None:
         """Evicts lines in LRU order until the store is within its limits or the entry's budget is used up.
 
-        Never evicts the newest line or a pinned line. The step budget does not stop the eviction before it has
+        Never evicts the newest line or a pinned line. Even with no steps left, eviction continues until it has
         removed as many lines as the entry added. Otherwise a few heavy writers could leave no space for other
         clients.
         """
@@ -342,7 +341,7 @@ class LineStore:
             self._drop(context, self._lines.first(), "evict")
 
     def _is_over(self, spare_bytes: int = 0, spare_lines: int = 0) -> bool:
-        """Returns whether a line must be evicted, if the limits are raised by the given margins."""
+        """Returns whether the store exceeds a limit by more than the given margin and has a line to evict."""
         evictable, limit = self._lines.length, self._limit
         count = evictable + len(self._pinned.by_key)
         counted_bytes = self._bytes + self._tag_bytes * self._tags.live_count
@@ -351,7 +350,7 @@ class LineStore:
 
     def _is_eviction_behind(self) -> bool:
         """Returns whether eviction is too far behind to accept writes. Call this only if `_is_spent` is true."""
-        # Before log version 8, an entry could evict as many lines as it could write, so lines needed no margin.
+        # Before log version 8 (unlimited steps), eviction always kept up with the line count, so allow no margin.
         spare_lines = 0 if self._steps_left == inf else self._limit["lines_max"] // OVERSHOOT_DIVISOR
         return self._is_over(self._limit["bytes_max"] // OVERSHOOT_DIVISOR, spare_lines)
 
@@ -381,7 +380,7 @@ class LineStore:
         return line
 
     def has(self, key: str) -> bool:
-        """Returns whether `key` has a line, dead or not. If it has, a miss cannot be reported without a log entry."""
+        """Returns whether `key` has a line, even a dead one. A read of a dead line must go through the log."""
         return self._row(key) is not None
 
     def lease_token(self, key: str) -> int | None:
@@ -396,7 +395,7 @@ class LineStore:
         return self._fill_leases.of(key, self._time_ms)
 
     def fill_leases_of(self, asker: str) -> list[FillLease]:
-        """Returns the leases that the node boot `asker` got and has not returned. Scans all leases."""
+        """Returns the leases that the node process `asker` got and has not returned. Scans all leases."""
         return [lease for lease in self._fill_leases.by_key.values() if lease.grant_index_of(asker) is not None]
 
     def count_by_state(self, node: str) -> dict[State, int]:
@@ -442,11 +441,11 @@ class LineStore:
         self._restore_orders(lines, dead)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """Does nothing, because versions and tokens are log indexes, which are skipped already."""
+        """Does nothing. Versions and lease tokens are log indexes, and restoring a backup already skips log
+        indexes."""
 
     def _without_head(self, records: Iterator[list[Any]], dead: list[tuple[str, int]]) -> Iterator[list[Any]]:
-        """Yields the rows of directories and lines. Restores all other rows, and collects the "dead" rows in
-        `dead`."""
+        """Yields the "directory", "line" and "pinned" rows. Appends "dead" rows to `dead`, and restores the rest."""
         for record in records:
             if record[0] == "dead":
                 dead.append((record[1], record[2]))

@@ -1,7 +1,8 @@
-"""Indexes lines by tag, and tracks the lines that a tag invalidation has made dead.
+"""Indexes cache lines (keys with their values) by tag, and tracks the lines that a tag invalidation has made dead.
 
-An invalidation takes constant time, regardless of the number of lines. It marks the current generation of the tag
-as dead, and no later command sees the lines of that generation. They are freed later in bounded steps (`pop_dead`).
+The lines that were written with a tag since its last invalidation are the tag's live generation. An invalidation
+only marks that generation as dead, so it takes constant time. No later command sees the lines of a dead generation.
+They are freed later in bounded steps (`pop_dead`).
 
 For each of its tags, a line belongs to the first generation that ended after the line was written, or else to the
 live generation. A generation keeps its keys in write order.
@@ -24,7 +25,7 @@ TAGS_PER_LINE_MAX = 16
 class Generation(Struct, eq=False):
     """The lines with one tag that were written between two invalidations of that tag."""
 
-    #: The string object that all these lines share, except for the first line.
+    #: The tag. To save memory, all lines of the generation except the first refer to this one string object.
     tag: str
     #: Log index of the invalidation that ended the generation, or 0 while it is live.
     index: int
@@ -60,8 +61,7 @@ class Tags:
         return tuple([others.get(tag, tag) for tag in tags]) if others else tags
 
     def _parts_of(self, tags: tuple[str, ...]) -> Iterator[dict[str, Generation | str]]:
-        """Returns the shard of `live` for each tag. Runs no Python code per tag, because an entry may change
-        32,000."""
+        """Returns the shard of `live` for each tag. Avoids a Python loop, because an entry may change 32,000 tags."""
         return map(self.live.parts.__getitem__, map(PART_MASK.__and__, map(hash, tags)))
 
     def _add_to(self, part: dict[str, Generation | str], index: int, key: str, tag: str) -> str:
@@ -94,7 +94,7 @@ class Tags:
         return bool(found.keys)
 
     def _remove_from_dead(self, line: Line) -> tuple[str, ...]:
-        """Removes the line from dead generations. Returns its remaining tags."""
+        """Removes the line from dead generations. Returns the tags for which the line is in the live generation."""
         tags = []
         for tag in line.tags:
             generation = self._dead_generation(tag, line.version)
@@ -108,7 +108,6 @@ class Tags:
         return tuple(tags)
 
     def keys_of(self, tag: str) -> KeySet:
-        """Returns the keys in the live generation of `tag`."""
         found = self.live.get(tag)
         if found is None:
             return {}
@@ -129,8 +128,7 @@ class Tags:
         self._add_dead(Generation(tag, index, {found: None} if isinstance(found, str) else found.keys))
 
     def pop_dead(self) -> str | None:
-        """Returns the key of the next dead line to free, or None. The caller must then call `remove` for that line.
-        """
+        """Returns the key of the next dead line to free, or None. The caller must then call `remove` for the line."""
         if not self.to_sweep:
             return None
         # Take the newest key of the oldest generation. Taking the oldest key of a dict has to skip all emptied
@@ -161,8 +159,7 @@ class Tags:
         self._dead_of.setdefault(generation.tag, []).append(generation)
 
     def _dead_generation(self, tag: str, version: int) -> Generation | None:
-        """Returns the dead generation of `tag` that contains a line with this version, or None if that is the live
-        one."""
+        """Returns the dead generation of `tag` for a line with this version, or None if its generation is live."""
         generations = self._dead_of.get(tag)
         if generations and generations[-1].index > version:
             return generations[bisect_right(generations, version, key=attrgetter("index"))]

@@ -26,7 +26,8 @@ def delete(staged: StagedChanges, arguments: Arguments) -> Any:
     found = 0
     for key in arguments[1:]:
         found += staged.stored(key) is not None
-        # Also remove a missing key. This ends its fill lease, because the value being computed may now be stale.
+        # Remove the key even if it is missing. This ends its fill lease (another client's right to store a value
+        # that it is computing), because that value may now be stale.
         staged.remove(key)
     return found
 

@@ -1,7 +1,7 @@
 """Implements the Redis commands that list, count or delete all keys.
 
 Each iteration of the event loop handles one page of keys. Keys are listed in sorted order, so a listing returns
-every key that exists from its start to its end.
+every key that exists during the whole listing.
 """
 
 import asyncio

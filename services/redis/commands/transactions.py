@@ -49,7 +49,7 @@ async def execute(session: Session, arguments: Arguments) -> Any:
     queue, is_aborted, watch = session.queue, session.is_aborted, session.watch
     if queue is None:
         raise RedisError("ERR EXEC without MULTI")
-    # The keys stay watched until the transaction has run, even if it contains `UNWATCH`.
+    # Take the watch from the session, so that an `UNWATCH` inside the transaction cannot end the watch early.
     session.watch = None
     session.end_transaction()
     try:

@@ -10,7 +10,7 @@ from mufakat_server.services.redis.unsupported import unsupported_message
 #: A script cannot call another script.
 SCRIPTING = frozenset({b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"SCRIPT"})
 #: Maximum bytes that `MGET` reads or `MSET` writes in a script. These calls cannot be interrupted, and take up to 7
-#: ms for text. Other commands use only one value.
+#: ms for this much text. Other commands need no such limit, because they use only one value.
 VALUES_BYTES_MAX = 1 << 20
 
 

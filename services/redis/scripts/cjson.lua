@@ -27,7 +27,7 @@ local null = newproxy(true)
 getmetatable(null).__tostring = function() return "userdata: (nil)" end
 getmetatable(null).__metatable = false
 
--- Encoding. Each table is one call of `write`, so inside `write` the script is at stack level `depth` + 2.
+-- Encoding. `write` recurses once per nested table, so its errors report the script's line at level `depth` + 2.
 
 -- Matches text that needs no escapes. Classes like %c are avoided because they depend on the locale.
 local PLAIN = "^[a-~ -!#-.0-[%]^-`\128-\255]*$"
@@ -221,7 +221,7 @@ end
 -- Reads a string with escapes. Returns the string and the position after it, or nil, the error position and the
 -- error.
 local function escaped_string(text, at)
-  -- Find the first unescaped quotation mark. The string ends earlier if its last character is an escaped backslash.
+  -- Find the first quote with no backslash before it. This misses an end like `\\"`, which the slow path handles.
   local stop = at
   repeat stop = find(text, '"', stop + 1, true) until not stop or byte(text, stop - 1) ~= BACKSLASH
   if stop then
@@ -391,7 +391,7 @@ local function check_count(name, given, allowed)
   end
 end
 
--- Sets a 32-bit integer setting. The C library always blames the first argument for a range error.
+-- Sets a 32-bit integer setting. As in the C library, a range error always names the first argument.
 local function set_integer(settings, setting, name, place, value, smallest, largest)
   if value == nil then return end
   local number = type(value) == "number" and value or type(value) == "string" and tonumber(value)

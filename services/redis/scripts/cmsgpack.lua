@@ -171,7 +171,7 @@ local function read_text(text, at, size)
   return sub(text, at, at + size - 1), at + size
 end
 
--- `slots` is the number of values that the C library has on its stack.
+-- `slots` is the number of values that the C library would have on its stack. It reproduces the overflow error.
 local function read_array(text, at, size, slots)
   if slots + 2 > SLOTS_MAX then return "stack overflow (in function mp_decode_to_lua_array)", false end
   local values = {}
@@ -228,7 +228,7 @@ function read(text, at, slots)
   return read_sized(text, after, read_unsigned(text, at, size), slots)
 end
 
--- Library. The public functions call these helpers directly, so the script is at stack level 3.
+-- Library. The public functions call these helpers directly, so `error` finds the script at stack level 3.
 
 local function to_text(value, name, given)
   if type(value) == "string" then return value end
@@ -248,7 +248,7 @@ end
 -- Unpacks values from `offset`. Returns the values, their count, and the next offset (-1 at the end of the input).
 local function read_values(text, offset, limit)
   if offset < 0 or limit < 0 then
-    -- The C library's message also shows the input length instead of the limit.
+    -- Show the input length instead of the limit, because the C library's message has the same mistake.
     error(format("Invalid request to unpack with offset of %d and limit of %d.", offset, #text), 3)
   elseif offset > #text then error(format("Start offset %d greater than input length %d.", offset, #text), 3)
   end

@@ -2,8 +2,8 @@
 --
 -- A C function runs as one instruction and cannot be interrupted. `limits.lua` assumes that an instruction reads
 -- each argument once, which is true for most C functions. This file replaces the others with wrappers that first
--- report their worst-case cost in steps (about 0.1 us each). The names of this file's local variables appear in the
--- error messages of the original functions.
+-- report their worst-case cost in steps (about 0.1 us each). Do not rename the locals that hold the original
+-- functions: Lua puts these names into the error messages that scripts see.
 
 local limits, read_pattern, matcher = ...
 
@@ -17,7 +17,7 @@ local find, format, gmatch, gsub, match, rep, sub =
 local concat, insert, remove, sort = table.concat, table.insert, table.remove, table.sort
 local abs, ceil, floor, max, min = math.abs, math.ceil, math.floor, math.max, math.min
 
--- A C function in Lua returns fewer values than this.
+-- Lua's limit on the number of values that a C function can return.
 local RESULTS_MAX = 8000
 -- Replacing all matches in a string of this length is always fast.
 local FREE_BYTES = 5000
@@ -233,7 +233,7 @@ function table.insert(values, ...)
     allow(#values / 10)
     insert(values, place, value)
   else
-    -- The C function would shift all values after `place` in one call, even if `place` is far below 1.
+    -- Shift the values in Lua. If `place` is far below 1, the C function would loop too long without interruption.
     for each = #values + 1, place + 1, -1 do rawset(values, each, rawget(values, each - 1)) end
     rawset(values, place, value)
   end
@@ -245,14 +245,14 @@ function table.remove(values, ...)
 end
 
 function table.sort(values, is_before)
-  -- The C function needs a quadratic number of comparisons in the worst case. Lua comparisons can be interrupted.
+  -- For a large table, compare in Lua, which can be interrupted. The C sort takes quadratic time in the worst case.
   if is_before == nil and not allows(count_of(values) ^ 2 / 8) then
     is_before = function(first, second) return first < second end
   end
   sort(values, is_before)
 end
 
--- The C function subtracts the indexes as 32-bit integers and does not check for overflow.
+-- Checks the number of results first, because the C function computes it in 32 bits and ignores overflow.
 local function unpack_safely(values, first, last)
   first, last = whole(first), whole(last)
   local from = tonumber(first) or 1

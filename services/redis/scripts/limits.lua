@@ -2,7 +2,7 @@
 --
 -- A debug hook runs between Lua instructions and checks the clock. One instruction can read a whole string, so the
 -- hook runs more often when the script has longer strings. The hook can also interrupt the other functions of this
--- file. Therefore the hook and these functions share no variable for which a lost update matters.
+-- file. So a variable that both the hook and these functions write must tolerate a lost update.
 --
 -- Work is measured in steps. A step is the time of a simple instruction: 0.1 us. Step counts are estimates and only
 -- decide when to check the clock. A script is never stopped because of its step count.
@@ -18,9 +18,9 @@ local STRING_BYTES_MAX = 2 ^ 20
 -- The slowest instruction compares STEP_BYTES bytes per step. The first FREE_BYTES bytes are not counted, because
 -- most scripts have only short strings.
 local STEP_BYTES, FREE_BYTES = 16, 128
--- An instruction can copy all keys and arguments. It copies this many per step.
+-- One instruction can copy all `KEYS` and `ARGV` of the script. Copying this many of them costs one step.
 local STEP_INPUTS = 64
--- An instruction can scan all keys of a table, or all strings. Each KiB of memory above this amount costs one step.
+-- An instruction can scan a whole table. So each KiB that the script uses beyond this adds a step per instruction.
 local FREE_KIB = 16
 -- Maximum steps between two clock checks. Every instruction is counted as the slowest possible instruction.
 local UNSEEN_STEPS_MAX = 40000
@@ -76,7 +76,7 @@ local function look()
   clock_min = now + left
 end
 
--- Returns the steps of the slowest possible instruction. Library code reports its own work on long strings.
+-- Returns the steps of the slowest possible instruction. In library code it is 1, as libraries report their own work.
 local function weight()
   if is_in_library then return 1 end
   local longest = longest_given > longest_found and longest_given or longest_found
@@ -89,8 +89,8 @@ local function allow(steps)
   unseen = unseen + steps
 end
 
--- Returns whether a C function may do the work of `instructions` instructions that each read the longest string. If
--- not, the caller must do the work in Lua.
+-- Returns whether a C call is short enough to run without interruption. Its cost is given as a number of the slowest
+-- instructions. If the call is too long, the caller must do the work in Lua.
 local function allows(instructions)
   local steps = instructions * weight()
   if steps > UNENDED_STEPS_MAX then return false end
@@ -101,8 +101,8 @@ end
 -- Returns whether joining `count` strings of the script could exceed the maximum string length.
 local function is_too_long(count) return count * max(longest_given, longest_found) > STRING_BYTES_MAX end
 
--- Automatic garbage collection is off, and `collect` runs a full cycle. Lua does not collect when it reaches the
--- memory limit, and an automatic collection would hide memory growth from the hook.
+-- Automatic garbage collection is off, because it would hide memory growth from the hook. Lua also does not collect
+-- when it reaches the memory limit. So the hook calls `collect`, which runs a full cycle.
 collectgarbage("setstepmul", 0)
 local function collect()
   collectgarbage("step")
@@ -111,8 +111,8 @@ local function collect()
   used_before = live
 end
 
--- Grow Lua's string table in advance. Lua doubles the table when it is full. In the first script that creates 1,000
--- short strings, the hook would mistake that growth for one long string.
+-- Grow Lua's string table in advance. Otherwise Lua would double the table in the first script that creates 1,000
+-- short strings, and the hook would mistake that memory growth for one long string.
 for each = 1, 1200 do local _ = "text " .. each end
 
 -- Returns how many instructions can run before the next hook call without taking too long or building a long string.
@@ -125,8 +125,8 @@ local function right_interval()
   return max(1, min(INTERVAL_MAX, floor(right)))
 end
 
--- Sets the hook of the current or the given coroutine. This resets Lua's instruction counter, so a full interval is
--- accounted for here.
+-- Sets the hook of the current or the given coroutine. This resets Lua's instruction counter, so first count the
+-- steps of a full interval, which may already have run.
 local function set_hook(coroutine)
   allow(interval * weight())
   repeat
@@ -193,7 +193,7 @@ local function enter()
   if before < INTERVAL_MAX then
     interval = INTERVAL_MAX
     sethook(watch, "", INTERVAL_MAX)
-    -- With an interval of 1, the hook has already seen all strings.
+    -- Look for new strings. With an interval of 1, the hook has already seen them all.
     if operands > 0 and before > 1 then measure() end
   end
   allow(before * weight())

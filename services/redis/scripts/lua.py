@@ -1,8 +1,8 @@
 """Runs Lua scripts in a sandbox.
 
 A script can affect only its `StagedChanges`, and can use only the functions that `sandbox.lua` provides. A script
-blocks the event loop, so `limits.lua` stops it after 15 ms of CPU time plus its current operation. The slowest
-operation takes half as long.
+blocks the event loop, so `limits.lua` stops it after 15 ms of CPU time. The current Lua operation still finishes,
+which takes at most about 7 ms more.
 """
 
 import time
@@ -20,10 +20,10 @@ from mufakat_server.services.redis.staging import StagedChanges
 TIME_MS_MAX = 15
 #: Script time is counted in steps of this length.
 STEP_S = 1e-7
-#: Reading the thread's CPU clock is slow. It is read only for scripts that may run longer than the first value, and
-#: after commands that took longer than the second.
+#: Reading the thread's CPU clock is slow. It is read only for a script that may run longer than `QUICK_SCRIPT_S`,
+#: and after a `redis.call` that took longer than `QUICK_CALL_S`.
 QUICK_SCRIPT_S, QUICK_CALL_S = 1e-3, 1e-4
-#: Maximum memory of a script, and maximum total size of the replies that it gets.
+#: Maximum memory of a script. The same limit applies to the total size of the replies that the script gets.
 MEMORY_BYTES_MAX = 16 << 20
 TEXT_BYTES_MAX = 128 << 10
 #: Maximum number of keys and arguments, because Lua limits the arguments of a function call.
@@ -50,14 +50,14 @@ class Interpreter:
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
-        #: Callbacks that Lua holds must not capture the runtime, or it would never be freed.
+        #: Callbacks must reach the runtime through this attribute. A direct reference would never let it be freed.
         self._lua: LuaRuntime | None = None
         #: The functions of `sandbox.lua` that run a script and check a script.
         self._functions: tuple[Any, Any]
         self._stage: StagedChanges | None = None
         self._is_read_only = False
         self._read_bytes = self._memory_max = 0
-        #: Time budget of the current script, and its deadline by the thread's CPU clock (None until the clock is
+        #: Time budget of the current script, and its deadline by the thread's CPU clock (None before the first
         #: read).
         self._given_s = 0.0
         self._end_s: float | None = None
@@ -74,8 +74,8 @@ class Interpreter:
         *,
         is_read_only: bool = False,
     ) -> Any:
-        """Runs a script and returns its reply. Raises `RedisError` if the script fails. If the script only returns
-        an error as its reply, its changes remain."""
+        """Runs a script and returns its reply. Raises `RedisError` if the script fails. A script that returns an
+        error reply has not failed, so its changes remain."""
         if len(keys) + len(arguments) > ARGUMENTS_MAX:
             raise RedisError(f"ERR a script takes at most {ARGUMENTS_MAX} keys and arguments")
         left_s = TIME_MS_MAX / 1000 - staged.script_steps * STEP_S

@@ -8,7 +8,7 @@ local allow = ...
 local byte, find, match, sub, max = string.byte, string.find, string.match, string.sub, math.max
 local error, ipairs, unpack = error, ipairs, unpack
 
--- The C functions skip STEP_BYTES characters per step (see `limits.lua`). Skips up to FREE_BYTES are not counted.
+-- Lua's C functions scan STEP_BYTES characters per step (see `limits.lua`). Scans up to FREE_BYTES are not counted.
 local STEP_BYTES, FREE_BYTES = 20, 200
 -- The C functions are slow for character classes longer than this.
 local CLASS_BYTES_MAX = 40

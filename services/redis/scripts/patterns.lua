@@ -129,8 +129,9 @@ local function complement(class)
   return "[^" .. gsub(class, "^%[(.*)%]$", "%1") .. "]"
 end
 
--- Estimates the worst case of a search. The search may try every combination of `power` positions, at a cost of
--- `steps` each. All positions except the first lie in a run of characters from one of `classes`.
+-- Estimates the worst case of a search and returns `{power, steps, classes}`. Backtracking may try every combination
+-- of `power` positions in the text, and each combination costs `steps`. All positions except the first lie in a run
+-- of characters from one of `classes`, so a text with only short runs is cheaper.
 local function analyze(pattern, all)
   local parts, has_end = {}, sub(pattern, -1) == "$"
   for _, part in ipairs(all) do
@@ -184,7 +185,7 @@ end
 local known, known_count = {}, 0
 
 -- Returns the parsed pattern and the worst-case steps of the C function. With `is_repeated`, the steps cover all
--- searches in the text. Only then is it worth scanning the text for a better estimate.
+-- searches in the text. Only in that case is the text scanned for a better estimate, because the scan takes time.
 return function(text, pattern, is_repeated)
   local parts = known[pattern]
   if not parts then

@@ -176,7 +176,7 @@ redis.pcall = trusted(function(...)
       return {err = "ERR Lua redis lib command arguments must be strings or integers"}
     end
   end
-  -- After a slower command, the Python side checks the clock itself.
+  -- Count the cost of a fast command. After a slower command, the Python side checks the clock itself.
   allow(CALL_STEPS)
   -- `call` removes the memory limit first. It returns strings and numbers directly, and other replies as RESP text.
   local reply, text = call(unpack(words, 1, count))
@@ -341,8 +341,8 @@ local functions = setmetatable({
     return loaded, problem
   end,
   collectgarbage = function(what) return what == "count" and collectgarbage("count") or 0 end,
-  -- The handler runs after the stack is unwound. Lua's own `xpcall` would run it earlier, and would not count its
-  -- instructions if a hook raised the error.
+  -- Runs the handler after the stack is unwound. Lua's own `xpcall` would run it earlier, and the handler would
+  -- escape the time limit if the debug hook raised the error.
   xpcall = function(run, handle)
     local function finish(is_done, problem, ...)
       if is_done then return true, problem, ... end

@@ -4,8 +4,9 @@ Symfony's scripts keep the holders in a sorted set, which this server does not s
 recognized by their digests and replaced by the functions of this module. The lock is one JSON value:
 `{"is_exclusive": false, "holders": {"<token>": 0, "<another token>": 2000}}`.
 
-Only the store knows exactly when a key expires. So the key expires with its last holder, and each holder's number
-says how many milliseconds earlier that holder expires. This way, a node's time estimate cannot end a hold early.
+The key expires together with its last holder. Each holder's number says how many milliseconds before the key that
+holder expires. The times are relative because a node only estimates the current time, while the store knows exactly
+when a key expires. So a wrong estimate cannot make a holder lose the lock early.
 """
 
 import re
@@ -24,7 +25,7 @@ from mufakat_server.services.redis.staging import StagedChanges
 #: A replacement for a script. It takes the script's keys and arguments, and returns 1 on success or else None.
 Replacement = Callable[[StagedChanges, list[bytes], list[bytes]], Any]
 
-#: Longer scripts are not compared, because all replaced scripts are shorter.
+#: Longer scripts are never looked up by their text, because all of Symfony's scripts are shorter.
 REPLACED_BYTES_MAX = 4096
 
 #: Lua tokens: comments and whitespace, quoted strings, words, and other single characters.
@@ -123,7 +124,7 @@ def is_held(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) ->
 
 
 def has_time(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> int:
-    """Replies to Symfony's probe that scripts can use `TIME`. The original uses a key that expires after 1 ms."""
+    """Reports that scripts can use `TIME`. Symfony's own script tests this with a key that expires after 1 ms."""
     return 1
 
 
