@@ -26,7 +26,6 @@ Each = TypeVar("Each")
 
 
 def text(value: object, name: str) -> str:
-    """Returns the value if it is a string. Raises `TypeError` otherwise."""
     if not isinstance(value, str):
         such = f', such as "{value}"' if isinstance(value, int) else ""
         raise TypeError(f"`{name}` is {value!r}, but must be a string{such}.")
@@ -89,7 +88,6 @@ def token_of(value: str | None) -> str | None:
 
 
 def concurrency_of(value: int) -> int:
-    """Raises `TypeError` if the value is not an integer, and `ValueError` if it is out of range."""
     if not isinstance(value, int) or isinstance(value, bool):
         raise TypeError(f"`concurrency` is {value!r}, but must be an integer.")
     if not 1 <= value <= CONCURRENCY_MAX:
@@ -145,6 +143,6 @@ def ssl_context_for(ca: str | os.PathLike[str] | None) -> ssl.SSLContext | None:
         named = "`ca`" if ca else CA_VARIABLE
         why = error.strerror if isinstance(error, FileNotFoundError | PermissionError) else "no certificate found"
         raise ValueError(f"{named} names {os.fspath(path)}, which cannot be used: {why}.") from None
-    # The strict mode of Python 3.13+ rejects a CA made by `openssl req -x509`, which has no key usage extension.
+    # Turn off the strict mode of Python 3.13+. It rejects a CA from `openssl req -x509` (no key usage extension).
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context

@@ -22,8 +22,8 @@ from mufakat._link import Undo
 from mufakat.backoff import Backoff
 from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
 
-#: Timeout for a request that does not wait for other clients. It is under a second, but longer than a leader
-#: restart: a new leader accepts no cache writes until the leases of the old leader have expired (0.65 s).
+#: Timeout for a request that does not wait for other clients. It is under a second, but covers a leader restart,
+#: after which cache writes wait until the old leader's leases have expired (0.65 s).
 ANSWER_SECONDS = 0.85
 #: Timeout per node. If one node hangs, enough time remains to try the next node.
 NODE_TIMEOUT_SECONDS = 0.25
@@ -32,7 +32,7 @@ PROBE_AFTER_SECONDS = 0.2
 #: Delay between probes. It grows while probes fail, because all clients of the cluster are then probing.
 PROBE_BACKOFF = Backoff(first=PROBE_AFTER_SECONDS, factor=1.5, longest=2.0)
 
-#: Error reasons that depend on the client or the node, and would therefore reject every request.
+#: These error reasons count as an outage, because every request of this client would fail in the same way.
 CLIENT_WIDE_REASONS = ("unauthenticated", "forbidden", "no_such_route")
 
 #: Time before the client tries again to store a value that the cache has rejected.
@@ -59,7 +59,7 @@ class Breaker:
         self._probe_request = operation, body
         self._available = asyncio.Event()
         self._available.set()
-        #: Timeouts of the calls that have waited longer than `PROBE_AFTER_SECONDS`.
+        #: The timeouts of calls that have waited longer than `PROBE_AFTER_SECONDS`. An outage triggers them all.
         self._slow_calls: set[asyncio.Timeout] = set()
         self._probe_task: asyncio.Task[None] | None = None
         #: True while a probe is in flight.
@@ -130,13 +130,11 @@ class Breaker:
             raise
 
     async def close(self) -> None:
-        """Stops probing."""
         if self._probe_task is not None:
             self._probe_task.cancel()
             await asyncio.wait({self._probe_task})
 
     def _check(self) -> None:
-        """Raises `Unavailable` if the group is unavailable."""
         if not self.is_available:
             self._start_probing()
             raise Unavailable(f"{self._name} is unavailable.")
@@ -175,7 +173,7 @@ class Breaker:
     def _on_outage(self, error: MufakatError) -> None:
         if self.is_available:
             self._available.clear()
-            # The text of `OutcomeUnknown` is about the outcome of one request, which is irrelevant in this warning.
+            # Replace the text of `OutcomeUnknown`. It describes one request, but this warning is about the group.
             why = "No node responded in time." if isinstance(error, OutcomeUnknown) else error
             logger.warning("%s is unavailable; continuing without it until it recovers: %s", self._name, why)
         slow, self._slow_calls = self._slow_calls, set()
@@ -197,7 +195,7 @@ def _is_outage(error: MufakatError) -> bool:
 class RejectedKeys:
     """Remembers the keys of values that the cache has rejected, for example as too large.
 
-    Callers compute these values themselves and do not wait for each other.
+    Such a value will not be cached, so each caller computes it and does not wait for another caller.
     """
 
     def __init__(self) -> None:

@@ -29,7 +29,7 @@ from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable
 ANSWER_SECONDS = 3.0
 #: Delay before `ask_until_answered` repeats a call that has timed out.
 RETRY_PAUSE_SECONDS = 1.0
-#: Smallest `wait` of a retry. With a `wait` of 0, it would count as a different request under the same key.
+#: Smallest `wait` of a retry. With a `wait` of 0, the cluster would treat the retry as a different request.
 WAIT_SECONDS_MIN = 0.001
 #: Operations that accept a shorter `wait` under the same idempotency key. All others are retried with the same
 #: body, because the cluster would reject a changed body with `idempotency_key_reused`.
@@ -102,8 +102,8 @@ class Calls:
         self._pending += 1
         try:
             if link is not None and (undo is None or each < self.seconds):
-                # Fast path for nearly all calls. A call with `undo` skips it if this attempt could use up the whole
-                # timeout, because a late response might then not be undone.
+                # Fast path for nearly all calls. A call with `undo` skips it if one attempt can use up the whole
+                # timeout, because only `_retry` cancels the request at the deadline and so triggers `undo`.
                 found = await self._try(group, link, operation, body, key, wait + min(each, self.seconds), undo)
                 if not isinstance(found, FailedAttempt):
                     return found
@@ -143,7 +143,6 @@ class Calls:
         return {}
 
     async def wait_idle(self) -> None:
-        """Waits until no call is in progress."""
         if self._pending:
             self._idle = asyncio.Event()
             await self._idle.wait()
@@ -180,7 +179,7 @@ class Calls:
                         tried = FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({error})."))
                         continue
                     if wait and tried is not None and (key is None or operation in WAIT_MAY_CHANGE):
-                        # A failover must not extend the total wait.
+                        # Send only the remaining wait time, so that a failover does not extend the total wait.
                         wait = max(until_s - self.seconds - loop.time(), WAIT_SECONDS_MIN)
                         body = {**body, "wait": wait}
                     is_in_flight = True
@@ -233,8 +232,8 @@ class Calls:
             return FailedAttempt(Unavailable(body["detail"], reason=body["reason"]), is_unknown=status != 503)
         site = {group: body.get("addresses", ())}
         if status == 404 and body.get("group") == group and self.nodes.learn(link, site):
-            # This node does not host the group. If the nodes that it names are unreachable, the call returns to
-            # this node and ends with this error.
+            # This node does not host the group, but it has listed the nodes that do. Retry on those nodes. If they
+            # stay unreachable, the call ends with this error.
             known = ", ".join(site[group])
             return FailedAttempt(Unavailable(f"No node of `{group}` can be reached ({known})."))
         raise error_of(body)

@@ -32,16 +32,18 @@ def with_token(address: str, token: str) -> str:
 def client_of(address: str, typed: str) -> sync.Client:
     """Returns the client that all kombu connections of this process and of its forked children share.
 
+    `typed` is the token as the user wrote it. It may be percent-encoded, so the decoded form is tried first.
+
     Raises:
-        MufakatError: the token may or may not be percent-encoded, and no node can be reached to find out.
+        MufakatError: no node can be reached to check the decoded token.
     """
     nodes = address.removeprefix("mufakat://").rstrip("/")
     token = unquote(typed)
     if token != typed and not (token.isprintable() and _is_known(nodes, token)):
-        # The token contains a literal `%` and was not percent-encoded.
+        # The decoded token is invalid, so the `%` is a literal character. Use the token as it was written.
         token = typed
     client = sync.connect(nodes, token=token or None)
-    # Priority 0 runs after kombu has requeued unacknowledged messages (priority 1). Forked children skip it.
+    # Close the client at exit, after kombu has requeued its messages (priority 1). Forked children skip this.
     Finalize(None, client.close, exitpriority=0)
     return client
 

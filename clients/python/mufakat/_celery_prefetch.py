@@ -80,7 +80,7 @@ class Prefetcher:
         self._site = site
         self._visibility = visibility
         self._notify = notify
-        #: The wait list of queues, least recently polled first. True means empty at the last poll.
+        #: The wait list of queues, least recently polled first. The value is True if the last poll was empty.
         self._wait_list: dict[str, bool] = {}
         self._polls: dict[str, Poll] = {}
         self._buffer: deque[mufakat.Message[Any]] = deque()
@@ -89,7 +89,6 @@ class Prefetcher:
         self._consumers: dict[str, Consumer] = {}
 
     def add(self, queue: str) -> None:
-        """Starts consuming from the queue."""
         self._wait_list.setdefault(queue, False)
 
     def remove(self, queue: str) -> list[mufakat.Message[Any]]:
@@ -104,7 +103,6 @@ class Prefetcher:
         return left
 
     def next(self) -> mufakat.Message[Any] | None:
-        """Returns the oldest buffered message, or None."""
         return self._buffer.popleft() if self._buffer else None
 
     def get(self, queue: str) -> mufakat.Message[Any] | None:
@@ -123,8 +121,8 @@ class Prefetcher:
                 # Cancel idle long polls, to free their capacity for the waiting queues.
                 if poll.is_long:
                     poll.answer.cancel()
-        # Each chosen queue may return one message. Queues that were not empty share the remaining capacity, and
-        # never use a long poll.
+        # Each chosen queue may return one message. Queues that had messages at their last poll also share the
+        # remaining capacity, and never use a long poll.
         full = sum(not self._wait_list[queue] for queue in chosen)
         more = int(free - poll_count) // full if full and free < inf else 0
         short_wait = SHORT_POLL_SECONDS if all(self._wait_list[queue] for queue in left) else 0.0

@@ -137,7 +137,7 @@ class Mailbox:
             self._on_message(transient)
 
     async def _keys_in(self, change: Change) -> list[str]:
-        # A watch reports a `gap` at its start, and whenever it may have missed changes.
+        # A `gap` means that changes may have been missed, so list all stored replies. Every watch starts with one.
         if change.cause == "gap":
             return await self._keys()
         return [change.key] if change.cause == "write" else []
@@ -158,7 +158,7 @@ class Mailbox:
     async def _read(self, key: str) -> TransientMessage | None:
         if key in self._taken:
             return None
-        # Each key is written only once, so a stale read that finds a value returns the correct value.
+        # Try a cheap stale read first. Each key is written only once, so any value that it finds is correct.
         body = {"key": self._prefix + key, "stale_ok": True}
         payload = (await self._client.ask("cache.get", body, changes=False))["val"] or await self._cache.get(key)
         if payload is None:

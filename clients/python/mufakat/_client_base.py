@@ -31,7 +31,7 @@ from mufakat.errors import Deadlock
 TIMEOUT_SECONDS = 10.0
 #: How long `close` waits for pending background requests.
 CLOSE_SECONDS = 2.0
-#: Key and TTL of the circuit breakers' probe requests.
+#: The cache key or lock that the circuit breakers request to test if a group is available, and its TTL.
 PROBE_KEY = "mufakat:look"
 PROBE_TTL_SECONDS = 1.0
 #: Event loop iterations that async generators get to start their last requests when the loop shuts down.
@@ -41,16 +41,16 @@ SHUTDOWN_ITERATIONS = 5
 class Owners:
     """Assigns lock owner names to tasks, or to threads in the sync client.
 
-    A task that waits for a lock while it holds others must use one name, so that the cluster can detect deadlocks.
-    But a task gets a new name if the cluster may still have the requested lock under the old name: a delayed
-    release would otherwise end the new hold.
+    A task keeps its name while it holds any lock, so that the cluster can detect deadlocks. There is one exception.
+    If the task requests a lock again and its earlier release is not confirmed yet, it gets a new name. Otherwise
+    the delayed release would free the lock that the task has just acquired again.
     """
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._numbers = 0
-        #: Per task or thread: its owner name, the keys that it holds or waits for, and the keys that the cluster
-        #: may still have under this name.
+        #: Per task or thread: its owner name, the locks that it holds or waits for, and the locks that it requested
+        #: under this name and whose release is not confirmed yet.
         self._callers: WeakKeyDictionary[object, tuple[str, set[str], set[str]]] = WeakKeyDictionary()
 
     def begin(self, asker: object, keys: Sequence[str]) -> str:
@@ -122,7 +122,7 @@ class ClientBase:
     def _begin(self) -> None:
         """Creates new owner names, idempotency keys and connections, which no other process shares."""
         self.name: str = self._given_name or f"{socket.gethostname()}-{os.getpid()}"
-        #: A dict keeps the creation order, so that simulations close the holders in a deterministic order.
+        #: Held locks and consumers. A dict keeps their order, so that a simulated test is deterministic.
         self.holders: WeakKeyDictionary[Holder, None] = WeakKeyDictionary()
         # The callback must not reference `self`, so that an unused client is garbage-collected and disconnects.
         holders = self.holders
@@ -136,7 +136,7 @@ class ClientBase:
         self.owners: Owners = Owners(f"{self.name}-{token_hex(3)}")
         self.background: Background = Background()
         self.isolation: Isolation = Isolation()
-        # A probe acquires a fill lease or lock on a reserved key. Both expire, so no cleanup is needed.
+        # A probe takes a reserved lock, or a fill lease (the right to store a missing value). Both simply expire.
         probe = {"key": PROBE_KEY, "lease_ttl": PROBE_TTL_SECONDS}
         self.cache_breaker: Breaker = Breaker(self._calls, "The cache", "cache.get", probe)
         probe = {"key": PROBE_KEY, "client_id": PROBE_KEY, "ttl": PROBE_TTL_SECONDS}
@@ -231,7 +231,7 @@ class ClientBase:
 
 
 async def _wait_for_last_calls(calls: Calls) -> None:
-    """Waits for the last requests of the application's async generators, which the loop closes at the same time."""
+    """Waits for requests that async generators send while the loop closes them, such as the release of a lock."""
     for _ in range(SHUTDOWN_ITERATIONS):
         await asyncio.sleep(0)
     with suppress(TimeoutError):
@@ -239,9 +239,8 @@ async def _wait_for_last_calls(calls: Calls) -> None:
             await calls.wait_idle()
 
 
-#: All clients of this process.
 _clients: WeakSet[ClientBase] = WeakSet()
-#: Client state inherited through a fork. The parent still uses it, so the child must never finalize it.
+#: Keeps client state from before a fork alive. Its garbage collection would close the parent's connections.
 _inherited: list[object] = []
 
 

@@ -15,7 +15,7 @@ import msgspec
 
 _as_json = msgspec.json.Encoder().encode
 _as_msgpack = msgspec.msgpack.Encoder().encode
-#: Finds a MessagePack float with all exponent bits set. Other data can contain the same bytes.
+#: Finds NaN or infinity in MessagePack data. A match is only a hint, because other data can contain the same bytes.
 _find_non_finite = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]").search
 
 

@@ -8,8 +8,9 @@ The cluster chooses that caller by granting it the fill lease, the right to stor
      │                      └──failed or rejected──> the next caller gets the lease
      └──cache unavailable──> compute for this caller only
 
-A value is never written without a lease, because its source data may have changed during the computation. An unused
-lease is released with unlimited retries: other callers wait for it, and it does not expire without a leader.
+An invalidation of the key also ends the lease. A value is stored only with a valid lease, so a value that was
+computed from old data is rejected. The release of an unused lease is retried without a limit, because other callers
+wait for the lease, and it does not expire while the cache has no leader.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from mufakat.locks import DRIFT_SHARE
 
 #: Duration of one long poll for a value that another caller is computing.
 WAIT_SECONDS = 10.0
-#: Maximum number of computations in one call, if the key is invalidated during each of them.
+#: If the key is invalidated during the computation, the value is computed again, up to this many times in total.
 COMPUTED_MAX = 3
 
 Value = TypeVar("Value")
@@ -60,7 +61,7 @@ class Filling(Generic[Value]):
         load: the function that computes the value.
         kind: the type to convert the value to.
         lease: seconds that `load` may take.
-        described: further fields of the `cache.put` request.
+        put_fields: further fields of the `cache.put` request.
         required: raise an error if the cache is unavailable.
     """
 
@@ -95,7 +96,7 @@ class Filling(Generic[Value]):
             if isinstance(found, Hit):
                 with suppress(msgspec.ValidationError):
                     return cast(Value, as_type(found.value, self._kind))
-                # The value has the wrong type, probably because another version of the program stored it.
+                # Delete the value and compute it again. Its type is wrong, probably from another program version.
                 await self._remove(found.version)
                 continue
             value, is_final = await self._fill(found)
@@ -125,7 +126,7 @@ class Filling(Generic[Value]):
                 lease = int(answer["lease"])
                 if self._is_required or refused.may_try(self._name):
                     return lease
-                # The previous lease holder found that the cache rejects this value.
+                # While this call waited, the cache rejected another caller's value for this key. Do not try again.
                 self._start(self._release_lease(lease))
                 return None
             wait = WAIT_SECONDS
@@ -145,7 +146,7 @@ class Filling(Generic[Value]):
             raise
         except asyncio.CancelledError:
             if not self._breaker.is_confirmed:
-                # An earlier attempt may have taken the lease, but `undo` is called only for the last attempt.
+                # A node may have failed after it granted the lease, and `undo` covers only the last attempt.
                 self._undo(key, None)
             raise
 
@@ -172,8 +173,7 @@ class Filling(Generic[Value]):
         if made is None:
             self._start(self._release_lease(lease))
             return value, True
-        # The put continues even if it is slow or the caller is cancelled. The lease prevents stale
-        # writes.
+        # Store in the background, so that a slow put continues without the caller. The lease prevents stale writes.
         putting = self._start(self._put(lease, made))
         timeout_s = ANSWER_SECONDS if self._breaker.is_available else 0.0
         await asyncio.wait({putting}, timeout=None if self._is_required else timeout_s)
@@ -216,7 +216,8 @@ class Filling(Generic[Value]):
     # Releasing unused leases
 
     def _undo(self, key: str, answer: Mapping[str, Any] | None) -> None:
-        """Releases any lease granted to the abandoned request `key`. An `answer` of None means unknown."""
+        """Releases any lease of the abandoned request with this idempotency key. `answer` is None if it is unknown.
+        """
         if answer is None:
             self._start(self._release_unknown_lease(key))
         elif answer.get("lease") is not None:
@@ -234,7 +235,7 @@ class Filling(Generic[Value]):
 
     async def _retry(self, operation: str, body: Mapping[str, Any], key: str | None = None) -> Mapping[str, Any]:
         """Retries a request until the cluster responds. Returns an empty dict if the request is rejected."""
-        # The lease may have expired, or a put may have used it just as the caller gave up.
+        # Ignore a rejection: the lease may have expired, or a put may have used it just as the caller gave up.
         with suppress(Refused, VersionMismatch):
             return await self._calls.ask_until_answered(operation, body, key=key, ready=self._breaker.wait_available)
         return {}

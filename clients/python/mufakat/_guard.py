@@ -1,8 +1,8 @@
 """Kills the nodes of a test cluster when the test process exits. `testing` runs this file as a separate process.
 
-This process leads the process group of the nodes. It therefore needs no list of nodes, and no new node can join
-after the group has been killed. It polls its parent id instead of reading from a pipe, because a process forked
-from the tests would keep the pipe open.
+This process and the nodes form one process group, so one signal kills them all and no node can join afterwards. To
+detect the exit, this process polls the id of its parent. Waiting for a pipe to close would not work, because a
+process forked from the tests would keep the pipe open.
 """
 
 from __future__ import annotations
@@ -13,12 +13,11 @@ import signal
 import sys
 import time
 
-#: Interval between checks of the parent process.
 POLL_SECONDS = 0.2
 
 
 def main(parent: int, folder: str) -> None:
-    # The kernel sends SIGHUP to an orphaned process group that contains a stopped process.
+    # Ignore SIGHUP. The kernel sends it to the group if the tests exit while a node is frozen with SIGSTOP.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     while os.getppid() == parent:
         time.sleep(POLL_SECONDS)

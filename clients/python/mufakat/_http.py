@@ -41,13 +41,13 @@ CONNECT_SECONDS = 2.0
 WAIT_SECONDS = 20.0
 #: Read timeout of a watch. A node sends an event or a keep-alive comment at least twice in this time.
 SILENT_SECONDS = 20.0
-#: After the caller is cancelled, wait this long for the response so that it can be undone. Then close the
-#: connection: the node itself undoes a request if it cannot deliver the response.
+#: After the caller is cancelled, the client waits this long for the response, so that it can undo the request. Then
+#: it closes the connection, and the node undoes the request because it cannot deliver the response.
 UNDO_WAIT_SECONDS = 0.5
 #: Maximum number of messages per long poll.
 TAKEN_MAX = 100
 
-#: All other operations use POST.
+#: The operations that use GET. All other operations use POST.
 GET_OPERATIONS = frozenset({
     "lock.status", "lock.list", "lock.graph", "queue.stats", "queue.list", "queue.peek", "cache.read", "cache.line",
     "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "admin.members", "admin.backup", "admin.hash",
@@ -93,7 +93,7 @@ class HttpLink:
 
     async def _ask(self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float) -> Answer:
         headers = {} if key is None else {"Idempotency-Key": key}
-        # Outside the `try`: a body that cannot be encoded is the caller's error, not a lost node.
+        # Encode outside the `try`, so that an invalid body raises its own error instead of `NodeLost`.
         request = self.request(operation, body, headers)
         try:
             async with asyncio.timeout(seconds), request as response:
@@ -163,7 +163,7 @@ class HttpLink:
 
 
 class HttpEvents(Events):
-    """The events of one subscription, which a background task fetches."""
+    """The events of one subscription. A background task fetches them while credit (a count of events) remains."""
 
     def __init__(self, credit: int, on_late: OnLate) -> None:
         super().__init__(on_late)

@@ -1,6 +1,6 @@
 """Runs a suspect message alone, so that a crash of the process counts against that message only.
 
-The cluster marks a delivery as `suspect` if earlier deliveries ended without an ack or nack. After a crash, this
+The cluster marks a message as `suspect` if its earlier deliveries ended without an ack or nack. After a crash, this
 applies to all messages that the process held, not only to the message that caused the crash.
 
     a suspect arrives ──> all consumers of the client pause and requeue their buffered messages
@@ -25,8 +25,8 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 
 from mufakat.errors import MufakatError
 
-#: Time limit of each wait. It is multiplied by the suspect's delivery count, so that a crash after long work is
-#: eventually isolated too.
+#: Time limit of both waits, multiplied by the suspect's delivery count. The limit thus grows with each redelivery,
+#: until even a message that works for a long time before it crashes runs alone until the crash.
 LIMIT_SECONDS = 120.0
 #: Polling interval of the waits. Suspects are rare, and polling adds no cost to ordinary messages.
 POLL_SECONDS = 0.02
@@ -65,7 +65,7 @@ _ENTERED: ContextVar[tuple[tuple[Isolation, ref[Work]], ...]] = ContextVar("mufa
 
 
 def _is_running(message: Work | None) -> bool:
-    """Only messages inside a `with` count as running. An application may collect others to acknowledge them later."""
+    """Returns True for an unfinished message inside a `with`. Other messages may just be kept for a later ack."""
     return message is not None and message.is_entered and not message.has_ended and not message.lost
 
 
@@ -76,7 +76,8 @@ class Isolation:
         self.members: WeakKeyDictionary[Member, None] = WeakKeyDictionary()
         #: Tasks that are requeueing messages.
         self.returning: WeakSet[asyncio.Task[Any]] = WeakSet()
-        #: One timeout per consumer that is waiting for messages. Expiring the timeout interrupts the wait.
+        #: One timeout per consumer that is waiting for messages. `prepare` triggers the timeouts to interrupt the
+        #: waits.
         self._waits: dict[asyncio.Timeout, None] = {}
         self._is_preparing = False
         self._suspect: ref[Work] | None = None
@@ -127,8 +128,8 @@ class Isolation:
         """Pauses the consumers and waits until the suspect may run.
 
         Args:
-            round_trip: sends a write to the queue. After its response, earlier acknowledgements are stored, and
-                messages that were in transit have arrived.
+            round_trip: sends a write request and waits for its response. By then, the cluster has stored all
+                earlier acks, so a crash cannot lose them. Messages that were in transit have also arrived.
         """
         logger.warning("%r runs alone, because earlier deliveries of it ended without an ack or nack", suspect)
         self._is_preparing = True

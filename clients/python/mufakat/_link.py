@@ -25,8 +25,8 @@ Undo = Callable[[Mapping[str, Any] | None], None]
 #: Parses a JSON number that has a decimal point or an exponent.
 ParseFloat = Callable[[str], Any]
 
-#: Called when a connection is lost. The client keeps the messages that it received on this connection only if it
-#: soon extends them through another connection.
+#: Called when a connection is lost. The node may then requeue the messages that it delivered on this connection, so
+#: the client must quickly extend their visibility timeout through another connection.
 OnLost = Callable[[], None]
 
 #: Called with an event that arrives after `Events.close`.
@@ -57,7 +57,7 @@ class Ended(Exception):
 
 
 class Events:
-    """The event buffer of one subscription. Subclasses implement credit and cancellation for their kind of link."""
+    """The event buffer of one subscription. A node sends only as many events as the client has given credit for."""
 
     def __init__(self, on_late: OnLate) -> None:
         self._on_late = on_late
@@ -76,7 +76,6 @@ class Events:
         return self._buffer.popleft()
 
     def drain(self) -> list[dict[str, Any]]:
-        """Removes and returns all buffered events."""
         events = list(self._buffer)
         self._buffer.clear()
         return events
@@ -122,7 +121,7 @@ def why(error: Exception) -> str:
         return f"its certificate is not trusted: {cause.verify_message.rstrip('.')}"
     if isinstance(cause, ssl.SSLError) and cause.reason == "WRONG_VERSION_NUMBER":
         return "it does not use TLS; use http://"
-    # SSL and DNS errors have their own codes, which `os.strerror` does not know.
+    # Use the error's own text for SSL and DNS errors, because `os.strerror` does not know their codes.
     has_words = isinstance(cause, ssl.SSLError | socket.gaierror) or not cause.errno
     return str(cause.strerror or cause) if has_words else os.strerror(cause.errno or 0)
 

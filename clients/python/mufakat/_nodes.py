@@ -41,8 +41,6 @@ _HANDSHAKE = {
 
 @dataclass(slots=True, eq=False)
 class Node:
-    """The client's information about one node."""
-
     address: str
     #: The groups that the node hosts. None means not known yet.
     groups: frozenset[str] | None = None
@@ -116,8 +114,7 @@ class Nodes:
         node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
 
     def learn(self, link: Link, site: Mapping[str, Iterable[str]]) -> bool:
-        """Adds the addresses that `link` reported for each group. Returns True if each group has a
-        candidate."""
+        """Adds the node addresses of each group in `site`. Returns True if every such group has a node to try."""
         # Use the scheme of the reporting node, so that a token is never sent without TLS by accident.
         scheme = urlsplit(link.address).scheme
         for group, addresses in site.items():
@@ -144,7 +141,7 @@ class Nodes:
             self._session = None
 
     async def _find(self, group: str) -> Link:
-        """Tries the candidates in order. Each gets a head start before the next attempt begins."""
+        """Connects to a node of the group. If an attempt is slow, the next node is tried concurrently."""
         waiting = self._candidates(group)
         trying: set[asyncio.Task[Node]] = set()
         trouble: Exception = Unreachable(f"no known node hosts the group `{group}`")

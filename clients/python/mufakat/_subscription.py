@@ -14,10 +14,10 @@ from mufakat._nodes import Link
 from mufakat.backoff import BETWEEN_CALLS
 from mufakat.errors import Unavailable
 
-#: A subscription without events counts as established after this time. A rejection arrives sooner, and a silent
-#: node is detected sooner.
+#: A subscription counts as established after its first event, or after this time without an error. The time is long
+#: enough to receive a rejection or to detect a node that does not respond.
 BEGUN_SECONDS = 4.0
-#: A warning is logged after this time without a node. An election takes less time.
+#: A warning is logged if no node accepts the subscription for this time. A normal election is shorter.
 OUTAGE_SECONDS = 5.0
 
 logger = logging.getLogger("mufakat")
@@ -27,8 +27,8 @@ class Subscription:
     """Subscribes on the first `next`. Once established, it survives node failures until it or the client is closed.
 
     Args:
-        body: returns the request body, each time that a node is subscribed to.
-        credit: returns the number of events that this node may send initially.
+        body: returns the request body. It is called again for each new node.
+        credit: returns the initial credit, which is the number of events that a new node may send.
         on_late: receives events that arrive after `close`.
     """
 
@@ -88,11 +88,10 @@ class Subscription:
         raise AssertionError("unreachable")
 
     def drain(self) -> list[dict[str, Any]]:
-        """Removes and returns all buffered events."""
         return [] if self._events is None else self._events.drain()
 
     def allow(self, count: int) -> None:
-        """Grants credit for `count` more events. During a failover, `credit` is used instead."""
+        """Lets the node send `count` more events. Does nothing during a failover: the next node gets `credit()`."""
         if self._events is not None:
             self._events.allow(count)
 
@@ -124,12 +123,11 @@ class _Outage:
         self._recovery_timer: asyncio.TimerHandle | None = None
 
     def on_subscribed(self) -> None:
-        """Starts a timer that ends the outage, because a working subscription may have no events to show for it."""
+        """Ends the outage after `BEGUN_SECONDS` without a failure. A working subscription may get no events."""
         if self._has_warned:
             self._recovery_timer = asyncio.get_running_loop().call_later(BEGUN_SECONDS, self.end)
 
     def on_failure(self, error: Exception) -> None:
-        """Records a failed attempt."""
         self.forget()
         now_s = asyncio.get_running_loop().time()
         if self._since_s is None:
@@ -140,7 +138,6 @@ class _Outage:
             logger.warning("%s has no available node, and keeps retrying: %s", self._operation, error)
 
     def end(self) -> None:
-        """Records that the subscription works."""
         if self._since_s is None:
             return
         self.forget()

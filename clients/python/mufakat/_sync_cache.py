@@ -98,7 +98,7 @@ class Cache:
         """Returns the cached value. On a miss, calls `load(key)` in this thread and caches the result."""
         kind = returned_by(load) if type is Any else type
         if self._portal.is_stopped and not required:
-            # Treat a closed client like an unavailable cache.
+            # The client is closed, so compute the value without caching it, as during an outage.
             return cast(Value, computed(load(key), kind).value)
         return self._portal.run_with(
             lambda ask: self._cache.get_or_set(

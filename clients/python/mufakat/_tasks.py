@@ -45,7 +45,7 @@ class Background:
 
 
 class Body:
-    """Cancels the body of an `async with`, as `asyncio.timeout` does. The entering task creates it."""
+    """Cancels the body of an `async with`, as `asyncio.timeout` does. Create it in the task that enters the block."""
 
     __slots__ = ("_cancelling", "_has_ended", "_is_stopped", "_task")
 
@@ -68,7 +68,7 @@ class Body:
 
     def stop(self) -> None:
         """Cancels the body."""
-        # Defer the cancellation. If the task cancelled itself directly, the error could be raised after the block.
+        # Cancel from a callback. If the task cancelled itself, `CancelledError` could be raised after the block.
         self._task.get_loop().call_soon(self._cancel)
 
     def _cancel(self) -> None:
@@ -89,6 +89,6 @@ class Body:
 
 
 def is_stopped_by(error: BaseException) -> bool:
-    """Returns True if the error is a cancellation of the current task, not of a task or future that it awaited."""
+    """Returns True if the current task itself was cancelled, and False if only something that it awaited was."""
     task = asyncio.current_task()
     return isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling() > 0

@@ -47,7 +47,6 @@ class Threads:
         self._work: SimpleQueue[tuple[Future[Any], Callable[[], Any]] | None] = SimpleQueue()
 
     def submit(self, function: Callable[[], Result]) -> Future[Result]:
-        """Schedules `function` to run in a thread of the pool."""
         future = Future[Result]()
         self._work.put((future, function))
         if not self._idle.acquire(blocking=False) and self._count < self._count_max:
@@ -68,7 +67,7 @@ class Threads:
                     future.set_result(function())
                 except BaseException as error:
                     future.set_exception(error)
-            # An idle thread must not keep the previous work alive.
+            # Drop the references, so that the finished work can be garbage-collected while this thread is idle.
             del work, future, function
             self._idle.release()
 
@@ -107,7 +106,7 @@ class Portal:
         work: Callable[[Callable[[str], Coroutine[Any, Any, Result]]], Coroutine[Any, Any, Result]],
         function: Callable[[str], Result],
     ) -> Result:
-        """Like `run`, but `work` can call `function` in the calling thread. If it raises, `work` is cancelled."""
+        """Like `run`, but `work` can run `function` in the calling thread. An error in `function` cancels `work`."""
         if current_thread() is self._thread:
             raise RuntimeError(OWN_THREAD_ERROR)
         asked: SimpleQueue[tuple[str, asyncio.Future[Result]] | None] = SimpleQueue()
@@ -123,7 +122,7 @@ class Portal:
             while (each := _next(asked)) is not None:
                 argument, answer = each
                 result = function(argument)
-                # A closed client's loop rejects this call. The next item then reports the end of `work`.
+                # Ignore the error of a closed event loop. The next item in `asked` then reports the end of `work`.
                 with suppress(RuntimeError):
                     self._loop.call_soon_threadsafe(_settle, answer, result)
         except BaseException:
@@ -174,7 +173,6 @@ class Portal:
             self._thread.join()
 
     def on_forked(self) -> None:
-        """Resets the portal in a forked child."""
         if self.is_stopped:
             return
         # The parent still uses the inherited descriptors, so redirect the child's copies to /dev/null. Otherwise,

@@ -28,10 +28,10 @@ def as_type(value: Any, type: Any) -> Any:
     try:
         _analyze(type)
     except TypeError:
-        # The type is unhashable or invalid. `convert` reports an invalid type below.
+        # The type is unhashable or invalid. Retry without the cache, and let `convert` report an invalid type.
         with suppress(TypeError):
             _analyze.__wrapped__(type)
-    # JSON object keys are always strings.
+    # JSON object keys are always strings. `str_keys` converts them to the declared key type, such as `int`.
     return msgspec.convert(value, type, str_keys=True)
 
 
@@ -64,18 +64,18 @@ _analysis_lock = Lock()
 
 @lru_cache(1_000)
 def _analyze(type: Any) -> None:
-    """Makes msgspec analyze a type under a lock. msgspec crashes if several threads first use a type concurrently."""
+    """Makes msgspec analyze a type under a lock. It can crash if two threads analyze a new type at the same time."""
     with _analysis_lock:
         msgspec.json.Decoder(type)
 
 
-#: Caches the return type of each live function, because reading annotations is slow compared with a call.
+#: Caches the return type of each function, because reading annotations is slow compared with a call.
 _returned: WeakKeyDictionary[Callable[..., Any], Any] = WeakKeyDictionary()
 
 
 def returned_by(function: Callable[..., Any]) -> Any:
     """Returns the annotated result type of a sync or async function, or `Any` if JSON cannot be converted to it."""
-    # A callable need not be a function, so it may lack these attributes.
+    # Ignore errors, because a callable object may lack the attributes of a function.
     with suppress(Exception):
         # Each attribute access creates a new bound method, so use the underlying function as the cache key.
         function = getattr(function, "__func__", function)

@@ -90,8 +90,7 @@ class WebSocketLink:
         self._socket = socket
         self._read_frame = Reader(parse_float).frame
         self._last_id = 0
-        #: Pending requests by id: future, deadline, undo callback, and whether `$cancel` was
-        #: sent.
+        #: Pending requests by id: future, deadline, undo callback, and True if `$cancel` was sent.
         self._pending: dict[int, tuple[asyncio.Future[Answer], float, Undo | None, bool]] = {}
         #: Responses that arrived in the same loop iteration in which their callers were cancelled.
         self._crossed: dict[int, Answer] = {}
@@ -131,7 +130,7 @@ class WebSocketLink:
         options = () if key is None else ({"idempotency_key": key},)
         data = encode((number, operation, body, *options))
         answer: asyncio.Future[Answer] = self._loop.create_future()
-        # A request with a key is not undone after a timeout, because its retry gets the same response.
+        # After a timeout, do not undo a request with an idempotency key. Its retry will use the same response.
         self._pending[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
         self._send(number, data)
         try:
@@ -270,7 +269,7 @@ class WebSocketLink:
     # Timeouts and detection of a silent node
 
     def _schedule_check(self) -> None:
-        # Without pending requests, the timer is needed only for pings.
+        # Check less often if only subscriptions are open. They have no deadlines and need only pings.
         self._watch_due_s = self._loop.time() + (CHECK_SECONDS if self._pending else PING_SECONDS)
         self._watch = self._loop.call_at(self._watch_due_s, self._check_timeouts)
 
@@ -280,7 +279,7 @@ class WebSocketLink:
             return
         now_s = self._loop.time()
         if now_s - self._watch_due_s > CHECK_SECONDS:
-            # This process was paused, so data from the node may be waiting unread in the socket.
+            # The timer is late, so this process was paused. Do not blame the node: its data may be in the socket.
             self._received_s = max(self._received_s, now_s - PING_SECONDS)
         silent_s = now_s - self._received_s
         if silent_s >= SILENT_SECONDS:
@@ -308,8 +307,6 @@ class WebSocketLink:
 
 
 class WebSocketEvents(Events):
-    """The events of one subscription on a WebSocket."""
-
     def __init__(self, link: WebSocketLink, number: int, on_late: OnLate) -> None:
         super().__init__(on_late)
         self._link = link

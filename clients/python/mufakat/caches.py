@@ -278,7 +278,6 @@ class Cache:
             watching.close()
 
     def _name(self, key: str) -> str:
-        """Returns the key with its prefix."""
         return self._prefix + text(key, "key")
 
     async def _ask(self, operation: str, body: Mapping[str, Any], *, changes: bool = True) -> dict[str, Any]:

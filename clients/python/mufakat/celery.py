@@ -5,8 +5,8 @@
     app = Celery("tasks", broker="mufakat://a:8000,b:8000//")
 
 Importing this module registers `mufakat://` with kombu, Celery's messaging library. Task queues are queues of the
-cluster (`_celery_intake`). An exchange exists only in the program that declares it. Transient messages (broadcasts,
-replies and results) are stored in the cache (`_celery_told`).
+cluster (`_celery_prefetch`). An exchange exists only in the program that declares it. Transient messages (broadcasts,
+replies and results) are stored in the cache (`_celery_transient`).
 
 Tasks wait in the cluster, not in a worker. A task with an `eta` is delivered when it is due, and a worker never
 holds more messages than Celery's prefetch limit.
@@ -50,10 +50,10 @@ TRANSPORT_ALIASES["mufakat"] = "mufakat.celery:Transport"
 
 #: Default of `visibility_timeout`: the time after which the tasks of a dead worker are redelivered.
 VISIBILITY_SECONDS = 30.0
-#: The longest delay and TTL that the cluster accepts. The worker handles any remaining time.
+#: The longest delay and TTL that the cluster accepts. The Celery worker enforces a later `eta` or expiry.
 TASK_SECONDS_MAX = 366 * 86_400.0
 
-#: A task that expires this soon after it is due is not sent, because nodes count in milliseconds.
+#: A task is dropped if it expires within this time after its due time. Nodes count in whole milliseconds.
 SOON_SECONDS = 0.001
 #: Expected maximum difference between the clocks of a sender and a node.
 SKEW_SECONDS_MAX = 60.0
@@ -89,7 +89,7 @@ class Channel(virtual.Channel):
 
     def __init__(self, connection: Transport, **options: Any) -> None:
         super().__init__(connection, **options)
-        #: Tasks may finish after the channel is closed, when kombu has set `connection` to None.
+        #: Keep our own reference. kombu sets `connection` to None on close, but tasks may finish later.
         self._transport = connection
         #: Acks and nacks that the cluster has not confirmed yet. They still count against the prefetch limit.
         self._ending: set[Future[None]] = set()
@@ -189,7 +189,7 @@ class Channel(virtual.Channel):
         return None if taken is None else self._settle_in_background(end(taken))
 
     def _settle_in_background(self, end: Coroutine[Any, Any, object]) -> Future[None]:
-        """Sends an ack or nack in the background, so that it continues after the caller stops waiting."""
+        """Sends an ack, nack or reject in the background, so that it continues after the caller stops waiting."""
 
         async def settle(client: mufakat.Client) -> None:
             await asyncio.wait({client.background.start(end, "mufakat settles a message")})
@@ -229,7 +229,7 @@ class Channel(virtual.Channel):
         delay = 0.0 if eta is None else max((eta - datetime.now(UTC)).total_seconds(), 0.0)
         ttl = int(properties["expiration"]) / 1000 if properties.get("expiration") else None
         if ttl is not None and ttl - delay < SOON_SECONDS:
-            # The task expires before it is due.
+            # Drop the task, because it expires before it is due.
             return
         name = queue.removesuffix(CACHE_REPLY_SUFFIX)
         if is_reply_queue(name) and (name != queue or not is_result_queue(name)):
@@ -239,8 +239,8 @@ class Channel(virtual.Channel):
             properties["reply_to"] += CACHE_REPLY_SUFFIX
         if ttl is None and properties.get("delivery_mode") == TRANSIENT:
             ttl = delay + TRANSIENT_SECONDS
-        # An outage extends a delay, but does not move a date. However, a node checks a date against `ttl` and the
-        # maximum delay with its own clock, so a date that is close to either limit is sent as a delay.
+        # Prefer a date to a delay, because an outage of the cluster makes a delay longer. But send a delay if the
+        # date is close to `ttl` or to the maximum delay: a node with a different clock might reject that date.
         has_date = 0 < delay < min(ttl or inf, TASK_SECONDS_MAX) - SKEW_SECONDS_MAX
         self._transport.site.queue(queue).send(
             message,
@@ -251,7 +251,7 @@ class Channel(virtual.Channel):
         )
 
     def _size(self, queue: str) -> int:
-        # Celery requests the size of the reply queue for each task that it sends, but ignores the result.
+        # Return 0 for a transient queue. Celery requests the reply queue's size for each task, but ignores it.
         return 0 if self._transport.is_transient(queue) else int(self._transport.site.queue(queue).stats()["ready"])
 
     def _purge(self, queue: str) -> int:
@@ -268,7 +268,7 @@ class Channel(virtual.Channel):
 
     def _lookup(self, exchange: str, routing_key: str, default: str | None = None) -> list[str]:
         if _REPLIES.fullmatch(exchange or ""):
-            # The binding exists only in the program that waits for the reply, so derive the queue name.
+            # Derive the name of the reply queue, because only the program that waits for the reply has the binding.
             return [f"{routing_key}.{exchange}"]
         return list(super()._lookup(exchange, routing_key, default))
 
@@ -304,7 +304,7 @@ class Transport(virtual.Transport):
         self._address, token = without_token(client.hostname or "")
         more = dict(client.transport_options)
         self._token: str = token or client.password or more.get("token") or ""
-        # kombu and Celery print every connection attribute except the password, so keep the token only there.
+        # Move the token into `password`, because kombu and Celery print all other attributes of a connection.
         client.hostname, client.password = self._address, self._token or None
         client.transport_options = {name: value for name, value in more.items() if name != "token"}
         self.visibility: float = float(more.get("visibility_timeout", VISIBILITY_SECONDS))
@@ -356,7 +356,7 @@ class Transport(virtual.Transport):
             self.stop_listening(queue)
         for queue in self.exclusive:
             if not self.is_transient(queue):
-                # The token's role may not allow this. The cluster removes an empty queue after a day anyway.
+                # Ignore errors, such as a missing permission. The cluster removes an empty queue after a day.
                 with suppress(MufakatError):
                     self.site.ask("queue.delete", {"queue": queue, "force": True})
         self.exclusive.clear()
@@ -382,7 +382,7 @@ class Transport(virtual.Transport):
         loop.add_reader(self._open_waker(), self.on_readable, connection)
 
     def on_readable(self, connection: Any, loop: Any = None) -> None:
-        """Delivers only one message, so that a worker that runs tasks inline notices a shutdown between them."""
+        """Delivers one message per call, so that a worker that runs tasks inline notices a shutdown between tasks."""
         with suppress(TimeoutError):
             self.drain_events(connection, timeout=0)
             self.wake()

@@ -34,8 +34,8 @@ from mufakat.locks import Held
 PREFIX = "dogpile:"
 #: Longer keys are hashed, because the cluster accepts keys of at most 256 bytes.
 KEY_BYTES_MAX = 200
-#: Placeholder that is stored while an absent value is computed, so that a concurrent deletion can be detected. It
-#: deserializes to `NO_VALUE`, so older releases of this library also treat it as a miss.
+#: Placeholder that is stored while a missing value is computed. Deleting it changes the key's version, so a
+#: concurrent deletion is detected. It deserializes to `NO_VALUE`, so older releases of this library see a miss.
 BEGUN = '{"ct": 0, "v": 0}|cdogpile.cache.api\nNO_VALUE\n.'
 #: TTL of the placeholder.
 BEGUN_SECONDS = 86_400.0
@@ -59,11 +59,11 @@ class MufakatBackend(BytesBackend):
         timeout = float(arguments.get("timeout", TIMEOUT_SECONDS))
         self._client = Client(arguments["addresses"], token=arguments.get("token"), timeout=timeout)
         self._portal = Portal()
-        # dogpile.cache never closes a region.
+        # Close the client at exit, because dogpile.cache never closes a region.
         atexit.register(self._close)
         self._ttl = arguments.get("ttl")
         self._lock_ttl = float(arguments.get("lock_ttl", LOCK_SECONDS))
-        #: Computations in progress in this process. A write from any other thread counts as an explicit write.
+        #: Computations in progress in this process. They distinguish a computed value from an explicit write.
         self._computing: list[_Computing] = []
 
     def get_mutex(self, key: str) -> CacheMutex:
@@ -188,7 +188,7 @@ class _Mutex(CacheMutex):
             # The client was closed, for example at process exit.
             pass
         except BaseException:
-            # If the interruption came just as the lock was granted, the lock would otherwise be renewed forever.
+            # Release the lock in case it was granted just before the interruption. It would be renewed forever.
             with suppress(Unavailable):
                 self._portal.begin(self._end(begun))
             raise
@@ -217,10 +217,10 @@ class _Mutex(CacheMutex):
         """Acquires the lock and records the key's version. Raises `LockTimeout` if another caller holds the lock."""
         client, key = self._client, PREFIX + self._name
         if not client.cache_breaker.is_available or key in client.refused_values:
-            # The value will not be stored, so other callers must not wait for it.
+            # The value will not be stored, so skip the lock. Other callers would wait for nothing.
             return
         try:
-            # A lock wait may be long, so first detect a frozen node with a quick request.
+            # Send a quick request first to detect a frozen node. A lock request may be slow even on a healthy node.
             await client.lock_breaker.ask("lock.status", {"key": key}, changes=False)
             lock = client.lock(key, ttl=self._ttl, wait=None if wait else 0)
             begun.held = await client.lock_breaker.run(lock.acquire())

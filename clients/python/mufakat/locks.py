@@ -3,8 +3,8 @@
     waiting ──granted──> held ──renewed after each third of its TTL──> released
                           └──not renewed in time, or release forced──> lost: the `async with` block is cancelled
 
-This process considers a lock lost, by its own clock, before the cluster can grant it to another owner. Each task
-has its own owner name, so two tasks of one process exclude each other just like two hosts.
+If renewals fail, this process marks the lock as lost slightly before the TTL ends, so it stops before the cluster
+can grant the lock to another owner. Each task has its own owner name, so two tasks of one process exclude each other.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ RENEWED_SHARE = 1 / 3
 ASKED_SHARE = 0.15
 #: Renewal times are rounded up to this fraction of the renewal interval, so that renewals are batched.
 TOGETHER_SHARE = 0.1
-#: Number of acquire requests without a backoff, if each grant arrives too late to be used safely.
+#: A lock is requested again if the response arrives too late in its TTL. After this many requests, a backoff
+#: starts.
 ASKED_AT_ONCE = 2
 #: How long the end of a block waits for the release. The release then continues in the background.
 RELEASE_SECONDS = 2.0
@@ -43,8 +44,8 @@ TURNS_TO_CLOSE = 2
 #: Maximum `wait` of one request. Longer waits use several requests.
 WAIT_SECONDS_MAX = 3600.0
 
-#: The `id` of the task that last entered a lock. The task in which Python closes an async generator inherits this
-#: value from the task that iterated over the generator.
+#: The `id` of the task that last entered a lock. Python closes an abandoned async generator in a new task, which
+#: inherits this value. `Lock._exiting_caller` uses it to find the task that entered the block.
 _ENTERED_BY: ContextVar[int] = ContextVar("mufakat_entered_by", default=0)
 
 logger: logging.Logger = logging.getLogger("mufakat")
@@ -98,7 +99,7 @@ class Held(Holder):
         #: True once the cluster has confirmed that the period is done.
         self._is_done = False
         self._renewing: asyncio.Task[object] | None = None
-        # Count from the time of the request, because the cluster starts the TTL later than that.
+        # Count the TTL from the time of the request. That is safe, because the cluster starts counting later.
         self._until_s = asked_s + ttl * (1 - DRIFT_SHARE)
         self._timer = self._loop.call_later(self._until_s - now_s(), self._on_lost)
         self._next = self._loop.call_at(self._when_due(), self._renew)
@@ -175,7 +176,7 @@ class Held(Holder):
     def on_closed(self) -> None:
         """Marks the lock as lost and releases it, because a closed client cannot renew it."""
         if self._asker is asker():
-            # If the holder itself closes the client, do not cancel that call. `LockLost` is raised on exit.
+            # The holder itself is closing the client, so do not cancel it. It gets `LockLost` when its block ends.
             self._body = None
         self._on_lost()
         self._client.background.start(self._release(), f"mufakat releases {self.key}")
@@ -193,7 +194,7 @@ class Held(Holder):
         body = {"key": key, "client_id": self.owner, "token": self.tokens[key]}
         answer = await self._client.calls.ask("lock.release", body)
         if not answer["ok"] and now_s() < self._until_s:
-            # The lock had not expired, so its release was forced.
+            # The lock was gone before its TTL ended, so another client has force-released it.
             self._lost.set()
         self._client.owners.on_free(self._asker, key, self.owner)
 
@@ -269,7 +270,6 @@ class Lock:
             raise ValueError(f"`take` is {take}, but must be from 1 to `slots`, which is {slots}.")
         if shared and slots is not None:
             raise ValueError("`slots` and `shared` cannot be combined; omit `shared`.")
-        #: The keys, without duplicates.
         self.keys: tuple[str, ...] = tuple(dict.fromkeys(text(each, "key") for each in (key, *more)))
         self.key: str = ", ".join(self.keys)
         self.period: str | None = None if period is None else text(period, "period")
@@ -280,7 +280,7 @@ class Lock:
         self._mode: dict[str, object] = {"mode": "shared" if shared else "exclusive"}
         if slots is not None:
             self._mode = {"slots": slots, "take": take}
-        #: Active blocks by task `id`. `Body` references the task, so the id cannot be reused.
+        #: Active `async with` blocks by task `id`. `Body` keeps the task alive, so its id cannot be reused.
         self._entered: dict[int, tuple[Held, Body]] = {}
 
     async def acquire(self) -> Held:
@@ -296,7 +296,7 @@ class Lock:
         try:
             owner = self._client.owners.begin(asker(), self.keys)
         except Deadlock:
-            # The task may hold the lock through an abandoned async generator that Python is about to close.
+            # An abandoned async generator of this task may hold the lock. Let Python close it, then try again.
             for _ in range(TURNS_TO_CLOSE):
                 await asyncio.sleep(0)
             owner = self._client.owners.begin(asker(), self.keys)
@@ -367,7 +367,7 @@ class Lock:
             raise
         except BaseException as error:
             if was_granted or isinstance(error, Unavailable | asyncio.CancelledError):
-                # The lock may still be granted. Releasing by the unique owner name cannot end another hold.
+                # Release the lock in case it was granted. The unique owner name protects other holders.
                 self._client.background.start(self._give_up(owner), f"mufakat gives up {self.key}")
             raise
 

@@ -1,11 +1,13 @@
 """Delivered messages, and the consumer that receives them and extends their visibility timeout.
 
-    ready ──delivered──> buffered here ──the program takes it──> in progress ──the `with` ends──> acknowledged
-      ^──the consumer closes (not counted)──┘                       │
-      ^──the handler fails (after a delay), or this process dies────┘
+    ready ──delivered──> buffered in the client ──taken by the program──> in progress ──succeeds──> acknowledged
 
-The process keeps a message until the program settles it (ack, nack or reject), even if the delivering node fails.
-The consumer extends the visibility timeout through any node, so processing has no time limit.
+A buffered message is requeued if its consumer closes; that delivery does not count as an attempt. A message in
+progress is requeued if its handler fails (after a delay) or if this process dies. Otherwise the process keeps the
+message until the program settles it (ack, nack or reject), even if the delivering node fails. The consumer extends
+the visibility timeout through any node, so processing has no time limit.
+
+A *suspect* is a message that may have crashed an earlier consumer. It runs alone; see `_isolation`.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ from mufakat.errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 EXTENDED_SHARE = 1 / 3
 #: Maximum number of concurrent extensions. It is high, so that thousands of messages are extended in time.
 EXTENDED_MAX = 500
-#: A warning is logged if a program waits this long for a message while its unsettled messages use up its credit.
+#: A warning is logged if the program waits this long for a message while it holds `concurrency` unsettled ones.
 FORGOTTEN_SECONDS = 10.0
 #: How long the end of a `with` waits for its ack or nack. The request then continues in the background.
 END_SECONDS = 2.0
@@ -104,7 +106,7 @@ class Message(Generic[Payload]):
         return self._lost
 
     async def ack(self, *, then: Iterable[Draft] = ()) -> bool:
-        """Acknowledges the message. Returns False if it had already been requeued and will be redelivered.
+        """Acknowledges the message. Returns False if it had already been cancelled, or requeued for redelivery.
 
         Args:
             then: follow-up messages. They are sent atomically with the acknowledgement.
@@ -163,7 +165,7 @@ class Message(Generic[Payload]):
         self._has_ended = True
         if self._lost:
             return False
-        # If the cluster rejects the follow-up messages, this message remains unsettled.
+        # With follow-up messages, wait for the response first. If they are rejected, this message stays unsettled.
         may_stay = "then" in more
         if not may_stay:
             self._consumer.on_ended()
@@ -179,7 +181,7 @@ class Message(Generic[Payload]):
                 self._consumer.on_ended()
             raise
         except Exception:
-            # The request was rejected or could not be encoded. The program can still settle the message.
+            # The request was rejected or could not be encoded. Only `ack(then=...)` can then be tried again.
             self._has_ended = not may_stay
             raise
         if may_stay:
@@ -201,7 +203,7 @@ class Message(Generic[Payload]):
         """Stops the handler, because the message was cancelled or requeued, or because the client was closed."""
         if not self._has_ended and not self._lost:
             self._lost = True
-            # Free its credit now: the program may keep a reference while it waits for the next message.
+            # Allow the next delivery now. The program may keep this object while it waits for the next message.
             self._consumer.on_ended()
             # A handler that closes the client itself must not be cancelled during that call.
             if self._body is not None and not (is_closed and self._body.is_current_task):
@@ -213,7 +215,7 @@ class Consumer(Holder):
 
     def __init__(self, client: ClientBase, queue: str, visibility: float, concurrency: int) -> None:
         self.client = client
-        #: A copy, because the client replaces its `calls` in a new event loop and after a fork.
+        #: Stored here, because the client gets a new `calls` object in a new event loop and after a fork.
         self.calls: Calls = client.calls
         self.isolation: Isolation = client.isolation
         self._queue = queue
@@ -227,10 +229,10 @@ class Consumer(Holder):
         self.working: WeakSet[Message[Any]] = WeakSet()
         #: Number of unsettled messages in `_waiting` and `working`.
         self._count = 0
-        #: Maximum number of messages to request at once. It is 1 after a pause and grows with each ordinary
-        #: message. Without it, the consumer would fetch and requeue the whole backlog once per suspect.
+        #: Maximum number of messages to request at once. A pause resets it to 1, and each taken message adds 1.
+        #: Without this limit, the consumer would fetch and requeue the whole backlog for every suspect.
         self._window = sys.maxsize
-        #: Credit that is not granted to the subscription yet because of `_window`.
+        #: Credit (the number of messages that the node may push) that is held back because of `_window`.
         self._withheld = 0
         #: True if the latest message was requested from inside the handler of another message.
         self.is_nested: bool = False
@@ -246,7 +248,7 @@ class Consumer(Holder):
             self.isolation.members[self] = None
 
     async def next(self, kind: Any) -> Message[Any]:
-        """Returns the next message with a payload of type `kind`. Other messages become dead letters."""
+        """Returns the next message. Messages whose payload is not of type `kind` become dead letters."""
         if self._count < self._concurrency or self._has_hinted:
             return await self._next(kind)
         hint = self._loop.call_later(FORGOTTEN_SECONDS, self._hint)
@@ -266,7 +268,7 @@ class Consumer(Holder):
             if mismatch is not None:
                 await message.reject(reason=mismatch)
             elif self.is_nested and self.isolation.is_in_handler:
-                # The second check is needed because the handler may have ended during the wait.
+                # Check `is_in_handler` again, because the outer handler may have ended during the wait.
                 return self._begin(message)
             elif self.isolation.is_active:
                 self._return(message)
@@ -292,10 +294,10 @@ class Consumer(Holder):
             self._is_awaited = False
 
     async def take(self, kind: Any, count: int, wait: float) -> list[Message[Any]]:
-        """Returns up to `count` messages with a payload of type `kind`. Other messages become dead letters."""
+        """Returns up to `count` messages. Messages whose payload is not of type `kind` become dead letters."""
         until_s = self._loop.time() + wait
         while True:
-            # Rounding could exceed `wait`, which may already be the maximum that a node accepts.
+            # Cap the remaining time at `wait`. A rounding error could push it above the limit of the node.
             messages = await self._take(count, min(wait, max(until_s - self._loop.time(), 0.0)))
             fitting = []
             for message in messages:
@@ -328,8 +330,6 @@ class Consumer(Holder):
         return kept
 
     async def _take(self, count: int, wait: float) -> list[Message[Any]]:
-        """Fetches up to `count` messages with one request."""
-
         def undo(answer: Mapping[str, Any] | None) -> None:
             for delivery in deliveries_in(answer or {}):
                 self.on_late({"data": delivery})
@@ -371,8 +371,8 @@ class Consumer(Holder):
 
     def on_lost(self) -> None:
         if not self.calls.nodes.is_closed:
-            # The connection is lost, so the node may requeue the messages unless they are extended. `call_soon`
-            # lets the program first take the messages that arrived in this iteration of the event loop.
+            # A connection was lost. Extend the messages now, before the node requeues them. `call_soon` lets the
+            # program first take the messages that have just arrived, so that they are extended too.
             self._loop.call_soon(self._extend_all)
             return
         # The client was closed, so the messages can no longer be extended.
@@ -431,7 +431,7 @@ class Consumer(Holder):
         if kept:
             self.client.background.start(self._extend(kept), f"mufakat extends messages of {self._queue!r}")
         if kept or (self._takes_more and not self._is_awaited):
-            # More messages may arrive while the program is busy.
+            # Keep the timer running. Messages that arrive while the program is busy must be extended, too.
             self._extend_later()
 
     @property
@@ -461,8 +461,7 @@ class Consumer(Holder):
 
 
 def reason_of(error: BaseException) -> str:
-    """Returns the failure reason to store for an exception."""
-    # A file name in the error may contain surrogates, which are not valid UTF-8.
+    # Replace surrogates, which are not valid UTF-8. A file name in the error may contain them.
     return f"{type(error).__name__}: {error}".encode("utf-8", "replace").decode()
 
 

@@ -238,7 +238,7 @@ class Queue(Scheduling, Moving):
                     await deliver(message.payload)
 
         Args:
-            type: the type to convert payloads to, such as a dataclass. Mismatches become dead letters.
+            type: the payload type, such as a dataclass. A message that does not match it becomes a dead letter.
             concurrency: the maximum number of unsettled messages. To process them concurrently, start a task for
                 each message or use `worker`.
         """
@@ -265,7 +265,7 @@ class Queue(Scheduling, Moving):
         redelivered only after its visibility timeout.
 
         Args:
-            type: the type to convert the payload to, such as a dataclass. Mismatches become dead letters.
+            type: the payload type, such as a dataclass. A message that does not match it becomes a dead letter.
             wait: seconds to wait for a message.
 
         Returns:
@@ -368,7 +368,6 @@ def _option_fields(
 
 
 def _moment(at: datetime) -> str:
-    """Formats a timezone-aware datetime as ISO 8601 in UTC."""
     if not isinstance(at, datetime):
         raise TypeError(f"`at` is {at!r}, but must be a datetime.")
     if at.utcoffset() is None:
@@ -419,17 +418,17 @@ class Worker(Generic[Arguments]):
             threads.close()
 
     async def _call(self, payload: Any, threads: Threads) -> None:
-        # The type checker cannot know that the function takes one argument.
+        # Widen the type, because the type checker cannot know that the function takes one argument.
         function: Callable[..., Any] = self._function
         if iscoroutinefunction(function):
             await function(payload)
         else:
             result = await self._call_in_thread(payload, threads)
             if isawaitable(result):
-                # A synchronous decorator wraps an async function.
+                # The function is async but has a synchronous decorator, so its coroutine must still be awaited.
                 task = asyncio.current_task()
                 if task is not None and task.cancelling():
-                    # The task was cancelled while it waited for the thread. Cancel the coroutine now.
+                    # `_call_in_thread` ignored a cancellation. Repeat it, so that it stops the coroutine.
                     task.cancel()
                 await result
 
@@ -445,7 +444,7 @@ class Worker(Generic[Arguments]):
             try:
                 await asyncio.wait({ending})
             except asyncio.CancelledError:
-                # A closed client cannot report the result, so waiting is pointless.
+                # Do not wait if the function has not started, or if the client is closed and cannot send an ack.
                 if submitted.cancel() or self.queue.client.calls.nodes.is_closed:
                     raise
                 done, _ = await asyncio.wait({ending}, timeout=END_SECONDS)

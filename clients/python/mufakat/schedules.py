@@ -24,7 +24,7 @@ class Schedule:
         outcome: the result at the last due time: `fired`, `missed` (the cluster was down) or `refused` (the queue
             was full, and the cluster retries).
         fired: the number of messages sent.
-        refused: the number of messages that first found the queue full.
+        refused: the number of messages whose first attempt failed because the queue was full.
     """
 
     name: str

@@ -87,7 +87,7 @@ class Held:
         try:
             return self._portal.run(self._held.release(done=done))
         except BaseException:
-            # If an interruption cancelled the release, the lock would otherwise be renewed forever.
+            # Start the release again, in case an interruption cancelled it. Otherwise the lock is renewed forever.
             with suppress(Unavailable):
                 self._portal.begin(self._held.release())
             raise
@@ -100,7 +100,7 @@ class Lock:
         self.key: str = lock.key
         self._portal = portal
         self._lock = lock
-        #: The hold of each thread. A thread that lost the lock may still be inside when the next one enters.
+        #: One `Held` per thread, because a thread that lost the lock may still be in its block when another enters.
         self._entered: dict[Thread, Held] = {}
 
     def acquire(self) -> Held:
@@ -121,7 +121,7 @@ class Lock:
             self._portal.run(take())
             return Held(self._portal, taken[0])
         except BaseException:
-            # If the interruption came just as the lock was granted, the lock would otherwise be renewed forever.
+            # Release the lock in case it was granted just before the interruption. It would be renewed forever.
             is_wanted = False
             with suppress(Unavailable):
                 self._portal.begin(give_back())
@@ -133,7 +133,7 @@ class Lock:
 
     def __enter__(self) -> Held:
         thread = current_thread()
-        # No call may follow `acquire`, because Ctrl-C could interrupt it and leak the lock.
+        # Make no call after `acquire`. Ctrl-C during that call would leave the lock held without an `__exit__`.
         held = self._entered[thread] = self.acquire()
         return held
 
@@ -145,7 +145,7 @@ class Lock:
             raise lost_error(self.key)
 
     def _exiting_caller(self) -> Thread:
-        """Returns the thread that entered the ending block: this thread, or else preferably a finished thread."""
+        """Returns the thread whose block is ending. If this thread entered no block, prefers a finished thread."""
         if current_thread() in self._entered:
             return current_thread()
         return min(tuple(self._entered), key=Thread.is_alive)
@@ -195,8 +195,7 @@ class Message(Generic[Payload]):
         return self._message.lost
 
     def ack(self, *, then: Iterable[Draft] = ()) -> bool:
-        """Acknowledges the message. Returns False if it had already been requeued and will be redelivered. The
-        messages in `then` are sent atomically with the acknowledgement."""
+        """Acknowledges the message, and sends the messages in `then` atomically; see `mufakat.Message.ack`."""
         return self._portal.run(self._message.ack(then=then))
 
     def nack(self, delay: float = 0.0, *, reason: str | None = None) -> bool:

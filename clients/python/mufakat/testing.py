@@ -61,7 +61,7 @@ POLL_SECONDS = 0.01
 LOG_LINES = 8
 
 Found = TypeVar("Found")
-#: `SimulatedCluster.datetime` hides the class in that protocol.
+#: An alias for `datetime`, because the attribute `SimulatedCluster.datetime` hides the class name there.
 _Moment = datetime
 
 
@@ -188,7 +188,7 @@ class Cluster:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        # `_end` is fast, and a synchronous call cannot be cancelled.
+        # Call `_end` directly instead of in a thread. It is fast, and a synchronous call cannot be cancelled.
         self._end()
 
     # Processes
@@ -245,7 +245,6 @@ class Cluster:
         return self._process(node).poll() is None
 
     def _process(self, node: str) -> subprocess.Popen[bytes]:
-        """Returns the process of a node. Raises `ValueError` if the node does not exist."""
         if node not in self._processes:
             raise ValueError(f"There is no node `{node}`; there are: {', '.join(self._processes) or 'none yet'}.")
         return self._processes[node]
@@ -265,8 +264,7 @@ class Cluster:
         return found
 
     def _leader(self, group: str, term_min: int) -> tuple[int, str]:
-        """Waits for a leader with a term of at least `term_min`. Returns the term and the name of the latest
-        leader."""
+        """Waits for a leader with a term of at least `term_min`. Returns the newest leader's term and name."""
         if group not in GROUPS:
             raise ValueError(f"There is no group `{group}`; there are: {', '.join(GROUPS)}.")
 
@@ -439,7 +437,7 @@ def _command() -> Path:
     if os.name != "posix":
         raise ClusterFailed("Nodes run as processes on Linux and macOS only. Elsewhere, test in a container.")
     path = Path(sysconfig.get_path("scripts"), "mufakat")
-    # The library alone also installs a `mufakat` program, which cannot run nodes.
+    # Check for the server package too. The library alone also installs a `mufakat` program, which cannot run nodes.
     if not any(metadata.distributions(name=SERVER)) or not path.is_file():
         raise ClusterFailed(
             f"A cluster for tests needs the server distribution beside {sys.executable}: "

@@ -134,7 +134,7 @@ def watch_command(cluster: Cluster, key: str | None, prefix: str) -> None:
 
     async def watch(client: "Client") -> None:
         async for change in client.cache(prefix=prefix).watch(key):
-            # The library strips the prefix, but the user expects the full key.
+            # Add the prefix again, because the library strips it and the user expects the full key.
             name = prefix + change.key if change.cause != "gap" else ""
             if cluster.is_json:
                 event = {"event": change.cause, "key": name, "version": change.version, "id": change.position}

@@ -23,8 +23,7 @@ from mufakat_cli.errors import CommandFailed
 #: Entry point group in which the server package registers its commands, as one click group.
 GROUP = "mufakat.commands"
 
-#: Command names from other systems, mapped to ours. A search by similar spelling would find no match or a wrong
-#: one.
+#: Maps command names from other systems to ours, for "Did you mean" hints. Similar spelling would not find these.
 _FOREIGN_NAMES = {
     "lock": {"lock": "acquire", "unlock": "release"},
     "queue": {"publish": "send", "push": "send", "enq": "send", "get": "receive", "pop": "receive", "deq": "receive",
@@ -61,13 +60,13 @@ def choose(find_server: Callable[[], click.Group | None]) -> click.Group:
 
 def _replace_closed_streams() -> None:
     """Replaces standard streams that were closed with `<&-` or `>&-`, so that using them raises a clear error."""
-    # stdin and stdout are opened in the opposite mode, so reads and writes fail. stderr only discards its output,
-    # because its failure could not be reported.
+    # Open /dev/null in the wrong mode for stdin and stdout, so that reads and writes fail. Writes to stderr succeed
+    # and are discarded, because a failure of stderr could not be reported.
     streams = (("stdin", "r", os.O_WRONLY), ("stdout", "w", os.O_RDONLY), ("stderr", "w", os.O_WRONLY))
     for name, mode, flags in streams:
         if getattr(sys, name) is None:
             file = FileIO(os.open(os.devnull, flags), mode)
-            # With a buffer, Python would retry the failed write at exit.
+            # Do not buffer. Otherwise Python would retry the failed write at exit.
             setattr(sys, name, TextIOWrapper(cast(BinaryIO, file), "utf-8", write_through=True))
 
 
@@ -163,7 +162,7 @@ class AllCommands(click.CommandCollection):
         if self.get_command(context, args[0]) is None:
             from difflib import get_close_matches
 
-            # click suggests only a group's own commands, not those of the sources of a collection.
+            # Search for similar names here, because click does not do that for a `CommandCollection`.
             _suggest(context, args[0], *get_close_matches(args[0], self.list_commands(context), 2))
         return super().resolve_command(context, args)
 
@@ -179,7 +178,7 @@ def _print_versions(context: click.Context, _: click.Parameter, is_asked: bool) 
     from mufakat_cli.version import running_version
 
     server = "mufakat-server"
-    # The server wheel bundles the library (server_wheel.py).
+    # The server wheel bundles the library (server_wheel.py), so in that case both have the server's version.
     library = server if "mufakat_server" in Path(__file__).parts else "mufakat"
     click.echo(f"mufakat, version {running_version(library)}")
     if any(distributions(name=server)):

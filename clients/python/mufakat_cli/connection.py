@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
     from mufakat import Client, MufakatError
 
-#: Entry point group of the server package. `here` returns a `ConnectionInfo` for the cluster on this host, or None if
-#: no cluster is running. `examine` checks a data directory for `mufakat doctor`.
+#: Entry point group in which the server package registers two functions. `here` returns a `ConnectionInfo` for the
+#: cluster on this host, or None. `examine` checks a data directory for `mufakat doctor`.
 GROUP = "mufakat.clusters"
 #: Timeout of a request, in addition to its `wait`. It is long enough for an election.
 TIMEOUT_SECONDS = 5.0
@@ -66,7 +66,6 @@ class Cluster:
     """
 
     def __init__(self, nodes: tuple[str, ...], token: str | None, ca: str | None = None) -> None:
-        #: True if responses are printed as JSON.
         self.is_json = False
         #: True if the user gave the addresses of the cluster.
         self.has_addresses = bool(nodes)

@@ -62,7 +62,7 @@ def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
     try:
         queues: list[Mapping[str, Any]] = cluster.read_pages("queue.list", "queues", QUEUES_MAX)["queues"]
     except CommandFailed:
-        # The other findings explain why the queue group is unavailable.
+        # Skip the queue checks. The other findings explain why the queue group is unavailable.
         queues = []
     found = findings_of(status, elections, queues, cluster.connection_info.addresses, groups)
     return found, f"Nothing is wrong: {len(status)} nodes answer and are ready."

@@ -7,9 +7,9 @@ Each node has one lane:
     node3  ──────────────····──────
            0 ms      200 ms    400 ms
 
-Records with the same group and final term belong to one election. A node reports its steps by its own clock,
-together with its current time, which is used to correct the clock offset. Each state has its own character as well
-as its own colour.
+The characters mean leader (█), follower (─), no known leader (·) and candidate (▒). Records with the same group and
+final term belong to one election. Each node reports its steps by its own clock. It also reports its current time,
+so that the steps can be converted to this host's clock.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -90,8 +90,6 @@ def _records(responses: NodeResponses) -> Iterator[tuple[str, Mapping[str, Any],
 
 
 class LaneStyle(NamedTuple):
-    """The character and colour for one state of a node."""
-
     letter: str
     style: str
 
@@ -116,7 +114,6 @@ def after(step: Step) -> LaneStyle:
 
 
 def describe(step: Step) -> str:
-    """Describes a step in one sentence."""
     by, of = step.by, step.of
     sentences = {
         "leader_lost": f"{by} no longer leads" if by == of else f"{by} no longer hears {of}",
@@ -155,7 +152,7 @@ def render_election(election: Election, nodes: Sequence[str], steps_max: int) ->
 def _lane(election: Election, node: str, steps: Sequence[Step], length_s: float) -> Iterator[LaneStyle]:
     """Yields the state of the node for each column."""
     own = [step for step in steps if step.by == node]
-    # A node that was down has no steps. A node that restarted during the election has no step for the lost leader.
+    # A node was up at the start only if its first step is the loss of the leader or a leadership transfer.
     was_there = bool(own) and own[0].name in ("leader_lost", "transfer")
     look = DOWN if not was_there else LEADER if node == election.previous else FOLLOWER
     was_killed = not was_there and node == election.previous

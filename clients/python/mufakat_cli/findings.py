@@ -19,15 +19,16 @@ DISK_FREE_FRACTION = 0.1
 DISK_FREE_BYTES = 1 << 30
 #: A certificate that expires within this time is reported.
 CERTIFICATE_SECONDS = 14 * 86_400.0
-#: A larger clock difference is reported. The margin allows for the latency of the responses.
+#: Node clocks that differ by more than this are reported. The value allows for the latency of the responses.
 CLOCKS_SECONDS = 5.0
-#: This many elections of one group within this time are more than a rolling restart causes.
+#: A group is reported if it had this many elections within this time. A rolling restart causes fewer elections.
 ELECTIONS_MANY = 5
 ELECTIONS_SECONDS = 600.0
 #: A queue with at least this many dead letters is reported.
 DEAD_LETTERS_MANY = 100
 
-#: Advice for a node that is not ready, by a substring of the reason. Empty if the reason already includes advice.
+#: Advice for a node that is not ready, chosen by a substring of its reason. Empty if the reason gives advice
+#: itself.
 _ADVICE = (
     ("`mufakat ", ""),
     ("correct MUFAKAT_NODE_ID", ""),
@@ -99,8 +100,8 @@ def _groups_down(members: Sequence[Member], groups: Iterable[str]) -> Iterator[F
 
 
 def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
-    # A ready node proves that a majority is running, even if that majority is of an older release and cannot be
-    # queried.
+    # Skip groups that have a ready node, because such a group has a running majority. Counting responses could miss
+    # that majority, because nodes of an older release cannot be queried.
     ready = {member.group for member in members if member.state == "running"}
     for group in dict.fromkeys(member.group for member in members if member.group not in ready):
         voters = [member for member in members if member.group == group and member.membership == "voter"]
@@ -130,7 +131,7 @@ def _nodes_down(
         if isinstance(response, NoResponse):
             advice = f"`mufakat start {node}` starts it, on the host where you ran `mufakat up`."
             if node in learners:
-                # The learner may have been added with a wrong address.
+                # A learner that does not respond may have been added with a wrong address, so mention that too.
                 advice = f"Start it. {_address_advice(node, responses)}"
             yield Finding(f"{node} {response.why}.", advice)
 
@@ -158,7 +159,7 @@ def _address_advice(node: str, responses: Mapping[str, Mapping[str, Any]]) -> st
 def _not_ready(members: Sequence[Member]) -> Iterator[Finding]:
     groups: dict[tuple[str, str], list[str]] = {}
     for member in members:
-        # A missing leader is already reported by `_leaders`.
+        # Skip groups without a leader, because `_leaders` already reports them.
         if member.state == "unready" and leader_of(members, member.group) is not None:
             groups.setdefault((member.node, member.why), []).append(f"`{member.group}`")
     for (node, why), named in groups.items():

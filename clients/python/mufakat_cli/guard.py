@@ -2,20 +2,20 @@
 
     lock run ──socket──> guard ──> command ──> its child processes
 
-`lock run` cannot act when it is killed or stopped. The guard has a process group of its own, so a signal to the group
-of `lock run` does not reach it. It reacts to these events:
+`lock run` cannot stop the command if `lock run` itself is killed or suspended. The guard can, because it has its own
+process group, which signals to the group of `lock run` do not reach. The guard reacts to these events:
 
 | event | the command and all its descendants get |
 |---|---|
 | the socket closes, because `lock run` was killed | SIGKILL |
 | the lock expires | SIGTERM, and SIGKILL after the grace time |
-| a signal ends the command | SIGTERM, unless the signal has reached them; the guard waits while the lock is held |
+| a signal ends the command | SIGTERM if they missed that signal; the guard waits for them until the lock ends |
 
-Each line on the socket is a word and a number. The guard receives `held SECONDS`, `signal NUMBER` for the command,
-and `remaining NUMBER` for processes that outlive the command. It sends `started PID` and `expired 0`. Its exit
-code is that of the command.
+Each line on the socket is a word and a number. The guard receives `held SECONDS` (the time left on the lock),
+`signal NUMBER` (send this signal to the command) and `remaining NUMBER` (send it to processes that outlive the
+command). The guard sends `started PID` and `expired 0`. It exits with the exit code of the command.
 
-This file runs as a script without `site`, so it imports only the standard library.
+This file runs as a script with `python -S`, so it imports only the standard library.
 """
 
 import os
@@ -28,13 +28,13 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import NoReturn
 
-#: Signals that `lock run` passes on to the command. A terminal sends all but SIGTERM by itself.
+#: Signals that `lock run` forwards to the command. Except for SIGTERM, a terminal also sends them to the command.
 FORWARDED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 #: Exit codes for a command that cannot be started, as in shells.
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
 #: Interval at which the process table is read while processes are ending.
 POLL_SECONDS = 0.02
-#: The polling interval for a wait without a time limit. On Linux, SIGCHLD ends that wait earlier.
+#: Polling interval while waiting for processes that outlive the command. On Linux, SIGCHLD wakes the guard sooner.
 SLOW_POLL_SECONDS = 0.5
 #: Id of the init process. It and the kernel (0) are ancestors of all processes, and never belong to a command.
 INIT_PID = 1
@@ -64,7 +64,7 @@ def _processes_by_proc() -> list[tuple[int, int, int]]:
     for name in filter(str.isdecimal, os.listdir("/proc")):
         with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
             state, parent, group, *more = file.read().rpartition(b")")[2].split()
-            # A process is also shown as a zombie if only its main thread has ended.
+            # Skip zombies, unless they have more than one thread. In that case only the main thread has ended.
             if state != b"Z" or more[14] != b"1":
                 rows.append((int(name), int(parent), int(group)))
     return rows
@@ -106,7 +106,7 @@ def descendants(known: Collection[int] = (), *, group: int = 0, spared: Collecti
 def _signal_all(pids: Collection[int], number: int) -> set[int]:
     """Sends a signal and returns the processes that received it. Processes of other users do not receive it."""
     reached = set()
-    # Parents usually have lower ids. A shell must not start its next step because its current step was killed first.
+    # Signal parents first (usually lower ids). A shell would start its next command if its child died first.
     for pid in sorted(pid for pid in pids if pid > INIT_PID):
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
@@ -134,14 +134,14 @@ def _execute(words: Sequence[str], permission: int) -> NoReturn:
     try:
         # If the guard is killed together with `lock run`, the kernel kills at least the command itself.
         _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
-        # Python ignores these two, and the command would inherit that.
+        # Restore the default actions. Python ignores these signals, and the command would inherit that.
         for number in (signal.SIGPIPE, signal.SIGXFSZ):
             signal.signal(number, signal.SIG_DFL)
         if os.read(permission, 1):
             os.execvp(words[0], list(words))
     except (OSError, ValueError) as error:
         code = NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
-        # A terminal may stop a background process that writes.
+        # Ignore SIGTTOU, with which a terminal stops a background process that prints.
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)
         print(f"{words[0]}: {getattr(error, 'strerror', error)}", file=sys.stderr, flush=True)
     finally:
@@ -154,7 +154,7 @@ class Guard:
     Args:
         channel: file descriptor of the socket to `lock run`.
         parent: id of `lock run`.
-        leads_a_group: the command gets a new process group. Otherwise it inherits the first group of the guard.
+        leads_a_group: the command gets a new process group. Otherwise it runs in the group of `lock run`.
         held_s: remaining time of the lock.
         grace_s: time between SIGTERM and SIGKILL.
     """
@@ -183,17 +183,17 @@ class Guard:
             self._wait(self._held_until_s - time.monotonic())
         if self._code is None or self._is_parent_gone:
             self._end_all()
-        # A command that exits by itself may leave processes on purpose: it may have started a daemon.
+        # Clean up only after a signal. A command that exits normally may have started a daemon on purpose.
         elif self._code < 0 or (self._code and self._was_signalled):
             self._wait_for_remaining(-self._code)
         while self._code is None:
-            # The process table may not show the command, as in a chroot with an empty /proc.
+            # Kill the command by its id, because the process table may not list it (a chroot with an empty /proc).
             _signal_all({self._pid}, signal.SIGKILL)
             self._wait(POLL_SECONDS)
         return self._code if self._code >= 0 else 128 - self._code
 
     def _start(self, words: Sequence[str]) -> None:
-        # `lock run` has blocked SIGINT, so that Ctrl-C causes no traceback while Python starts.
+        # Unblock SIGINT. `lock run` blocked it, so that Ctrl-C causes no traceback while the guard's Python starts.
         if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
             signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
@@ -209,18 +209,18 @@ class Guard:
             with suppress(ProcessLookupError):
                 os.setpgid(self._pid, self._pid)
         else:
-            # A new group is not enough. With a parent in another group of the same session, Ctrl-Z would stop the
-            # command even if there is no shell that can resume it.
+            # Move the guard to a new session. If the guard only moved to a new group in the same session, Ctrl-Z
+            # would suspend the command even when no shell exists that can resume it.
             os.setsid()
         os.set_blocking(self._wakeup_writer, False)
         signal.set_wakeup_fd(self._wakeup_writer, warn_on_full_buffer=False)
-        # The child may have been killed before its SIGCHLD could reach the pipe.
+        # Make the first wait check the child. It may have been killed before the wakeup pipe was set up.
         signal.raise_signal(signal.SIGCHLD)
         for number in FORWARDED_SIGNALS:
             if signal.getsignal(number) is not signal.SIG_IGN:
                 signal.signal(number, self._signal_parent)
         self._report("started", self._pid)
-        # The command may run only now: until here, SIGKILL for the group of `lock run` could kill the guard, too.
+        # Let the command start only now. Until here, SIGKILL to the group of `lock run` could kill the guard, too.
         os.write(writer, b"!")
         os.close(writer)
         os.close(permission)
@@ -234,7 +234,8 @@ class Guard:
 
     def _wait_for_remaining(self, ended_by: int) -> None:
         """Waits for the processes that outlive the command. Ends them if the lock ends first."""
-        # A second signal makes many programs abort their shutdown. A terminal sends its signals to the whole group.
+        # Do not signal a process twice, because many programs then abort their graceful shutdown. A signal from a
+        # terminal has already reached the whole process group.
         is_from_terminal = ended_by in FORWARDED_SIGNALS and ended_by != signal.SIGTERM
         is_group_signalled = self._was_signalled if self._leads_a_group else is_from_terminal
         left = descendants(group=self._own_group)
@@ -298,7 +299,7 @@ class Guard:
             os.write(self._channel, f"{word} {number}\n".encode())
 
     def _signal_parent(self, number: int, _frame: object) -> None:
-        """Forwards a signal to `lock run`, which is the intended target when the command signals its parent."""
+        """Forwards a signal to `lock run`. A command that signals its parent means `lock run`, not the guard."""
         if os.getppid() == self._parent:
             with suppress(ProcessLookupError):
                 os.kill(self._parent, number)

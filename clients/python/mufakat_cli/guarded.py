@@ -12,7 +12,7 @@ from mufakat import Held
 from mufakat.locks import lost_error
 from mufakat_cli import guard
 
-#: The lock's remaining time is sent again after this fraction of it, so the guard learns of each renewal in time.
+#: The lock's remaining time is resent to the guard after this fraction of it, so that renewals reach it in time.
 REFRESH_FRACTION = 1 / 4
 REFRESH_SECONDS_MIN = 0.01
 
@@ -31,7 +31,6 @@ class Guarded:
         self._grace_s = grace_s
         self._channel, self._guard_end = socket.socketpair()
         self._channel.setblocking(False)
-        #: All bytes received from the guard.
         self._received = b""
 
     @property
@@ -54,7 +53,7 @@ class Guarded:
             LockLost: the guard ended the command because the lock expired.
         """
         guard.adopt_orphans()
-        # A shell that starts this process with `exec` leaves its own children to it.
+        # Never kill processes that already exist. They are the children of a shell that started us with `exec`.
         spared = guard.descendants()
         with closing(self._channel):
             process = await self._start(held)
@@ -67,7 +66,7 @@ class Guarded:
             finally:
                 reports = self._reports()
                 if process.returncode is not None and process.returncode < 0 and b"started" in reports:
-                    # The guard itself was killed.
+                    # The guard itself was killed, so kill the command and its descendants from here.
                     pid = int(reports[b"started"])
                     guard.kill_descendants({pid}, group=pid if self._leads_a_group else 0, spared=spared)
         if b"expired" in reports:
@@ -78,14 +77,15 @@ class Guarded:
     async def _start(self, held: Held) -> asyncio.subprocess.Process:
         channel = self._guard_end.fileno()
         settings = (channel, os.getpid(), self._leads_a_group, held.expires_in, self._grace_s)
-        # The guard unblocks SIGINT when it can handle it.
+        # Block SIGINT while the guard starts. The guard inherits the block, and removes it when it is ready.
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
             return await asyncio.create_subprocess_exec(
                 *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *self._words),
                 env={**os.environ, "MUFAKAT_LOCK_TOKEN": str(held.token)},
                 pass_fds=(channel,),
-                # The command has to inherit this group: in a PID namespace, the group may have no id to join it by.
+                # With None, the guard passes our process group on to the command. The command cannot join that
+                # group later, because in a PID namespace the group may have no id.
                 process_group=0 if self._leads_a_group else None,
             )
         finally:

@@ -1,7 +1,7 @@
 """The `mufakat lock` commands. `mufakat_cli.running` implements `lock run`.
 
-No process keeps running for a lock from `lock acquire`, so the lock ends only by its `--ttl` or by a release. Each
-`acquire` uses a new owner name, so two scripts of the same user on the same host exclude each other.
+`lock acquire` exits and leaves the lock held until its `--ttl` ends or it is released. Each `acquire` uses a new
+owner name by default, so two scripts of the same user on the same host exclude each other.
 """
 
 import asyncio
@@ -161,7 +161,7 @@ def status_command(cluster: Cluster, key: str) -> None:
 
     def show() -> None:
         period = response.get("done_period")
-        # A lock without a holder may be reserved for a waiter that needs several locks.
+        # Check for waiters too. A lock without a holder may be reserved for a waiter that needs several locks.
         if not response["held"] and not response["waiters"]:
             click.echo(visible(f"free, and done for {period}") if period else "free")
             return
@@ -361,7 +361,7 @@ async def _take(
     """
     from mufakat import MufakatError
 
-    # This request also fails within seconds if no node can be reached, even with a long `wait`.
+    # Check if this owner already holds the lock. Unlike a long wait, this fails fast if no node is reachable.
     status = await client.ask("lock.status", {"key": fields["key"]}, changes=False)
     had_it = any(each["owner"] == fields["client_id"] for each in status["holders"])
     try:
@@ -383,7 +383,7 @@ async def _take(
 async def _acquire(
     client: "Client", fields: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
 ) -> dict[str, Any]:
-    """Returns the response to `lock.acquire`. Retries if the call turns out to belong to another period."""
+    """Returns the response to `lock.acquire`. If `period.confirm` picks another period, acquires the lock again."""
     from mufakat import MufakatError
 
     until_s = time.monotonic() + wait
@@ -433,7 +433,7 @@ def _hold(cluster: Cluster, key: str, token: int | None, owner: str | None) -> t
     if owner is not None:
         return owner, token
     if token is None:
-        # The same user may have acquired the lock again since then, so only the token identifies the hold.
+        # Require the token, so that a newer hold of the same user is not affected by mistake.
         raise click.UsageError(
             f"Give the token that `lock acquire` printed. `mufakat lock status {key}` shows it, too."
         )
@@ -444,12 +444,10 @@ def _hold(cluster: Cluster, key: str, token: int | None, owner: str | None) -> t
 
 
 def _mode(each: Mapping[str, Any]) -> str:
-    """Describes the mode or the slots of a holder or waiter."""
     return f"{each['take']} of {each['slots']} slots" if "slots" in each else str(each["mode"])
 
 
 def _holders(response: Mapping[str, Any]) -> str:
-    """Describes the holders of a lock for an error message."""
     holders = response.get("holders", ())
     if not holders:
         return "another owner, which has just released it"

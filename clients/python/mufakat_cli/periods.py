@@ -1,14 +1,15 @@
 """Decides to which period a call of `lock run --once` or `lock acquire --period` belongs.
 
 The cluster stores only the name of the last period that was done, such as a date. That is not enough near the start
-of a period: one timer may fire at 23:50 on one machine and at 00:05 on another. So the time of the first attempt in
-each period is recorded, too, and a call within a margin of that attempt belongs to the same period.
+of a period: a daily job may start at 23:50 on one host and at 00:05 on another, and must still run only once. So
+the time of the first attempt in each period is recorded, too. A call within a margin (2 hours for a day) of that
+attempt belongs to the same period.
 
-The timer may also fire at 00:05 and then at 23:50 of the same date. The second call is *early*: it counts for the
-next period, because the first attempt was about one period ago and no call came in between.
+A daily job may also start at 00:05 and again at 23:50 of the same date. The second call is *early*: it counts for
+the next period, because the first attempt was about one period ago and no call came in between.
 
-The names of periods are plain dates, so earlier releases of the command and programs with `period=` share them. The
-record is stored as the done period of a second lock, whose name is derived from the key.
+Period names are plain dates, so they match those of older releases and of programs that use `period=`. The time of
+the first attempt is stored in a second lock, `KEY:first-attempt`, as the name of its last done period.
 """
 
 import re
@@ -32,7 +33,7 @@ class Unit(NamedTuple):
 
     #: Format of its names, for `strftime`.
     format: str
-    #: Calls that are at most this far apart count as the same firing of a timer.
+    #: Calls that are at most this far apart count as the same scheduled run.
     margin: timedelta
     #: None for a month, because its length varies.
     length: timedelta | None
@@ -44,7 +45,7 @@ UNITS = {
     "week": Unit("%G-W%V", timedelta(hours=2), timedelta(weeks=1)),
     "month": Unit("%Y-%m", timedelta(hours=2), None),
 }
-#: A longer key is replaced by its hash in the name of the second lock, which must fit the limit of names.
+#: A longer key is hashed in the name of the second lock, so that this name stays within the cluster's limit.
 KEY_BYTES_MAX = 200
 #: Time to live of the second lock, and the longest wait for it.
 RECORD_SECONDS = 2.0
@@ -60,7 +61,7 @@ class Attempt(NamedTuple):
     at: datetime
     #: True if the attempt came before the start of its period.
     is_early: bool = False
-    #: Another call for the period came after the margin, so the job is not started by just one timer.
+    #: True if another call for this period came after the margin. Such a job gets no early calls.
     is_polled: bool = False
 
 
@@ -103,7 +104,7 @@ def _name_with_start(unit: str, moment: datetime, start: str) -> str:
         raise click.UsageError(f"--period-start is {start!r}. For the period {unit}, it must be a {example}.")
     hours, minutes = int(match[1] or 0), int(match[2])
     name = _name(unit, moment, timedelta(hours=hours, minutes=minutes))
-    # A day from noon to noon is not the calendar day of the same date. With one name, a change would skip a run.
+    # Add the start time to the name. Otherwise a changed `--period-start` could match a done period and skip a run.
     return f"{name}+{hours:02}:{minutes:02}" if hours or minutes else name
 
 
@@ -144,7 +145,7 @@ class ClockPeriod(Period):
         self._length = UNITS[unit].length or timedelta(days=monthrange(wall.year, wall.month)[1])
 
     async def choose(self, client: "Client", key: str) -> None:
-        # An early call would not reach `confirm`, because the cluster rejects the lock for a period that is done.
+        # Detect an early call now. The current period is done, so its lock would be rejected before `confirm` runs.
         if self._soon != self._own:
             self.name = self._decide(await _done_period(client, key), await _read(client, key))
 
@@ -180,7 +181,8 @@ class ClockPeriod(Period):
     def _decide(self, done: str, first: Attempt | None) -> str:
         """Returns the name of the period that this call counts for."""
         if done == self._soon:
-            # The cluster stores only one period. A run for an earlier period would let the later period run again.
+            # The next period is already done, so skip this call. The cluster stores only one done period, and a run
+            # for the current period would let the next period run again.
             return done
         if first is None:
             return self._own
@@ -212,7 +214,7 @@ async def _read(client: "Client", key: str) -> Attempt | None:
     """Returns the recorded attempt, or None if there is no valid record."""
     from mufakat import Refused
 
-    # A node with a low limit on name length rejects the key.
+    # Ignore a rejection: a node with a low limit on name length does not accept the key of the second lock.
     with suppress(Refused, ValueError):
         text = await _done_period(client, _record_key(key))
         return Attempt(datetime.strptime(text.partition(" ")[0], _TIME_FORMAT), _EARLY in text, _POLLED in text)

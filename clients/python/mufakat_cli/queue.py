@@ -456,7 +456,6 @@ def _is_agreed(question: str) -> bool:
 
 
 def _consumer(message: dict[str, Any]) -> str:
-    """Describes the consumer of a message in flight, if it is recorded."""
     return f"{message['consumer']} via {message['node']}" if message.get("consumer") else NONE
 
 

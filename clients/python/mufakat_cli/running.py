@@ -10,8 +10,8 @@
                           ├──the message was requeued──> SIGTERM
                           └──this process must exit──> SIGTERM, and the message is requeued immediately
 
-This process exits only after its commands. If `lock run` is killed, its `guard` kills the command. Each message is
-received with a request of its own, so it stays in flight even if the node that delivered it stops.
+This process exits only after its commands have exited. If `lock run` is killed, its helper process (`guard`) kills
+the command. `queue run` fetches each message with a separate request, so it keeps the message if the node stops.
 """
 
 import asyncio
@@ -55,13 +55,13 @@ TAKE_SECONDS = 20.0
 #: Minimum time that one request waits for a message while a command is running.
 TAKE_SECONDS_MIN = 1.0
 
-#: Exit codes of `lock run` itself. Commands usually leave these numbers to wrappers such as timeout(1), env(1) and
-#: shells. `guard` defines two more.
+#: Exit codes of `lock run` itself. Like those of timeout(1) and env(1), they rarely collide with the exit codes of
+#: a command. `guard` defines 126 and 127.
 LOST, NOT_FREE, NOT_ASKED = 123, 124, 125
 
 
 def send(process: asyncio.subprocess.Process, number: int) -> None:
-    """Send a signal to the group that the process leads, if it still runs."""
+    """Sends a signal to the process group of `process`, unless `process` has exited."""
     if process.returncode is None:
         with suppress(ProcessLookupError):
             os.killpg(process.pid, number)
@@ -106,9 +106,8 @@ class LockedCommand:
         self._wait = wait
         self._period = period
         self._guarded: Guarded | None = None
-        #: On a terminal, the command joins this process's group. Otherwise it could not read from the terminal, and
-        #: Ctrl-Z would stop only this process. Without a terminal it leads a group, so that signals reach its
-        #: children.
+        #: On a terminal, the command joins our process group, so that it can read from the terminal and Ctrl-Z
+        #: suspends it too. Without a terminal, it gets its own group, so that signals also reach its children.
         self._leads_a_group = not _is_in_foreground()
         self._was_signalled = False
 
@@ -162,7 +161,7 @@ class LockedCommand:
 
     async def _report_skip(self, client: Client, key: str, done: AlreadyDone) -> None:
         unusual = None
-        # The job is done, even if the cluster cannot give the details now.
+        # Ignore errors. The job is already done, and this request only adds an explanation.
         with suppress(MufakatError):
             unusual = self._period and await self._period.explain_skip(client, key)
         if unusual:
@@ -177,11 +176,11 @@ class LockedCommand:
 
     def _forward_signal(self, guarded: Guarded, number: int) -> None:
         is_from_terminal = number != signal.SIGTERM and not self._leads_a_group and _is_in_foreground()
-        # The terminal has sent it to the command, too, if the command existed.
+        # Do not repeat a signal from the terminal, which a running command has already received.
         if not is_from_terminal or not guarded.has_started:
             guarded.send_signal(number)
         elif self._was_signalled:
-            # The background processes of a shell script ignore Ctrl-C, and the guard waits for them.
+            # On a second Ctrl-C, terminate a script's background processes. They ignore Ctrl-C and delay the exit.
             guarded.terminate_remaining()
         self._was_signalled = True
 
@@ -226,7 +225,6 @@ class Worker:
         self._working: set[asyncio.Task[None]] = set()
         #: Ids of messages that failed in their last attempt. Tracked only with `idle_s`, for the exit code.
         self._failed: set[str] = set()
-        #: Time at which the last command exited.
         self._idle_since_s = time.monotonic()
         #: True if the last request for a message failed because the cluster was unavailable.
         self._is_unavailable = False
@@ -279,7 +277,7 @@ class Worker:
                 continue
             left_s = self._idle_left_s()
             if self._working:
-                # The last command may exit during this wait, and the idle time starts only then.
+                # Keep polling even with `--idle 0`. The idle time starts only when the last command has exited.
                 left_s = max(left_s, TAKE_SECONDS_MIN)
             message = await self._take(queue, min(left_s, TAKE_SECONDS))
             if message is not None:
@@ -288,7 +286,6 @@ class Worker:
                 return None
 
     def _idle_left_s(self) -> float:
-        """Returns the remaining idle time until the worker exits."""
         if self._idle_s is None:
             return inf
         return max(self._idle_s - (0.0 if self._working else time.monotonic() - self._idle_since_s), 0.0)
@@ -319,7 +316,7 @@ class Worker:
                 if self._idle_s is not None:
                     self._failed.add(message.id)
                 delay_s = RETRY.delay(message.delivery)
-                # A nack that reaches no node must not end the other commands.
+                # Send the nack in the background, so that its failure does not stop the other commands.
                 await client.see_through(message.nack(delay_s), END_SECONDS)
                 ended = f"exit code {code}" if code > 0 else f"signal {-code}"
                 notice = f"Message {message.id} failed with {ended}. It comes again in {seconds(delay_s)}."
@@ -335,7 +332,6 @@ class Worker:
         self._idle_since_s = time.monotonic()
 
     async def _call(self, message: Message[Any]) -> int:
-        """Runs the command for one message and returns its exit code."""
         environ = {**os.environ, "MUFAKAT_MESSAGE": message.id, "MUFAKAT_DELIVERY": str(message.delivery)}
         process = await asyncio.create_subprocess_exec(
             *self._words, stdin=asyncio.subprocess.PIPE, env=environ, process_group=0

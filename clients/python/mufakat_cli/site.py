@@ -1,7 +1,7 @@
-"""Queries every node of a site (all nodes of a cluster, in all Raft groups) and combines the responses.
+"""Queries every node of a cluster and combines the responses. A *site* means all nodes of all Raft groups.
 
-The first node that responds becomes the gateway. It lists all nodes and relays a stream to each of them, so one
-reachable port is enough. A node that does not respond is reported as `NoResponse`.
+The first node that responds becomes the gateway. It lists all nodes and relays a stream (a WebSocket) to each of
+them, so one reachable port is enough. A node that does not respond is reported as `NoResponse`.
 
 The members of a group are taken from its most up-to-date node, so a member is listed even if it does not respond.
 """
@@ -200,8 +200,7 @@ def leader_of(members: Sequence[Member], group: str) -> str | None:
 
 
 def _views(responses: NodeResponses) -> dict[str, Mapping[str, Any]]:
-    """Returns the best status of each group. Prefers a leader, then the highest term, then the highest commit
-    index."""
+    """Returns the most recent status of each group: from a leader, else by highest term and commit index."""
     best: dict[str, Mapping[str, Any]] = {}
     for response in responses.values():
         for group, known in response["groups"].items() if isinstance(response, dict) else ():

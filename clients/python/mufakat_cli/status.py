@@ -55,7 +55,7 @@ def _print(responses: NodeResponses) -> None:
 
 
 def _label(member: Member) -> str:
-    """Returns the label of a reason. It omits the group if the node does not respond at all."""
+    """Returns the prefix for a node's problem message. It omits the group if the node does not respond at all."""
     return member.node if member.state == "away" else f"{member.node}, {member.group}"
 
 

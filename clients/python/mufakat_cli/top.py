@@ -116,7 +116,6 @@ class TopView:
 
 
 def _rates(before: Count | None, now: Count) -> tuple[float | None, float | None]:
-    """Returns the increase per second of both counters."""
     if before is None:
         return None, None
     passed_s = now[0] - before[0]

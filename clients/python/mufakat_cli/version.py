@@ -66,13 +66,12 @@ def differing(versions: Mapping[str, str]) -> str:
 
 def _checked_out(clone: Path) -> str:
     """Returns the version of the checked-out commit, or an empty string if this is not a clone or git fails."""
-    # The package may be installed inside the repository of another project.
+    # Check that this is our own repository. The package may be installed inside the clone of another project.
     if not ((clone / ".git").exists() and (clone / _HERE).is_file()):
         return ""
-    # In a git hook, these variables point to another repository.
+    # Drop the GIT_ variables, because in a git hook they point to another repository.
     environ = {name: text for name, text in os.environ.items() if not name.startswith("GIT_")}
-    # The clone may belong to another user, as in a container that mounts it. We already run its code, so we trust
-    # it.
+    # Trust the clone even if another user owns it, as in a container that mounts it. We already run its code.
     trust = ("-c", "safe.directory=*")
     command = ("git", "-C", str(clone), *trust, "log", "-1", "--no-show-signature", "--format=%ct %H")
     try:

@@ -34,8 +34,8 @@ class WaitGraph:
         self._shown: set[str] = set()
 
     def trees(self) -> "list[Tree]":
-        """Returns trees for the owners that block others. A lock whose holder is not on this page gets its own
-        tree."""
+        """Returns a tree for each lock that has waiters. The holder is "somebody" if the response does not list it.
+        """
         waiting = {owner for waiters in self._waiters.values() for _, owner in waiters}
         found = []
         for owner in (*(each for each in self._held if each not in waiting), *self._held):

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from mufakat_cli.elections import Election
     from mufakat_cli.site import NodeResponses, Site
 
-#: Polling interval.
 POLL_SECONDS = 1.0
 #: Maximum number of elections in the list below the timeline.
 LISTED_MAX = 8
@@ -39,8 +38,6 @@ def command(cluster: Cluster) -> None:
 
 
 class Sample(NamedTuple):
-    """The result of one poll."""
-
     status: "NodeResponses"
     elections: "list[Election]"
 
@@ -97,7 +94,6 @@ class WatchView:
 
 
 def _title(election: "Election") -> str:
-    """Summarizes an election in one line."""
     from_whom = f" after {election.previous}" if election.previous else ""
     if election.ended_s is None:
         return visible(f"{election.group}, term {election.term}: an election{from_whom}")
