@@ -2,7 +2,8 @@
 
 The monotonic clock measures leases and timeouts. It keeps running while the host is suspended, because otherwise an
 expired lease would still look valid after the host resumes. Its values are meaningless on another host or after a
-reboot. The wall clock can jump, so it is used only in names and to compute the time until a calendar date.
+reboot. The wall clock can jump, so it never measures a lease or a timeout. It is used for timestamps, such as those
+in ids and directory names, and to compute the time until a calendar date.
 """
 
 import time
@@ -17,7 +18,7 @@ Moment = datetime
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 #: The system clock that keeps running during suspend: CLOCK_BOOTTIME on Linux, CLOCK_MONOTONIC_RAW on macOS (where
-#: CLOCK_MONOTONIC may step back). If None, as on Windows, `time.monotonic` has this property.
+#: CLOCK_MONOTONIC may step back). None on Windows, where `time.monotonic` already keeps running during suspend.
 _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC_RAW", None))
 
 

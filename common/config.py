@@ -60,7 +60,7 @@ COMMAND_VARIABLES = frozenset(
     }
 )
 
-#: Prefixes of the variables that set a node's published ports. The CLI reads them, too.
+#: Prefixes of the variables that set the host ports of a node's container. They are not node settings either.
 PORT_VARIABLE_PREFIX = "MUFAKAT_PORT_"
 REDIS_PORT_VARIABLE_PREFIX = "MUFAKAT_REDIS_PORT_"
 
@@ -75,7 +75,7 @@ _REQUIRED_TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key",
 
 CLUSTER_SECRET_LENGTH_MIN = 16
 
-#: Similarity above which a variable counts as a misspelled setting. This allows one wrong letter in eight.
+#: A variable with a wrong prefix is rejected if it is this similar to a setting (one wrong letter in eight).
 SIMILARITY_MIN = 0.87
 #: Similarity above which an error suggests a setting, such as MUFAKAT_AUTH_TOKENS for MUFAKAT_TOKENS.
 HINT_SIMILARITY_MIN = 0.84
@@ -292,7 +292,6 @@ class Settings:
     wal_segment_bytes: int = _setting(64 << 20, "Size of one segment file of the Raft log.", bounds=(4_096, 1 << 32))
 
     def address_of(self, node_id: str) -> str:
-        """Returns the client address of a cluster node as `host:port`."""
         return join_address(*self.cluster[node_id])
 
     @property
@@ -302,7 +301,6 @@ class Settings:
 
     @property
     def peers(self) -> tuple[str, ...]:
-        """The ids of the other nodes, sorted."""
         return tuple(sorted(node_id for node_id in self.cluster if node_id != self.node_id))
 
 
@@ -332,11 +330,9 @@ def check_names(variables: Iterable[str]) -> None:
         if variable in known or _is_for_commands(variable) or not _resembles_prefix(name[: len(VARIABLE_PREFIX)]):
             continue
         near = get_close_matches(name, known | COMMAND_VARIABLES, n=1, cutoff=SIMILARITY_MIN)
-        # A variable without the exact prefix may belong to a user's script. Reject it only if it resembles a
-        # setting.
+        # Without the exact prefix, the variable may belong to a script. Reject it only if it resembles a setting.
         if variable.startswith(VARIABLE_PREFIX) or known.intersection(near):
-            # Prefer to suggest a node setting. Nodes ignore CLI variables, so MUFAKAT_TOKEN would not protect the
-            # node.
+            # Prefer to suggest a node setting. The CLI variable MUFAKAT_TOKEN, for example, would protect nothing.
             near = setting_near(name, known) or near
             hint = f"perhaps you mean {near[0]}" if near else "check the spelling"
             raise SettingsError(variable, f"there is no such setting; {hint}")
@@ -408,7 +404,6 @@ def _complete(settings: Settings) -> Settings:
 
 
 def _check(settings: Settings) -> None:
-    """Rejects invalid combinations of settings."""
     _check_tls(settings)
     port_max = 65_535 - PEER_PORT_OFFSET
     for node_id, (_, port) in settings.cluster.items():
@@ -456,7 +451,6 @@ def _check(settings: Settings) -> None:
 
 
 def _check_tls(settings: Settings) -> None:
-    """Rejects an incomplete TLS configuration."""
     for names in _REQUIRED_TOGETHER:
         given = [name for name in names if getattr(settings, name)]
         missing = [name for name in names if name not in given]

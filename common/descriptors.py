@@ -9,7 +9,7 @@ from dataclasses import dataclass
 try:
     import resource
 except ImportError:  # Windows has no such limit
-    resource = None  # type: ignore[assignment]  # the name is typed as a module
+    resource = None  # type: ignore[assignment]  # mypy expects a module here
 
 #: Reserved for the node: the files of three Raft groups, one outgoing and one incoming snapshot, listeners, the
 #: event loop, and outgoing connections to peers.
@@ -18,7 +18,7 @@ OWN_DESCRIPTORS = 64
 PEER_CONNECTIONS_MAX = 128
 #: Extra client connections above the limit, only for health checks and metric scrapes.
 SPARE_CONNECTIONS = 16
-#: Maximum number of client streams that this node relays to other nodes. Each needs a second descriptor.
+#: Maximum number of client streams that this node relays to other nodes. Each needs an outgoing connection, too.
 RELAYS_MAX = 1_000
 #: Maximum listen backlog. This many connections can be accepted at once, before the node can reject any.
 BACKLOG_MAX = 128

@@ -13,8 +13,8 @@ INTERVAL_SECONDS = 5
 #: Number of intervals to keep (15 minutes).
 SAMPLES_MAX = 180
 
-#: Called at the end of each interval with the seconds since the previous call. Returns a number or None for each of
-#: its columns. It must be fast: all measures together take much less than a millisecond.
+#: A callback that is called at the end of each interval, with the seconds since the previous call. It returns a
+#: number or None for each of its columns. All callbacks together must take much less than a millisecond.
 Measure = Callable[[float], Sequence[float | None]]
 
 _INTERVAL_MS = INTERVAL_SECONDS * 1000
@@ -34,7 +34,6 @@ class History:
 
     @property
     def due_ms(self) -> int:
-        """The end of the current interval."""
         return self.ended_ms + _INTERVAL_MS
 
     def watch(self, names: tuple[str, ...], measure: Measure) -> None:

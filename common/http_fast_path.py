@@ -1,16 +1,16 @@
 """Extends aiohttp's connection handler with a fast path for requests that have a small body.
 
 For each request, aiohttp wakes the connection's request loop and creates a writer, a request, a task and a
-response. That costs more than most operations. `DirectHandler` skips these steps if its `find` callback returns a
-handler.
+response. That costs more than most operations of the API. `DirectHandler` skips these steps if its `find` callback
+returns a handler for the request. All other requests take aiohttp's normal path. Both paths use aiohttp's parser.
 
-aiohttp's parser is still used, and all other requests take aiohttp's normal path. During a fast-path request, the
-request loop sleeps, but the connection is marked as busy. So aiohttp's rules still apply: later requests wait, the
-idle timeout starts after the response, and a shutdown waits for the request. Many clients send the head and the
-body separately. The fast path waits briefly for the body, until the listener calls `leave_to_aiohttp`.
+During a fast-path request, the request loop sleeps, but the connection is marked as busy. So aiohttp's rules still
+apply: later requests wait, the idle timeout starts after the response, and a shutdown waits for the request. Many
+clients send the head (request line and headers) before the body. The fast path waits for the body until the
+listener's next periodic check calls `leave_to_aiohttp`.
 
-Clients often repeat the same request head, so parsed heads are cached. The cache is used only when the data is
-certain to start a new request, that is, when the parser has consumed only complete requests.
+Clients often repeat the same head, so parsed heads are cached. The cache is used only at a *request boundary*,
+where the parser has consumed only complete requests and the next byte must start a new request.
 """
 
 import asyncio
@@ -49,19 +49,18 @@ class DirectHandler(RequestHandler):
 
     def __init__(self, *arguments: Any, find: Find | None = None, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        # aiohttp's parser pauses when too many requests are queued, and after a late body it counts one too many.
-        # It resumes only if this handler also considered the queue full, so lower the handler's limit by one.
+        # Lower this handler's queue limit by one. aiohttp's parser pauses when too many requests are queued, and
+        # resumes only if the handler's queue was full, too. After a late body, the parser counts one too many.
         self._max_msg_queue_size -= 1
         self._find = find
         #: The future that aiohttp's request loop waits on. Set only while the fast path controls the connection.
         self._parked_waiter: asyncio.Future[None] | None = None
         #: The task of the current fast-path request.
         self._answering: asyncio.Task[None] | None = None
-        #: Bytes passed to aiohttp's parser since the last request boundary. None if the boundary is no longer
-        #: known.
+        #: Bytes passed to aiohttp's parser since the last request boundary. None if the boundary is unknown.
         self._parsed_bytes: int | None = 0
-        #: The head at that boundary. An oversized head is truncated to save memory on idle connections. It then
-        #: matches no request, and the connection stops using the head cache.
+        #: The head of the request that starts at that boundary. An oversized head is cut short to save memory. Its
+        #: length is then wrong, so no further boundary is found and the connection stops using the head cache.
         self._head = b""
 
     def data_received(self, data: bytes) -> None:
@@ -85,7 +84,7 @@ class DirectHandler(RequestHandler):
         if is_waiting:
             self._dispatch_next(self._find)
         elif (earlier, len(self._messages)) == (0, 1):
-            # The request loop has not started yet or is busy, so aiohttp handles this request. Track the boundary.
+            # aiohttp handles this request, because its loop is busy or has not started. Only track the boundary.
             message, payload = self._messages[0]
             if isinstance(message, RawRequestMessage) and _is_plain(message):
                 self._mark_boundary(message, payload)
@@ -205,8 +204,7 @@ class DirectHandler(RequestHandler):
 
 
 def _length_of(message: RawRequestMessage) -> int:
-    """Returns the length of the body in bytes."""
-    # The parser rejects values above 64 bits, so only leading zeros are cut. `int` fails on thousands of digits.
+    # Keep the last 20 digits, because `int` fails on thousands of leading zeros. The parser allows only 64 bits.
     return int(message.headers.get(_CONTENT_LENGTH, "0")[-20:])
 
 

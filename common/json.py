@@ -8,8 +8,8 @@ import msgspec
 #: Encodes any value, including structs. `msgspec.Raw` is copied unchanged.
 encode = msgspec.json.Encoder().encode
 
-#: Maximum nesting depth. Python 3.14 parses hundreds of thousands of levels, but 3.11 fewer than a thousand, and
-#: every client must be able to parse a stored value.
+#: Maximum nesting depth, chosen so that every client can parse a stored value. Python 3.14 parses hundreds of
+#: thousands of levels, but Python 3.11 parses fewer than a thousand.
 LEVELS_MAX = 900
 
 _AS_LISTS = bytes.maketrans(b"{}", b"[]")
@@ -28,6 +28,6 @@ def _levels_of(text: bytes) -> int:
     # Keep only brackets and quotes, and drop the empty strings. Every second part is then inside a string.
     parts = without_escapes.translate(_AS_LISTS, _NO_BRACKETS).replace(b'""', b"").split(b'"')
     begun = b"".join(parts[::2]).split(b"]")
-    # The depth at a closing bracket is the number of opening brackets minus the closing brackets before it.
+    # At each closing bracket, the depth is the count of opening brackets so far minus the earlier closing brackets.
     deepest: int = max(map(sub, accumulate(map(len, begun)), count()))
     return deepest

@@ -9,7 +9,7 @@ try:
     import fcntl
     import termios
 except ImportError:  # Windows, which runs only simulated clusters
-    fcntl = None  # type: ignore[assignment]  # the name is typed as a module
+    fcntl = None  # type: ignore[assignment]  # mypy expects a module here
 
 #: Default number of unanswered probes after which an idle connection is dropped.
 PROBES_MAX = 2

@@ -5,8 +5,8 @@
     HttpConnection   the protocol of one connection; an error causes a JSON response and at most one log line
 
 A valid request costs only two extra header lookups. The periodic check finds clients that send a body or read a
-response too slowly, and aiohttp's own timer closes idle connections. A client that waits for a response or receives
-a stream may stay connected as long as the handler allows.
+response too slowly, and aiohttp's own timer closes idle connections. No timeout in this module applies while a
+client waits for a response or receives a stream.
 """
 
 import asyncio
@@ -37,11 +37,11 @@ CONNECTIONS_PER_ITERATION = 500
 QUOTED_LENGTH_MAX = 60
 
 #: TCP keepalive: idle time before the first probe, interval, and number of probes. Without probes, a client whose
-#: host died would stay in a wait list for hours.
+#: host died would keep waiting for a lock or a message for hours.
 PROBE_AFTER_MS, PROBE_SECONDS, PROBES_MAX = 30_000, 10, 3
 
 _CONTENT_ENCODING, _EXPECT = istr(hdrs.CONTENT_ENCODING), istr(hdrs.EXPECT)
-#: Headers for errors after which the start of the next request is unknown.
+#: Headers that close the connection, for errors after which the node cannot find the start of the next request.
 _CLOSE: dict[str, str] = {hdrs.CONNECTION: "close"}
 _TOO_MANY_CONNECTIONS = ApiError(
     429,
@@ -61,7 +61,7 @@ class Limits:
 
     connections_max: int
     connections_per_address_max: int
-    #: Extra connections that may request only `spare_paths`. If all are in use, the oldest is closed.
+    #: Extra connections above the limits, which serve only `spare_paths`. If all are in use, the oldest is closed.
     spare_connections: int = 0
     spare_paths: frozenset[str] = frozenset()
     #: Paths that may be requested without TLS on a TLS port.
@@ -75,7 +75,7 @@ class Limits:
     bytes_per_second_min: int = 4_096
 
 
-#: A checkpoint of a transfer: its identity, its byte count, and the time of the checkpoint.
+#: A checkpoint of a transfer (a request body or a response): its identity, its byte count, and the time.
 Progress = tuple[object, int, float]
 
 
@@ -119,7 +119,7 @@ class Listener(web.Server):
         #: Connections above the limits, oldest first.
         self._spare: dict[HttpConnection, None] = {}
         self._check_seconds = min(CHECK_SECONDS, limits.body_timeout_s / 4)
-        #: Loop time of the last check, and the total time that the listener has run, without stalls.
+        #: Loop time of the last check, and the listener's total running time, excluding stalls of the event loop.
         self._checked_at = self._loop.time()
         self._watched_s = 0.0
         self._timer: asyncio.Handle = self._loop.call_later(self._check_seconds, self._check_all)
@@ -175,7 +175,7 @@ class Listener(web.Server):
         connection, headers = request.protocol, request.headers
         assert isinstance(connection, HttpConnection)
         if connection._close:
-            # `shutdown` misses requests that were just about to start, so handle them here.
+            # The node is stopping. Stop reading here, because `shutdown` skips requests that had not started yet.
             connection.stop_reading()
         if _CONTENT_ENCODING in headers or _EXPECT in headers:
             self._check_headers(request)
@@ -228,7 +228,7 @@ class HttpConnection(DirectHandler):
         super().__init__(listener, **options)
         self._listener = listener
         self._request_handler = listener.handle
-        #: aiohttp clears its own reference to the transport before the last bytes are sent.
+        #: A second reference to the transport, because aiohttp clears its own before the last bytes are sent.
         self._transport: asyncio.Transport | None = None
         #: The key for the per-address limit: an IPv4 address or an IPv6 network.
         self.address = ""
@@ -238,8 +238,8 @@ class HttpConnection(DirectHandler):
         self._transport = cast(asyncio.Transport, transport)
         self.address = counted_address(transport.get_extra_info("peername"))
         super().connection_made(transport)
-        # aiohttp has set its timer to the idle timeout, but the first request has the header timeout. Use the
-        # earlier deadline, so that the timer is late for neither. aiohttp restarts a timer that fires too early.
+        # Replace aiohttp's idle timer, because the first request has the header timeout. Set the timer to the
+        # shorter timeout, since it later serves as the idle timer, too. If it fires early, aiohttp restarts it.
         if self._keepalive_handle is not None:
             self._keepalive_handle.cancel()
         limits, now = self._listener.limits, self._loop.time()
@@ -306,7 +306,7 @@ class HttpConnection(DirectHandler):
         if transport.is_closing():
             return "the last response", -transport.get_write_buffer_size()
         if request is None and self.writing_paused:
-            # The numbers of received and queued requests identify the response.
+            # A response is blocked. The counts of received and queued requests serve as its identity.
             return (self._request_count, len(self._messages)), -transport.get_write_buffer_size()
         if request is None or self._reading_paused or request.content.is_eof() or request.content.exception():
             return None
@@ -345,7 +345,7 @@ class HttpConnection(DirectHandler):
         else:
             log.error("request failed", repr(type(exc)), status=status, exc_info=exc)
             refusal = internal_error()
-        # aiohttp assumes HTTP/1.0 for a request that it could not parse.
+        # Respond in HTTP/1.1. By default, aiohttp uses HTTP/1.0 for a request that it could not parse.
         request._version = HttpVersion11
         response = error_response(refusal)
         response.force_close()

@@ -3,9 +3,9 @@
 Logging never stops the node. A line that cannot be written is dropped, and the next successful write reports how
 many lines were lost.
 
-In local mode, a node's stdout and stderr point to the same file, to capture output from before logging is set up
-and from an interpreter crash. Each rotation redirects them to the new file. All writers append, so none overwrites
-another.
+If the CLI starts a node as a local process, stdout and stderr also point to the log file. This captures output from
+before logging is set up and from an interpreter crash. Each rotation redirects both to the new file. All writers
+append, so they never overwrite each other.
 """
 
 import io
@@ -20,7 +20,7 @@ _STANDARD = (1, 2)
 
 
 class LogFile(logging.Handler):
-    """Appends one line per record. Before the file exceeds `bytes_max` (0: no limit), it replaces FILE.1.
+    """Appends one line per record. Renames the file to FILE.1 before it exceeds `bytes_max` (0: no limit).
 
     Raises:
         OSError: the file cannot be opened. Later errors are not raised.

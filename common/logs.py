@@ -15,9 +15,9 @@ import structlog
 
 from mufakat_server.common.log_file import LogFile, LogStream
 
-#: `SparseLog` writes at most one line of each kind in this interval.
+#: `SparseLog` writes at most one line per event and `kind` in this interval.
 SPARSE_SECONDS = 10.0
-#: Maximum number of kinds that `SparseLog` tracks.
+#: Maximum number of (event, kind) pairs that `SparseLog` tracks. At this number, it forgets all of them.
 SPARSE_KINDS_MAX = 256
 
 #: Processors for all records, including those of other libraries.
@@ -76,7 +76,7 @@ def configure_logs(
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())
-    # One line per request would cost more than the request.
+    # Turn off the access log, because writing a line would cost more than serving the request.
     logging.getLogger("aiohttp.access").setLevel(logging.WARNING)
 
 

@@ -3,8 +3,8 @@
 import asyncio
 from collections import deque
 
-#: Larger request bodies wait for a budget that limits the bytes decoded per loop iteration. Otherwise a burst of
-#: large bodies would delay the node's heartbeats, and the node would lose leadership.
+#: A request body above the first size waits for a `LoopBudget` of the second size before it is decoded. Otherwise a
+#: burst of large bodies would delay the node's heartbeats, and the node would lose leadership.
 SHORT_BODY_BYTES_MAX, BODY_BUDGET_BYTES = 4 << 10, 128 << 10
 #: Maximum number of tasks to wake per loop iteration.
 WAKEUP_BUDGET = 64

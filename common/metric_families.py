@@ -1,8 +1,9 @@
 """Implements cheap counters, gauges and histograms, which are converted to Prometheus types at scrape time.
 
-Counting is plain integer arithmetic and takes well under a microsecond. Look up a child once (`child =
-family.labels("a")`) instead of per event, and update it from one thread only. To export a value that is stored
-elsewhere, such as the Raft term, register a callback with `family.watch(read)`.
+Counting is plain integer arithmetic and takes well under a microsecond. A *family* is a metric, and a *child* is
+its series for one set of label values. Look up a child once (`child = family.labels("a")`) instead of per event,
+and update it from one thread only. To export a value that is stored elsewhere, such as the Raft term, register a
+callback with `family.watch(read)`.
 """
 
 from bisect import bisect_left
@@ -36,8 +37,6 @@ class Counter:
 
 
 class Histogram:
-    """Counts observed durations in the buckets of `SECONDS_BOUNDS`."""
-
     __slots__ = ("_bounds", "counts", "sum")
 
     def __init__(self) -> None:
@@ -111,7 +110,6 @@ class _Counted(Family, Generic[Child]):
         return child
 
     def children(self) -> Collection[tuple[tuple[str, ...], Child]]:
-        """Returns a live view of the (label values, child) pairs."""
         return self._children.items()
 
 

@@ -18,7 +18,7 @@ RPC_OPERATIONS = ("request_vote", "append_entries", "install_snapshot")
 
 #: A sample: the metric, the label values and the number.
 Sample = tuple[GaugeFamily | CounterFamily, tuple[str, ...], float]
-#: A scrape callback. It receives the names of the queues that the scrape requested.
+#: A scrape callback. It receives the names of the queues for which the scrape requested separate series.
 Read = Callable[[Collection[str]], Iterable[Sample]]
 
 
@@ -168,8 +168,8 @@ class Metrics:
             yield each.collect(found.get(each.name, ()))
 
     def scrape(self, queues: Collection[str] = ()) -> "Scrape":
-        """Returns a collector for a `prometheus_client` encoder. `queues` names the queues that get their own
-        label. If it is empty, the node chooses them."""
+        """Returns a collector for a `prometheus_client` encoder. `queues` names the queues that get separate
+        series. If `queues` is empty, the node chooses the queues."""
         return Scrape(self, self._process, queues)
 
 

@@ -81,7 +81,7 @@ def request_middleware(
 
 def _observer(metrics: Metrics, request: web.Request, route: Any, status: int) -> Callable[[float], None]:
     if route.resource is None:
-        # Omit the method, too, because a client can send any word as the method.
+        # Do not use the method as a label here, because a client can send any word as the method.
         labels = (UNMATCHED_ROUTE, UNMATCHED_ROUTE, str(status))
     else:
         method = route.method if route.method != hdrs.METH_ANY else "any"
@@ -132,7 +132,6 @@ def _methods(methods: Sequence[str]) -> web.Response:
 
 
 def _refusal(request: web.Request, error: web.HTTPException) -> ApiError:
-    """Converts an aiohttp HTTP exception to an `ApiError`."""
     if isinstance(error, web.HTTPMethodNotAllowed):
         allowed = ", ".join(sorted(error.allowed_methods - {hdrs.METH_HEAD}))
         return ApiError(

@@ -1,8 +1,9 @@
 """Validates the names of locks, queues, cache keys and owners.
 
 Names are compared byte by byte. Two names that only look the same are different locks, so two jobs could run at
-once. For a new lock or queue, an almost certain mistake (a space at either end) is rejected, and a possible mistake
-is logged. Cache keys are built from data, so they may have such spaces. Existing names always remain usable.
+once. Therefore the name of a new lock or queue is rejected if it starts or ends with a space, and invisible
+characters cause a warning. Cache keys are built from data, so they may have such spaces. Existing names always
+remain usable.
 
 Some fields have an alias (`key` or `name`, `client_id` or `owner`). Every operation accepts both.
 """
@@ -58,7 +59,7 @@ def check_name(value: str, field: str, bytes_max: int = NAME_BYTES_MAX, *, is_ne
         if _CONTROL.search(value):
             raise bad_request(f"The field `{field}` contains a control character; remove it.")
         if is_new and "\ufeff" in value:
-            # A name read from a file with a byte order mark looks the same, but refers to a different lock.
+            # A name read from a file can start with this invisible character, and then refers to another lock.
             raise bad_request(f"The field `{field}` contains an invisible byte order mark (U+FEFF); remove it.")
     return value
 

@@ -232,7 +232,6 @@ def _choices(found: inspect.Type | None) -> list[Any]:
 
 
 def describe_http_error(error: http_exceptions.HttpProcessingError) -> str:
-    """Explains why a request is not valid HTTP."""
     if isinstance(error, http_exceptions.LineTooLong):
         return f"The request line or a header is over {error.args[1]} bytes; send less in it."
     for beginning, words in _HTTP_ERRORS:

@@ -17,7 +17,6 @@ LOG_FORMATS = ("auto", "json", "text")
 #: Eviction policies for the cache lines that a node keeps in memory.
 CACHE_POLICIES = ("lru", "w-tinylfu")
 
-#: Minimum length of an access token.
 TOKEN_LENGTH_MIN = 8
 CLUSTER_ID_LENGTH_MAX = 60
 
@@ -44,8 +43,6 @@ class SettingsError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """The metadata of one setting."""
-
     field: str
     variable: str
     default: Any

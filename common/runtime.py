@@ -19,8 +19,8 @@ from mufakat_server.common.logs import SparseLog, get_logger
 #: Interval between measurements of the event loop's lag.
 LAG_INTERVAL_SECONDS = 0.25
 
-#: How long a thread may hold the GIL while another thread waits. With Python's default of 5 ms, a thread that
-#: restores a snapshot would delay the event loop at every system call.
+#: How long a thread may hold the GIL while another thread waits. The event loop gives up the GIL at every system
+#: call. With Python's default, it would then wait 5 ms each time while another thread restores a snapshot.
 SWITCH_INTERVAL_SECONDS = 0.001
 
 #: Arguments for `gc.set_threshold`. A node creates very few reference cycles, and with Python's default of 700 the
@@ -76,7 +76,7 @@ def freeze_garbage() -> None:
 
 
 class Background:
-    """Owns tasks that outlive the code that started them, such as a request handler."""
+    """Owns tasks that may run longer than the request handler or other code that started them."""
 
     def __init__(self) -> None:
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -147,12 +147,12 @@ def on_stop_signals(callback: Callable[[], None]) -> None:
         try:
             loop.add_signal_handler(number, callback)
         except NotImplementedError:
-            # Windows: the handler runs between bytecodes of the main thread, so the loop must be woken.
+            # On Windows, use a plain signal handler. It runs outside the event loop, so it must wake the loop.
             signal.signal(number, lambda *_: loop.call_soon_threadsafe(callback))
 
 
 def on_hangup(callback: Callable[[], None], *, on_closed: Callable[[], None]) -> None:
-    """Calls `callback` on every SIGHUP, or `on_closed` if the terminal was closed. Does nothing on Windows."""
+    """Calls `callback` on SIGHUP, or `on_closed` if a closed terminal caused the signal. Does nothing on Windows."""
     if sys.platform == "win32":
         return
     if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:

@@ -17,7 +17,7 @@ Item = TypeVar("Item", bound=Ordered)
 
 #: A chunk that grows beyond this size is split.
 CHUNK_MAX = 1024
-#: Fewer items than this are removed one by one, which is faster than filtering the whole chunk.
+#: To remove fewer items than this from a chunk, removing them one by one is faster than filtering the chunk.
 BULK_REMOVE_MIN = 32
 
 
@@ -109,8 +109,7 @@ class SortedSet(Generic[Item]):
         self._take(index, offset)
 
     def remove_all(self, items: Sequence[Item]) -> None:
-        """Removes sorted items, which must all be in the set. Many items in one chunk are removed in a single pass.
-        """
+        """Removes sorted items, which must all be in the set. Filters a chunk in one pass if it loses many items."""
         start = 0
         while start < len(items):
             index = bisect_left(self._lasts, items[start])
@@ -156,8 +155,7 @@ class SortedSet(Generic[Item]):
             yield from self._chunks[number]
 
     def begins_with(self: "SortedSet[str]", prefix: str, after: str = "") -> Iterator[str]:
-        """Yields the strings greater than `after` that start with `prefix`. The set must not change in the
-        meantime."""
+        """Yields the strings greater than `after` that start with `prefix`. Do not modify the set while iterating."""
         if after < prefix:
             if prefix in self:
                 yield prefix

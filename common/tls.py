@@ -15,9 +15,8 @@ from typing import Any
 
 from mufakat_server.common.logs import get_logger
 
-#: Interval between checks for changed files.
 CHECK_SECONDS = 5.0
-#: Number of rounds that is enough to complete the test handshake.
+#: Number of rounds in the test handshake, which is enough to complete it.
 HANDSHAKE_ROUNDS_MAX = 8
 #: OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which the `ssl` module does not define.
 _IGNORE_TIME = ssl.VerifyFlags(0x200000)
@@ -52,8 +51,6 @@ class TlsFiles:
 
 @dataclass(frozen=True, slots=True)
 class _Contexts:
-    """The contexts that were built from one version of the files."""
-
     server: ssl.SSLContext
     client: ssl.SSLContext
     #: Expiry of the certificate, in Unix seconds.
@@ -147,13 +144,13 @@ def _load(files: TlsFiles, mutual_name: str, *, ignored: ssl.VerifyFlags = _NOTH
     # Debian's Python leaves the minimum version to the system configuration, and Debian 13 sets none.
     server.minimum_version = client.minimum_version = ssl.TLSVersion.TLSv1_2
     if files.ca:
-        # Strict mode, the default since Python 3.13, rejects a CA from `openssl req -x509`, which has no key usage.
+        # Turn off strict mode (default since Python 3.13). It rejects a CA from `openssl req -x509` (no key usage).
         server.verify_flags &= ~ssl.VERIFY_X509_STRICT
         client.verify_flags &= ~ssl.VERIFY_X509_STRICT
     _load_chain(server, files)
     if not mutual_name:
-        # Clients may trust any CA. So the test client trusts the certificate itself, which is enough to read its
-        # expiry.
+        # The CA that clients use is unknown here, so the test client trusts the certificate itself. The test only
+        # needs to read the expiry date.
         test_client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         test_client.check_hostname = False
         with _as_tls_error("cert", files.cert):

@@ -4,7 +4,7 @@
                    └──otherwise──> listener without TLS, restricted unless `is_plain_served`
 
 The listener's limits apply only after the handshake, so this module limits the number and duration of handshakes.
-If too many are pending, it drops the oldest handshake of the address that has the most.
+If too many are pending, it finds the client address with the most handshakes and drops that address's oldest.
 """
 
 import asyncio
@@ -134,7 +134,7 @@ class TlsPort:
                     connection,
                     ssl=self._tls.server,
                     ssl_handshake_timeout=HANDSHAKE_SECONDS_MAX,
-                    # The client must also read the rest of the last response within this time.
+                    # At close, this timeout also limits how long the client may take to read the last response.
                     ssl_shutdown_timeout=self._listener.limits.body_timeout_s,
                 )
         except (OSError, TimeoutError) as error:
@@ -171,7 +171,7 @@ class TlsSite(web.BaseSite):
         await super().start()
         listener = self._runner.server
         assert isinstance(listener, Listener), "the runner must be set up"
-        # The runner also reads `_server.sockets`.
+        # `TlsPort` replaces the asyncio server here. The runner calls its `close` and reads its `sockets`.
         self._server: Any = await TlsPort.open(
             listener, self._host, self._port, self._tls, backlog=self._backlog, is_plain_served=self._is_plain_served
         )

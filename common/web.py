@@ -24,7 +24,7 @@ from mufakat_server.common.parse_errors import describe_decode_error
 
 QUERY_PARAMETERS_MAX = 32
 
-#: Windows PowerShell 5 reads JSON without a charset as Latin-1.
+#: Includes the charset, because Windows PowerShell 5 otherwise reads JSON as Latin-1.
 JSON_CONTENT_TYPE = "application/json; charset=utf-8"
 
 #: Ends each response, so that the shell prompt starts on a new line after curl.
@@ -63,12 +63,13 @@ def encoded_response(body: bytes) -> web.Response:
 
 
 async def read_body(request: web.Request, kind: type[Body], budget: LoopBudget) -> Body:
-    """Reads the JSON body and decodes it as the struct `kind`. A large body first waits for `budget`.
+    """Reads the JSON body and decodes it as the struct `kind`. A large body first waits for `budget`, which limits
+    the bytes decoded per loop iteration.
 
     An empty body counts as `{}`, and a byte order mark is ignored. `msgspec.Raw` fields are valid JSON and UTF-8.
 
     Raises:
-        ApiError: 400 for an invalid field or for a query parameter, which would be ignored; 413; 415.
+        ApiError: 400 if a field is invalid or the URL has a query; 413 if too large; 415 if the type is not JSON.
     """
     query = request.rel_url.raw_query_string
     if query and (pairs := _query_pairs(query)):
@@ -101,7 +102,7 @@ def decode_body(body: bytes, kind: type[Body]) -> Body:
     """
     try:
         if not body.isascii():
-            # msgspec does not validate UTF-8 in the parts that it skips or returns as Raw.
+            # Validate UTF-8 here, because msgspec does not check the parts that it skips or returns as Raw.
             body.decode()
         if len(body) > LEVELS_MAX:
             check_levels(body)
@@ -146,7 +147,6 @@ def query_as(kind: type[Body], query: str) -> Body:
 
 @cache
 def _lists_in(kind: type[msgspec.Struct]) -> frozenset[str]:
-    """Returns the names of the struct's list fields."""
     found = set()
     for field in msgspec.structs.fields(kind):
         shown = type_info(field.type)
@@ -210,7 +210,7 @@ def _query_pairs(query: str) -> list[tuple[str, str]]:
     pairs = []
     try:
         if not query.isascii():
-            # Invalid UTF-8 bytes arrive as lone surrogates, which fail to encode.
+            # Encode only to validate. Invalid UTF-8 bytes arrive as lone surrogates, which raise an error here.
             query.encode()
         for part in parts:
             name, _, value = part.partition("=")

@@ -44,7 +44,7 @@ def pack(value: Any) -> bytes:
     if len(data) > MESSAGE_BYTES_MAX:
         raise WireError(f"packed value has {len(data)} bytes, over the limit of {MESSAGE_BYTES_MAX}")
     if len(data) > ITEMS_MAX:
-        # A value of this size may have more items than `unpack` accepts. Detect that before it is written to disk.
+        # Test the result before it reaches the disk, because it may have more items than `unpack` accepts.
         unpack(data)
     return data
 

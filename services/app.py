@@ -1,6 +1,6 @@
 """Assembles and runs a node. This is the only module that knows all concrete classes.
 
-    create_app(settings)   builds the client application; its startup opens the Raft groups and the peer port
+    create_app(settings)   builds the aiohttp application; its startup opens the Raft groups and the peer port
     serve(...)             serves the application until a stop request or a fatal error
     run_node(settings)     runs `serve` as a process until SIGTERM or SIGINT; this is `mufakat serve`
 
@@ -66,7 +66,7 @@ from mufakat_server.services.version import VERSION
 from mufakat_server.services.version0.detection import beginning_of
 from mufakat_server.services.web_app import STREAMS, application
 
-#: Exit code if an address cannot be bound (EX_TEMPFAIL). During boot, the address may appear a moment later.
+#: Exit code (EX_TEMPFAIL) if an address cannot be bound. A restart may succeed, for example if the host is booting.
 CANNOT_LISTEN_CODE = 75
 #: How long a stopping node waits for requests in progress.
 SHUTDOWN_TIMEOUT_S = 3.0
@@ -78,7 +78,6 @@ PLAIN_PATHS = OPERATIONS.paths("public")
 DIRECTORY_CHECK_SECONDS = 0.5
 #: The node's background tasks. Their `failed` future completes on a fatal error.
 TASKS: web.AppKey[Tasks] = web.AppKey("tasks", Tasks)
-#: The node's connection quotas.
 QUOTAS: web.AppKey[ConnectionQuotas] = web.AppKey("quotas", ConnectionQuotas)
 
 OnFatal = Callable[[BaseException], None]
@@ -115,8 +114,7 @@ def create_app(settings: Settings | None = None, environment: Environment = SYST
 
 
 async def run_node(settings: Settings, *, process_lock: str = "") -> int:
-    """Runs a node and returns its exit code: 0 after SIGTERM or SIGINT, `CANNOT_LISTEN_CODE`, or 1 for other
-    errors.
+    """Runs a node. Returns the exit code: 0 after SIGTERM or SIGINT, `CANNOT_LISTEN_CODE`, or 1 for other errors.
 
     Args:
         process_lock: the data directory lock inherited from the parent process (see `services.process_file`).
@@ -191,8 +189,8 @@ async def serve(
     on_made: Callable[[NodeContext], None] = lambda context: None,
     on_serving: Callable[[], None] = lambda: None,
 ) -> BaseException | None:
-    """Runs a node until `stop` is set, and then shuts it down. Returns the fatal error, if any, even from the
-    shutdown.
+    """Runs a node until `stop` is set or a fatal error occurs, and then shuts it down. Returns the error, or None.
+
     The caller manages process-wide state: the directory lock, signals, logging and garbage collection.
 
     Args:
@@ -452,7 +450,7 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
             election_timeout_max_ms=settings.election_timeout_max_ms,
             lease_ms=settings.cache_lease_ms if SERVICES[group].has_leases else 0,
             lease_drift_percent=settings.cache_lease_drift_percent,
-            # When a snapshot transfer starts, the log may already have up to `snapshot_bytes` of newer entries.
+            # Leave space for new writes: when a snapshot is sent, up to `snapshot_bytes` of log may follow it.
             catch_up_bytes_max=max(settings.catch_up_bytes_max, 2 * settings.snapshot_bytes),
         ),
         voters=() if settings.join else tuple(sorted(settings.cluster)),
@@ -470,8 +468,7 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
 async def _listen_to_peers(
     app: web.Application, nodes: Mapping[str, RaftNode], peers: Peers
 ) -> ListenerRunner:
-    """Returns the runner for the peer port. Without a cluster secret there are no peers, and the port stays closed.
-    """
+    """Returns the runner for the peer port. The port stays closed without a cluster secret, as there are no peers."""
     settings = app[CONTEXT].settings
     quotas = app[QUOTAS]
     listener = PeerListener(nodes, peers, settings.cluster_secret)

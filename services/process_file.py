@@ -1,11 +1,11 @@
 """Manages the lock file that shows which process runs a node on a data directory.
 
-    DATA_DIR/PROCESS    locked with flock by the node; contains one JSON object, padded with spaces
+    DATA_DIR/PROCESS    locked with flock by the node; contains one JSON record, padded with spaces
 
-Only the lock shows whether a node is running, never the content. The kernel releases the lock however the process
-ends, and a copy of the directory is not locked. The launcher takes the lock and the node inherits it, so the lock
-is held throughout startup even if the launcher is killed. The record has a fixed size and is overwritten in place,
-which also works on a full disk.
+A node is running exactly if the file is locked; the record does not prove it. The kernel releases the lock when the
+process ends for any reason, and a copy of the directory is not locked. The launcher (the CLI code that starts
+nodes) takes the lock and the node inherits it, so the lock is held throughout startup even if the launcher is
+killed. The record has a fixed size and is overwritten in place, which also works on a full disk.
 """
 
 import contextlib
@@ -24,13 +24,13 @@ from mufakat_server.services.version0.pid_files import recorded_process
 try:
     import fcntl
 except ImportError:  # Windows
-    fcntl = None  # type: ignore[assignment]  # the name is typed as a module
+    fcntl = None  # type: ignore[assignment]  # mypy expects a module here
 
 PROCESS_NAME = "PROCESS"
 #: The variable that passes the file descriptor of the inherited lock to a node.
 INHERITED_VARIABLE = "MUFAKAT_PROCESS_LOCK"
 RECORD_BYTES = 1_024
-#: Special values of `pid`: the last process exited cleanly; a process is starting and has not recorded its id yet.
+#: Special values of `pid`. PID_EXITED: the last process exited cleanly. PID_STARTING: a process is starting.
 PID_EXITED, PID_STARTING = 0, -1
 #: How long to retry taking the lock, because `probe_lock` holds it briefly.
 TAKE_SECONDS_MAX = 1.0
@@ -39,8 +39,6 @@ POLL_SECONDS = 0.01
 
 @dataclass(frozen=True, slots=True)
 class ProcessRecord:
-    """Identifies a node's process."""
-
     node: str
     #: Always positive in a record that `probe_lock` returns.
     pid: int
@@ -50,8 +48,6 @@ class ProcessRecord:
 
 @dataclass(frozen=True, slots=True)
 class LockState:
-    """The state of a data directory's lock file."""
-
     #: A process holds the lock.
     is_held: bool
     #: The process that holds the lock or, if the lock is free, the process that crashed. None if the record is
@@ -88,7 +84,7 @@ class ProcessFile:
         self._note_instead(PID_STARTING)
 
     def is_in_place(self) -> bool:
-        """Returns whether the path still refers to the locked file. False if the directory was deleted or replaced.
+        """Returns True if the path still refers to the locked file, False if the directory was deleted or replaced.
         """
         mine = os.fstat(self.descriptor)
         try:
@@ -181,7 +177,7 @@ def probe_lock(directory: Path) -> LockState:
 
 
 def probe_any_release(data_dir: Path) -> LockState:
-    """Like `probe_lock`, but also finds a node of release `fc3f489`, which does not lock the file. Raises OSError."""
+    """Like `probe_lock`, but also finds a node of the old release `fc3f489`, which takes no lock. Raises OSError."""
     seen = probe_lock(data_dir)
     if seen.is_held or (recorded := recorded_process(data_dir)) is None:
         return seen

@@ -1,4 +1,4 @@
-"""Builds the aiohttp application for a node's clients: operation routes, the stream, web pages and middleware."""
+"""Builds the aiohttp application for clients: API routes, the WebSocket stream, web pages and middleware."""
 
 from collections.abc import Callable
 
@@ -19,12 +19,13 @@ from mufakat_server.services.http.stream.route import Streams
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.sqs import route as sqs
 
-#: The streams of the node that an application serves.
+#: The node's WebSocket streams, over which clients send requests.
 STREAMS: web.AppKey[Streams] = web.AppKey("streams", Streams)
 
 
 def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_MAX) -> web.Application:
-    """Returns the application for the operations that this node hosts. `relays_max` limits the relayed streams."""
+    """Returns the application for the operations that this node hosts. `relays_max` limits the number of client
+    streams that this node forwards to other nodes."""
     settings = context.settings
     guard = Guard(settings, table, pages=(*pages.PAGES, pages.FILES, openapi.PATH), self_checking=sqs.ROUTES)
     middleware = request_middleware(

@@ -4,9 +4,10 @@ A follower that receives a snapshot then needs every entry after it. Under load,
 entries during the transfer, and the follower would need one snapshot after another. So the leader retains the
 entries, up to `catch_up_bytes_max`, and rejects proposals that would exceed this budget:
 
-- When a snapshot transfer starts, proposals may use a quarter of the remaining budget. That part grows to the whole
-  budget as the chunks arrive, so writers slow down from the start instead of stopping near the end.
-- While entries are sent, the whole budget is available. Once it is used up, writers run at the follower's speed.
+- When a snapshot transfer starts, proposals may use a quarter of the remaining budget. This allowance grows to the
+  whole budget as chunks arrive, so writers slow down from the start instead of stopping near the end.
+- While the follower receives entries, the whole budget is available. Once the budget is used up, writers run at the
+  follower's speed.
 
 The leader stops waiting for a follower that does not reply, or makes no progress for `catch_up_patience_ms`, so a
 dead member cannot block the group. Throttling lasts at most `catch_up_slowing_ms` per catch-up, because a follower
@@ -58,7 +59,7 @@ def _may_slow_writers(raft: Server, progress: Progress) -> bool:
 
 
 def on_advanced(raft: Server, progress: Progress) -> None:
-    """Leader: called when a follower that caused throttling advances. Resets the time limit if it has caught up."""
+    """Leader: resets the time limit for throttling (`slows_until_ms`) if this follower has caught up."""
     log, match_index = raft.log, progress.match_index
     if match_index < log.compacted_index:
         return
@@ -67,7 +68,8 @@ def on_advanced(raft: Server, progress: Progress) -> None:
 
 
 def _catching_up(raft: Server) -> Iterator[Progress]:
-    """Yields the peers that lack entries which are still in the log, and that recently replied and made progress."""
+    """Yields the progress of each peer that is catching up. Such a peer needs entries that are still in the log,
+    and it has replied and advanced recently."""
     log = raft.log
     replied_since_ms = raft.now_ms - raft.config.election_timeout_max_ms
     advanced_since_ms = raft.now_ms - raft.config.catch_up_patience_ms

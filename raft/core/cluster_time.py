@@ -1,20 +1,19 @@
-"""Cluster time: the clock of a Raft group, as in LogCabin. Every log entry carries a cluster time, and state
-machines have no other source of time.
+"""Implements cluster time, the clock of a Raft group, as in LogCabin. Every log entry carries a cluster time, and
+state machines have no other source of time.
 
 A leader's cluster time is its start value plus the time elapsed on its local clock. Every AppendEntries carries the
 current value, so time that passes without entries survives a leader failure. A new leader starts from the larger of
 two values: the time of its last entry, and the latest time that it received *from the leader of that entry's term*.
-It adds nothing for the time since then. Cluster time therefore pauses while there is no leader, and the holder of a
-lock can still renew the lock afterwards.
+It does not add the time that has passed since that message. Cluster time therefore pauses while there is no leader,
+and the holder of a lock can still renew the lock afterwards.
 
-Why nothing expires early: imagine that each leader's cluster time keeps running after its term ends. A new leader
-starts from a value that the leader of its last entry's term has already reached. So the new leader's time is never
-ahead of that earlier leader's time. By induction, the same holds for all earlier terms in this log. Therefore,
-after any entry in this log, cluster time advances no more than real time.
+No timeout expires early. To see why, imagine that each leader's cluster time keeps running after its term ends. Let
+A be the leader that created the last entry of a new leader B. B starts from a value that A has already reached, so
+B's time is never ahead of A's. By induction, B is never ahead of any leader that created an entry in its log.
+Therefore, after any entry in this log, cluster time advances no faster than real time.
 
-The term check is essential. A deposed leader's time can be ahead of its successor's, which started from a lower
-value. If a later leader combined the deposed leader's time with an entry of the successor, a timeout that this
-entry started would expire early.
+B must ignore times from leaders other than A. A deposed leader's time can be ahead of A's, because A may have
+started from a lower value. If B used that time, a timeout that started at A's entry would expire early.
 """
 
 from mufakat_server.raft.core.server import Server
@@ -28,8 +27,7 @@ def begin(raft: Server) -> None:
 
 
 def now(raft: Server, now_ms: int) -> int:
-    """Returns the leader's cluster time at `now_ms`. Another node returns the value it would start from if elected.
-    """
+    """Returns the cluster time at `now_ms`. A non-leader returns the value that it would start from if elected."""
     if raft.state.role is not Role.LEADER:
         return _paused_time_ms(raft)
     elapsed_ms = max(0, now_ms - raft.cluster_time.since_ms)
@@ -51,8 +49,8 @@ def on_received(raft: Server, term: Term, time_ms: int) -> None:
 
 
 def estimate(raft: Server, now_ms: int) -> int:
-    """Returns the last cluster time received plus the local time elapsed since. Use the estimate only to display
-    remaining times, never for a decision."""
+    """Returns the last cluster time received plus the local time elapsed since its arrival. Use the estimate only
+    to display remaining times, never for a decision."""
     if raft.state.role is Role.LEADER:
         return now(raft, now_ms)
     clock = raft.cluster_time

@@ -20,17 +20,17 @@ class CoreConfig:
     election_timeout_max_ms: int = 800
     #: Maximum random delay before a follower starts a pre-vote after its connection from the leader broke.
     fast_election_delay_max_ms: int = 40
-    #: Duration of the read leases that this node grants as leader, once it is in the group's configuration. 0
-    #: disables read leases. Nodes may use different values.
+    #: Duration of the read leases that this node grants as leader (`raft.core.leases`). The leader first writes
+    #: this value to the group's configuration. 0 disables read leases. Nodes may use different values.
     lease_ms: int = 0
     #: Maximum difference between the clock rates of two nodes, in percent.
     lease_drift_percent: int = 5
-    #: Maximum delay before the leader sends a new commit index to a follower on which no client is known to wait.
-    #: Under load the index is sent along with entries; a separate message would double the messages per write. A
-    #: follower that had no waiting client recently gets the index with the next heartbeat. 0 disables all delays.
+    #: Maximum delay before the leader sends a new commit index to a follower, unless a client there waits for it.
+    #: The delay lets the index go out with the next entries, which halves the messages per write under load. If no
+    #: client has waited on the follower recently, the index goes with the next heartbeat. 0 disables both delays.
     commit_notice_ms: int = 5
-    #: While a timer is pending, the leader appends an entry with the cluster time at this interval. If all nodes
-    #: restart, the group loses at most this much cluster time, plus the downtime.
+    #: While the state machine has a pending timer, the leader appends an entry at this interval to record the
+    #: cluster time. If all nodes restart, cluster time falls behind by at most this interval plus the downtime.
     time_entry_ms: int = 1_000
     pre_vote: bool = True
     check_quorum: bool = True
@@ -38,7 +38,7 @@ class CoreConfig:
     #: Maximum entries and bytes in one AppendEntries. The first entry is sent even if it is larger.
     append_entries_max: int = 1024
     append_bytes_max: int = 1 << 20
-    #: Maximum unacknowledged AppendEntries with entries, and their bytes, per follower in state REPLICATE.
+    #: Maximum number and total bytes of unacknowledged, non-empty AppendEntries per follower in state REPLICATE.
     inflight_messages_max: int = 64
     inflight_bytes_max: int = 8 << 20
     #: Maximum bytes of uncommitted entries on a leader. The first proposal is accepted even if it is larger.

@@ -30,9 +30,9 @@ def reset_deadline(raft: Server) -> None:
 
 
 def postpone_after_lost_pre_vote(raft: Server) -> None:
-    """Schedules an early retry of a lost pre-vote. The peers may still be in contact with the leader or have longer
-    logs. Their timers may expire one heartbeat after ours, and waiting a full timeout would double the failover
-    time."""
+    """Schedules an early retry of a lost pre-vote. The peers may have rejected it because they were still in
+    contact with the leader, or had longer logs. Their contact may end only one heartbeat after ours, so waiting a
+    full timeout would double the failover time."""
     if raft.election.leader_lost:
         reset_deadline(raft)
         return
@@ -58,8 +58,7 @@ def on_peer_lost(raft: Server, peer: NodeId) -> None:
 
 
 def has_leader_contact(raft: Server) -> bool:
-    """Returns True if this node believes that a leader is active, and so must not vote to depose it (thesis 4.2.3).
-    """
+    """Returns True if this node believes that a leader is active. The node then grants no votes (thesis 4.2.3)."""
     if not raft.config.check_quorum:
         return False
     if raft.state.role is Role.LEADER:
@@ -72,7 +71,7 @@ def has_leader_contact(raft: Server) -> bool:
 
 
 def quorum_contact_ms(raft: Server) -> int:
-    """Leader: returns the send time of the latest round that a quorum has acknowledged (Q in `raft.core.leases`)."""
+    """Leader: returns the latest time such that a quorum has acknowledged messages sent at or after that time."""
     contacts = {peer: progress.acked_sent_ms for peer, progress in raft.progress.items()}
     contacts[raft.id] = raft.now_ms
     return quorum_value(contacts, raft.configuration.voters)
@@ -81,14 +80,14 @@ def quorum_contact_ms(raft: Server) -> int:
 def maybe_start(raft: Server) -> None:
     """Handles an election timeout: starts a pre-vote, or an election if PreVote is disabled.
 
-    A node that may not campaign still forgets its leader. While a node knows a leader, it ignores messages from
-    unknown nodes, and the next leader is an unknown node if this node has no configuration yet.
+    A node that may not campaign only forgets its leader. This is necessary because a node that knows a leader
+    ignores messages from non-members. A joining node has no configuration yet, so it would ignore the next leader.
     """
     if not raft.may_campaign:
         raft.become_follower(raft.state.term, NO_NODE)
         reset_deadline(raft)
     elif raft.defers_election:
-        # Defer only once. The group needs a leader even if all nodes are restoring their state machines.
+        # Skip only one timeout, because the group needs a leader even if all nodes are restoring state machines.
         raft.defers_election = False
         raft.election.deadline_ms = raft.now_ms + raft.config.election_timeout_max_ms
     elif raft.config.pre_vote:
@@ -106,8 +105,7 @@ def _start_pre_vote(raft: Server) -> None:
 
 
 def campaign(raft: Server, *, transfer: bool) -> None:
-    """Starts an election (paper 5.2). Requests are sent, and the node's own vote counts, once that vote is durable.
-    """
+    """Starts an election (paper 5.2). The vote requests are sent only after the node's own vote is durable."""
     raft.leases.on_new_term()
     raft.state.become_candidate()
     # Always use the full timeout here. Votes need disk writes on a quorum, and abandoning an election that is
@@ -187,7 +185,7 @@ def _reply(raft: Server, request: RequestVote, *, granted: bool) -> None:
 
 
 def on_request_vote_reply(raft: Server, message: RequestVoteReply) -> None:
-    """Counts a reply of the current round. If a rejection has a higher term, the caller has already adopted it."""
+    """Counts a reply of the current round. `RaftCore.receive` has already adopted a higher term from a rejection."""
     expected = Role.PRE_CANDIDATE if message.pre_vote else Role.CANDIDATE
     if raft.state.role is not expected or message.sequence != raft.election.round_sequence:
         return

@@ -1,6 +1,8 @@
-"""Stores the read leases that a node has granted and received. `raft.core.leases` explains the rules and terms.
+"""Stores the read leases that a node has granted and received. `raft.core.leases` explains the rules.
 
-A response is *withheld* until no node can serve the cached value that its entry replaced. Then it is *released*.
+A read lease lets a node serve cached values from memory. The leader *grants* a lease in return for a follower's
+numbered AppendEntries reply, and the lease starts when that reply was sent. The client's response to a write is
+*withheld* until no node can serve the old value any longer. Then the response is *released*.
 """
 
 from collections import OrderedDict
@@ -9,9 +11,11 @@ from collections.abc import Iterable
 from mufakat_server.raft.core.messages import AppendEntries
 from mufakat_server.raft.core.types import Index, NodeId
 
-#: A follower remembers the send times of this many replies. It ignores a grant for an older reply.
+#: A follower remembers the send times of its last replies, up to this number. It ignores a grant for an older
+#: reply, because it no longer knows when that lease started.
 REPLIES_MAX = 256
-#: Maximum withheld indexes in one message. If there are more, all entries from the lowest one on count as withheld.
+#: Maximum number of withheld indexes in one message. If there are more, the leader sends no list and releases only
+#: the responses before the lowest withheld index.
 HELD_MAX = 1024
 
 #: `(index, withheld)`: responses to entries up to `index` are released, except for the indexes in `withheld`.
@@ -29,7 +33,7 @@ class Leases:
         self._last_reply = last_reply
         #: Follower: send time of each reply by its number, oldest first.
         self._replied_ms: OrderedDict[int, int] = OrderedDict()
-        #: Time of the last membership change or of startup. A member that was removed then may still hold a lease.
+        #: Time of the last membership change, or of startup. A node removed at that time may still hold a lease.
         self.members_changed_ms = now_ms
         #: The responses that the leader of the current term has released.
         self.release: Release = NOTHING_RELEASED
@@ -38,15 +42,15 @@ class Leases:
         self.wanted = False
         #: Leader: cached expiry time of its own lease.
         self.leader_until_ms = 0
-        #: Leader: incremented whenever `release` changes, to detect peers that lack the latest value.
+        #: Leader: counts the changes of `release`. A peer that was sent a lower number lacks the latest value.
         self.release_number = 0
         #: Leader: the nodes that must report their applied index immediately.
         self._wants: frozenset[NodeId] = frozenset()
         #: Leader: expiry time of the leases granted to each node, on the leader's clock.
         self._may_serve_until_ms: dict[NodeId, int] = {}
-        #: Leader: time at which all leases from earlier leaders have expired.
+        #: Leader: time at which all leases that earlier leaders granted have expired.
         self._earlier_until_ms = 0
-        #: Leader: for a reused node id, the time at which the lease of the removed server has expired.
+        #: Leader: expiry time of the lease of a removed server, for each id that a new member has reused.
         self._earlier_member_until_ms: dict[NodeId, int] = {}
         #: Leader: `(commit index, time)` at the last two heartbeats, newest first.
         self._commit_marks: tuple[tuple[Index, int], tuple[Index, int]] = ((0, now_ms), (0, now_ms))
@@ -72,7 +76,7 @@ class Leases:
 
     def on_new_term(self) -> None:
         """Forgets the replies and releases of the old term, so that no lease can start from an old reply. An
-        existing lease stays valid, because the new leader waits for it to expire."""
+        existing lease stays valid, because the new leader assumes that every node still holds a lease."""
         self._replied_ms.clear()
         self._set_release(NOTHING_RELEASED)
         self.wanted = False
@@ -114,12 +118,15 @@ class Leases:
         self._earlier_until_ms = now_ms + longest_ms
 
     def on_joined(self, node: NodeId) -> None:
-        """Leader: records a new member. A removed server with the same id may still hold a lease."""
+        """Leader: records a new member. If the id was used before, its previous owner may still hold a lease."""
         self._earlier_member_until_ms[node] = self.may_serve_until_ms(node)
 
     def on_heartbeat(self, commit_index: Index, now_ms: int) -> None:
-        """Leader: records the commit index at a heartbeat. ReadIndex rounds must not call this: they can follow
-        each other faster than any node applies entries, and then no node would get a lease."""
+        """Leader: records the commit index at a heartbeat. To get a lease, a node must have applied the index that
+        was recorded at the second-last heartbeat.
+
+        Do not call this for ReadIndex rounds. They can be so frequent that no node would apply the index in time.
+        """
         self._commit_marks = ((commit_index, now_ms), self._commit_marks[0])
 
     def needed_index(self, node: NodeId) -> Index:
@@ -128,7 +135,7 @@ class Leases:
 
     @property
     def marked_ms(self) -> int:
-        """Leader: time of the second-last heartbeat. A lease requires applying all entries committed by then."""
+        """Leader: time of the second-last heartbeat (M in `raft.core.leases`)."""
         return self._commit_marks[1][1]
 
     def earlier_member_until_ms(self, node: NodeId) -> int:

@@ -1,4 +1,4 @@
-"""Read leases let a node serve cached values from memory without sending a message, like Chubby's leased caches.
+"""Implements read leases, which let a node serve cached values without sending a message, as in Chubby.
 
 The response to a write is *withheld* until every node that caches the old value has applied the write or its lease
 has expired. Then the response is *released*. The leader's driver reports released responses with `publish_release`,
@@ -6,26 +6,26 @@ and AppendEntries carries them to the followers. A node may respond for an appli
 is true. docs/coherence.md has the safety argument. Leases are enabled only if `lease_ms` > 0.
 
     L   the lease duration: the leader's `lease_ms`, but at most the value in the committed configuration
-    Q   the send time of the leader's latest round that a quorum has acknowledged
+    Q   the send time of the leader's latest round of AppendEntries that a quorum has acknowledged
     M   the time of the leader's second-last heartbeat
 
-1. The leader's own lease ends by Q + L. No lease that it grants ends later.
+1. The leader's own lease and all leases that it grants end by Q + L.
 2. A follower sends reply number k at time s on its clock, and the leader receives it at R. The leader's next
-   message grants (k, d), with d = min(L, Q + L - R, M + 2L - R). The follower serves until s + d, and the leader
-   assumes R + d(1 + drift). The follower stops first, because s is before R. It never reuses k, even after a
-   restart, so it cannot count the grant from another reply.
-3. Nodes may have different settings, because a new leader waits for the duration in the configuration. A leader
-   raises that duration before it grants longer leases, and lowers it only after all longer leases have expired.
-4. Only members of the committed configuration get a lease, because a new leader might not know about other nodes.
-   A member must first apply that configuration.
-5. If a response was released because a node's lease expired, the node gets no new lease until it has applied that
-   entry. To get a lease from a new leader, a node must first apply that leader's no-op.
+   message grants (k, d), with the duration d = min(L, Q + L - R, M + 2L - R). The follower serves until s + d. The
+   leader assumes that the lease lasts until R + d(1 + drift), which is later, because s is before R. The follower
+   never reuses k, even after a restart, so it cannot start the lease from the wrong reply.
+3. Nodes may have different `lease_ms` settings, because a new leader waits for the duration in the configuration. A
+   leader raises that duration before it grants longer leases, and lowers it only after those have expired.
+4. Only members of the committed configuration get a lease, because a new leader might not know about other nodes. A
+   member must first apply that configuration.
+5. If the response to an entry was released because a node's lease expired, the node must apply that entry before it
+   gets a new lease. To get a lease from a new leader, a node must first apply that leader's no-op.
 6. A node gets no lease until it has applied all entries that were committed at M. Otherwise a node that replies but
-   lags could delay responses forever, and there would be no bound on when all nodes know that a key was removed.
-7. A new leader does not know earlier grants. It assumes that every node, including a recently removed one, holds a
-   lease until L(1 + drift) after the election.
-8. If a server is added under the id of a removed server, its replies prove nothing about the removed server's
-   lease.
+   lags could delay responses forever. This rule also bounds how long a node can be unaware of a removed key.
+7. A new leader does not know which leases earlier leaders granted. It assumes that every node, including a recently
+   removed node, holds a lease until L(1 + drift) after the election.
+8. A new server may reuse the id of a removed server. The leader still waits until the removed server's lease
+   expires, whatever the new server reports.
 """
 
 from mufakat_server.raft.core import election
@@ -40,8 +40,8 @@ def longest_ms(raft: Server) -> int:
 
 
 def _longest_ms(raft: Server, agreed: Configuration) -> int:
-    """Returns L(1 + drift) plus a margin for clock resolution. The local setting counts too, because leaders of an
-    earlier release granted leases without recording the duration in the configuration."""
+    """Returns L(1 + drift) plus a margin for clock resolution. Uses this node's `lease_ms` if that is larger,
+    because leaders of an older release granted leases without recording the duration in the configuration."""
     lease_ms = max(raft.config.lease_ms, agreed.lease_ms)
     return lease_ms + lease_ms * raft.config.lease_drift_percent // 100 + 2
 
@@ -49,7 +49,7 @@ def _longest_ms(raft: Server, agreed: Configuration) -> int:
 def removal_unknown_ms(raft: Server) -> int:
     """Returns how long another node with a valid lease may remain unaware of an entry that this node has applied.
 
-    If the entry was committed after M, that lease ends by M + 2L on the leader's clock, plus drift on the holder's.
+    By rule 6, such an entry was committed after M. The other node's lease ends by M + 2L, plus clock drift.
     """
     return 3 * _longest_ms(raft, raft.configurations.at(raft.applied_index))
 
@@ -81,7 +81,7 @@ def on_ack(raft: Server, node: NodeId, reply: int) -> None:
     )
     if raft.progress[node].applied_index < needed_index:
         return
-    # The clock has a resolution of 1 ms, so the reply may have arrived up to 1 ms after `now_ms`.
+    # Add 1 ms, because the clock is rounded down and the reply may have arrived up to 1 ms after `now_ms`.
     received_ms, lease_ms = raft.now_ms + 1, min(raft.config.lease_ms, agreed.lease_ms)
     until_ms = min(election.quorum_contact_ms(raft) + lease_ms, raft.leases.marked_ms + 2 * lease_ms)
     duration_ms = min(lease_ms, until_ms - received_ms)
@@ -101,7 +101,7 @@ def is_valid(raft: Server, now_ms: int) -> bool:
     if raft.applied_index < max(raft.term_start_index, raft.leases.needed_index(raft.id)):
         return False
     if now_ms >= raft.leases.leader_until_ms:
-        # An acknowledgement by a quorum cannot be revoked, so the cached expiry time is valid until it passes.
+        # Recompute the expiry time only after it has passed. A quorum cannot revoke its acknowledgement.
         raft.leases.leader_until_ms = _own_until_ms(raft)
     return now_ms < raft.leases.leader_until_ms
 
@@ -111,7 +111,7 @@ def known_until_ms(raft: Server, now_ms: int) -> int:
     if not is_valid(raft, now_ms):
         return 0
     until_ms = raft.leases.valid_until_ms
-    # `leader_until_ms` is valid only while this node is the leader, which `is_valid` has checked.
+    # If there is no follower lease, `is_valid` has checked that this node leads, so `leader_until_ms` applies.
     return until_ms if now_ms < until_ms else raft.leases.leader_until_ms
 
 
@@ -126,19 +126,19 @@ def remaining_ms(raft: Server, now_ms: int) -> int:
     if not is_valid(raft, now_ms):
         return 0
     until_ms = raft.leases.valid_until_ms
-    # A new leader may still hold a lease from the previous leader.
+    # Use the follower lease while it lasts, because a new leader may still hold one from the previous leader.
     return (until_ms if now_ms < until_ms else _own_until_ms(raft)) - now_ms
 
 
 def is_open(raft: Server) -> bool:
-    """Leader: returns True if it may start releasing responses. Either all leases from earlier leaders have
-    expired, or every node has applied this leader's no-op, and therefore every entry that an earlier leader
-    released."""
+    """Leader: returns True if it may start releasing responses. The leader must have applied its no-op. In
+    addition, all leases from earlier leaders must have expired, or every node must have applied the no-op. A node
+    that has applied the no-op has also applied every entry that an earlier leader released."""
     if raft.applied_index < raft.term_start_index:
         return False
     if raft.now_ms >= raft.leases.may_serve_until_ms(NO_NODE):
         return True
-    # A recently removed node may hold a lease. The leader no longer contacts it, so it must wait for the expiry.
+    # After a membership change, wait for one lease duration. A removed node may hold a lease and no longer replies.
     return raft.now_ms >= raft.leases.members_changed_ms + longest_ms(raft) and all(
         progress.applied_index >= raft.term_start_index for progress in raft.progress.values()
     )

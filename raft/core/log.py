@@ -1,12 +1,12 @@
-"""The in-memory copy of the replicated log (paper 5.3, 5.4, 7).
+"""Holds the in-memory copy of the replicated log (paper 5.3, 5.4, 7).
 
     compacted_index          applied_index   commit_index      durable_index        last_index
           |  entries kept in memory ...                                                 |
 
 Entries up to `compacted_index` exist only in a snapshot. `applied <= commit <= last` and `durable <= last` always
-hold, and committed entries never change. When a disk write completes, its entries count as durable only if no
-pending or future write replaces them. Comparing index and term is not enough: an entry can be replaced and then
-restored while both writes are still pending (etcd's `async_storage_writes_append_aba_race`).
+hold, and committed entries never change. When a disk write completes, its entries count as durable only if no later
+write replaces them. Comparing index and term is not enough. While the write is pending, a new leader can replace an
+entry, and a third leader can restore it (etcd's `async_storage_writes_append_aba_race`).
 """
 
 from bisect import bisect_left
@@ -83,7 +83,6 @@ class RaftLog:
 
     @property
     def memory_bytes(self) -> int:
-        """Memory use of all entries."""
         return self._ends[-1] - self._base_bytes if self._ends else 0
 
     def first_within(self, to: Index, *, entries_max: int, bytes_max: int) -> Index:
@@ -99,7 +98,7 @@ class RaftLog:
         return self._ends[offset - 1] if offset else self._base_bytes
 
     def _count(self, entries: Iterable[Entry]) -> None:
-        """Extends the running total for entries that were just appended."""
+        """Extends the running total of memory use (`_ends`) for entries that were just appended."""
         ends = self._ends
         end = ends[-1] if ends else self._base_bytes
         for entry in entries:
@@ -113,8 +112,8 @@ class RaftLog:
     def slice(
         self, start: Index, *, entries_max: int, bytes_max: int, end: Index | None = None
     ) -> list[Entry]:
-        """Returns the entries from `start` to `end` inclusive, within both limits. The first may exceed
-        `bytes_max`."""
+        """Returns the entries from `start` to `end` inclusive, within both limits. The first entry is returned even
+        if it exceeds `bytes_max`."""
         low = start - self.compacted_index - 1
         assert low >= 0, f"entry {start} is compacted away"
         high = len(self._entries) if end is None else end - self.compacted_index
@@ -204,7 +203,7 @@ class RaftLog:
         self.compacted_index, self.compacted_term = drop_to, term
 
     def restore(self, snapshot: SnapshotMeta) -> None:
-        """Replaces the whole log with a leader's snapshot (paper 7). The driver reports later when it is durable."""
+        """Replaces the whole log with a leader's snapshot (paper 7). Nothing is durable until it is written."""
         assert snapshot.index > self.commit_index, "the snapshot must be newer than the commit index"
         self.snapshot = snapshot
         self._entries.clear()

@@ -15,7 +15,7 @@ Pairs = tuple[tuple[NodeId, str], ...]
 def encode_configuration(configuration: Configuration) -> bytes:
     """Encodes a configuration in ASCII as `voters;learners[;addresses;incarnations[;life[;lease_ms]]]`.
 
-    Optional parts at the end are omitted if they are unset. Examples: `a,b;c` and `a,b;;a=h:1,b=h:2;`.
+    See `Configuration` for the fields. Unset trailing parts are omitted, as in `a,b;c` and `a,b;;a=h:1,b=h:2;`.
     """
     parts = [",".join(configuration.voters), ",".join(configuration.learners)]
     later = configuration.needs_later_version
@@ -76,7 +76,7 @@ def is_readable(data: bytes) -> bool:
 
 
 class ConfigurationHistory:
-    """The configurations in the log, oldest first. The first is from the snapshot or is the initial configuration."""
+    """The configurations in the log, oldest first. The oldest is the snapshot's or the initial configuration."""
 
     def __init__(self, index: Index, base: Configuration, entries: Sequence[Entry]) -> None:
         self._history: list[tuple[Index, Configuration]] = [(index, base)]
@@ -113,7 +113,7 @@ class ConfigurationHistory:
         return self._history[0][1]
 
     def index_at(self, index: Index) -> Index:
-        """Returns the index from which the configuration at `index` is known to be in effect."""
+        """Returns the index of the entry (or snapshot) that holds the configuration in effect at `index`."""
         for since, _ in reversed(self._history):
             if since <= index:
                 return since

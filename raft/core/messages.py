@@ -1,9 +1,10 @@
-"""The messages that Raft nodes exchange, as immutable structs (paper Figure 2; thesis 3.10, 4.2.3, 6.4, 9.6).
+"""Defines the messages that Raft nodes exchange (paper Figure 2; thesis 3.10, 4.2.3, 6.4, 9.6).
 
 A reply repeats the `sequence` number of its request. A leader's sequence numbers strictly increase, so a reply
 proves that the follower still accepted the leader after that request was *sent*. ReadIndex and leases rely on this.
-Each term has its own range of numbers (`sequence_before`). Otherwise, a follower could reject a delayed request in
-a new term, and the sender, restarted and elected again, could mistake that reply for a reply to a new request.
+
+Each term has its own range of numbers (`sequence_before`), so a leader that restarts and is elected again never
+reuses a number. Otherwise it could mistake the reply to an old, delayed request for the reply to a new request.
 """
 
 from msgspec import Struct
@@ -16,7 +17,7 @@ _TERMS_NUMBERED = 1 << 23
 
 
 def sequence_before(term: Term) -> int:
-    """Returns the number before the first sequence number of `term`. Only one process ever leads a given term."""
+    """Returns the number just before the sequence range of `term`. Only one process ever leads a given term."""
     return term % _TERMS_NUMBERED * _SEQUENCES_PER_TERM
 
 
@@ -59,7 +60,8 @@ class AppendEntries(CoreMessage, frozen=True, tag=3):
     #: Read lease grant: `(reply number, duration in ms)`, or `(0, 0)` for no grant. The lease starts at the time
     #: when the follower sent that reply (`raft.core.leases`).
     lease: tuple[int, int] = (0, 0)
-    #: `(index, withheld)`: clients may get the responses to entries up to `index`, except those in `withheld`.
+    #: `(index, withheld)`: clients may get the responses to entries up to `index`. The indexes in `withheld` are
+    #: exceptions, because some node may still serve the old value from its cache (`raft.core.leases`).
     release: tuple[Index, tuple[Index, ...]] = (0, ())
     #: True if the follower must send `Applied` as soon as it applies entries, because the leader is waiting.
     wants_applied: bool = False
@@ -68,8 +70,7 @@ class AppendEntries(CoreMessage, frozen=True, tag=3):
 
 
 class AppendEntriesReply(CoreMessage, frozen=True, tag=4):
-    """On success, `match_index` is the last index that the request proved to match and that is durable on the
-    follower.
+    """On success, the follower's log matches the leader's and is durable up to `match_index`.
 
     On rejection, `match_index` is 0, `hint_index` is the highest index at which the logs can match, and `hint_term`
     is the follower's term at that index (end of paper 5.3).

@@ -10,9 +10,9 @@ from enum import Enum
 
 from mufakat_server.raft.core.types import Index
 
-#: Number of send times stored per peer. Dropping an old one is safe: a late reply then proves less.
+#: Number of send times stored per peer. Dropping an old time is safe, because `acked_sent_ms` then stays older.
 SEND_TIMES_MAX = 256
-#: After a client on a peer has waited for a commit, the leader expects more such clients for this long.
+#: After a client on a peer has waited for a commit, the peer is notified of commits promptly for this long.
 NOTIFY_MS = 1_000
 
 
@@ -24,7 +24,10 @@ class ProgressState(Enum):
 
 class Progress:
     """Replication state of one peer. Only this module changes `state`, the log indexes and the window.
-    `raft.core.replication` updates the fields about commit notices and releases when it sends a message."""
+
+    `raft.core.replication` updates the fields about commit notices (empty AppendEntries with a new commit index)
+    and about released responses (`raft.core.leases`).
+    """
 
     __slots__ = (
         "_inflight",
@@ -62,28 +65,27 @@ class Progress:
         self.next_index: Index = next_index
         #: PROBE: a probe is outstanding. The leader waits for a reply to it or to the next heartbeat.
         self.probe_sent = False
-        #: PROBE: a probe with entries may still be in transit on a slow link, so further probes carry no entries.
+        #: PROBE: True if further probes must be empty, because a probe with entries may still be on a slow link.
         self.probes_without_entries = False
         #: SNAPSHOT: last index of the snapshot that is being sent.
         self.snapshot_index: Index = 0
-        #: SNAPSHOT: the fraction transferred (0 to 1), and the bytes of log after the snapshot when the transfer
-        #: began.
+        #: SNAPSHOT: the fraction transferred (0 to 1), and the initial size of the log after the snapshot.
         self.snapshot_fraction = 0.0
         self.snapshot_behind_bytes = 0
         #: True if the last snapshot transfer failed and no chunk has arrived since.
         self.snapshot_failed = False
         #: Highest commit index sent to the peer.
         self.commit_sent: Index = 0
-        #: Clients on the peer wait for entries up to this index, so their commit is reported immediately. A new
-        #: leader does not know which clients wait, so it starts with its whole log, including the no-op.
+        #: The leader immediately reports commits up to this index, because clients on the peer wait for them. A new
+        #: leader does not know which clients wait, so the initial value covers its whole log, including the no-op.
         self.commit_wanted: Index = next_index
-        #: Until this time, other commits are also reported before the next heartbeat, after a short delay.
+        #: Until this time, commits above `commit_wanted` are reported after a short delay (`commit_notice_ms`).
         self.notify_until_ms = now_ms + NOTIFY_MS
         #: Time at which a delayed commit notice is due, or None.
         self.commit_notice_due_ms: int | None = None
         #: The last `Leases.release_number` sent to the peer (`raft.core.leases`).
         self.release_sent = 0
-        #: The `Leases.released_index` that was sent with it.
+        #: The last `Leases.released_index` sent to the peer.
         self.released_index: Index = 0
         #: The highest sequence number that the peer acknowledged in this term (initially `sequence_before(term)`),
         #: and the time when that message was *sent*, on the leader's clock.
@@ -91,7 +93,7 @@ class Progress:
         self.acked_sent_ms = now_ms
         #: Time when the peer last acknowledged new entries or snapshot chunks, on the leader's clock.
         self.advanced_ms = now_ms
-        #: Deadline for throttling proposals for this peer. None if there was no throttling since it last caught up.
+        #: Time at which the leader stops throttling proposals for this peer. None until throttling starts.
         self.slows_until_ms: int | None = None
         #: The applied index that the peer last reported.
         self.applied_index: Index = 0
@@ -212,8 +214,8 @@ class Progress:
             self.probe_sent = True
 
     def take_loss_check(self, now_ms: int, pause_ms: int) -> bool:
-        """Returns True at most once per `pause_ms`, to limit checks for lost messages. Without a limit, under load
-        the reply to each check would show no progress and trigger the next check, forever."""
+        """Returns True at most once per `pause_ms`, to limit checks for lost messages. A reply without progress
+        triggers a check. Under load, the reply to that check shows no progress either, so checks would never end."""
         if now_ms < self.loss_check_due_ms:
             return False
         self.loss_check_due_ms = now_ms + pause_ms
@@ -225,7 +227,7 @@ class Progress:
         self.probe_sent = False
 
     def _become_replicate(self) -> None:
-        """Starts pipelining. The entries of the probe may still be in flight, because any reply can prove a match."""
+        """Starts pipelining after the probe's entries. They may be in flight, because any reply can prove a match."""
         self.state = ProgressState.REPLICATE
         self.probe_sent = self.probes_without_entries = False
         if self._inflight:
@@ -238,7 +240,7 @@ class Progress:
         self.probe_sent = self.probes_without_entries = False
         self.snapshot_index = 0
         self.snapshot_fraction = 0.0
-        # Commit notices are sent only in REPLICATE. In another state, a due notice would wake the leader forever.
+        # Cancel the commit notice. Only REPLICATE sends notices, so an overdue one would keep waking the leader.
         self.commit_notice_due_ms = None
         self._forget_inflight()
 

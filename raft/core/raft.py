@@ -1,4 +1,6 @@
-"""`RaftCore` is the Raft protocol state of one node, without I/O. The driver feeds it events and takes a `Ready`.
+"""Defines `RaftCore`, the Raft protocol of one node without I/O.
+
+The driver (`raft.driver`) does the I/O. It passes in events, and then takes a `Ready` with the work to do:
 
     receive / tick / propose / read / persisted / applied / peer_lost / ...   ->   take_ready()
 
@@ -93,7 +95,7 @@ class RaftCore(Server):
             progress.want_commit(self.log.last_index, self.now_ms)
 
     def propose_advance(self, now_ms: int) -> Index:
-        """Appends an entry that only advances cluster time. Raises like `propose`."""
+        """Appends an entry that only advances cluster time, the group's replicated clock. Raises like `propose`."""
         self.now_ms = max(self.now_ms, now_ms)
         self._check_proposable(0)
         return self.append_own(EntryKind.ADVANCE, (b"",))
@@ -129,8 +131,8 @@ class RaftCore(Server):
             replication.maybe_commit(self)
 
     def waits_for_peers(self, persist: Persist) -> bool:
-        """Leader: returns True if this durable write has no effect until a peer has stored the same entries. The
-        driver may then delay `persisted` until that peer's reply arrives."""
+        """Leader: returns True if the entries of this write cannot commit yet, because no peer has stored them. The
+        driver may then delay the call to `persisted` until a peer's reply arrives."""
         if self.state.role is not Role.LEADER or not persist.entries:
             return False
         if persist.hard_state is not None or persist.snapshot is not None:
@@ -141,9 +143,10 @@ class RaftCore(Server):
         )
 
     def may_wait(self, reply: messages.AppendEntriesReply) -> bool:
-        """Leader: returns True if `reply` has no effect before the next heartbeat, so the driver may delay
-        `receive` until the next event. The sender must have the whole log, the log must be committed, and no client
-        may wait."""
+        """Leader: returns True if `reply` is not urgent, so the driver may delay `receive` until the next event.
+
+        This requires that leases are off, the sender has the whole log, the log is committed, and no client waits.
+        """
         if self.config.lease_ms or not self.config.commit_notice_ms:
             return False
         if not reply.match_index == self.log.commit_index == self.log.last_index:
@@ -162,13 +165,13 @@ class RaftCore(Server):
             self.send(messages.Applied(self.id, self.state.leader, self.state.term, 0, index))
 
     def publish_release(self, release: Release, wants: frozenset[NodeId]) -> None:
-        """Leader: releases the responses to entries up to `release[0]`. The responses in `release[1]` stay withheld
-        until the nodes in `wants` have applied those entries (`raft.core.leases`)."""
+        """Leader: lets clients get the responses to entries up to `release[0]`, except the indexes in `release[1]`.
+        Those responses wait until the nodes in `wants` have applied the entries (`raft.core.leases`)."""
         self.leases.publish(release, wants)
 
     def take_committed(self) -> tuple[Entry, ...]:
-        """Returns the next committed entries to apply. A driver can apply them before it calls `take_ready`, so
-        that the outgoing messages already report the responses that were released."""
+        """Returns the next committed entries to apply. A driver can apply them before it calls `take_ready`. The
+        messages of that `Ready` then already include the result of `publish_release` for these entries."""
         return self.log.take_committed(
             entries_max=self.config.committed_entries_max, bytes_max=self.config.committed_bytes_max
         )
@@ -201,8 +204,8 @@ class RaftCore(Server):
         self.leases.on_stalled()
 
     def admit(self, term: Term, vote: NodeId, now_ms: int) -> None:
-        """Lets an empty node join in `term` as if it had already voted for `vote` in that term. A previous node
-        with the same id may have voted in this or an earlier term before it lost its disk."""
+        """Lets an empty node join in `term` as if it had already voted for `vote`. This prevents a second vote in
+        one term, because a previous node with the same id may have voted before it lost its disk."""
         self.now_ms = max(self.now_ms, now_ms)
         assert self.state.hard_state == HardState() and not self.log.last_index, "only an empty node is admitted"
         if term:
@@ -219,7 +222,7 @@ class RaftCore(Server):
         return replication.next_deadline_ms(self)
 
     def cluster_time_ms(self, now_ms: int) -> int:
-        """Returns the leader's cluster time. Another node returns the value that it would start from if elected."""
+        """Returns the cluster time. A non-leader returns the value that it would start from if elected."""
         return cluster_time.now(self, now_ms)
 
     def estimated_time_ms(self, now_ms: int) -> int:
@@ -227,14 +230,14 @@ class RaftCore(Server):
         return cluster_time.estimate(self, now_ms)
 
     def time_entry_due_ms(self, due_ms: int) -> int:
-        """Leader: returns the cluster time at which to append an entry for a timer that is due at `due_ms`. This
-        can be before `due_ms`, because time that no entry records is lost if all nodes stop at once."""
+        """Leader: returns the cluster time at which to append an entry for a timer that is due at `due_ms`. For a
+        distant timer the result is earlier, because a restart of all nodes loses the time since the last entry."""
         return min(due_ms, self.log.last_time_ms + self.config.time_entry_ms)
 
     def is_time_proposed(self, due_ms: int, applied_index: Index) -> bool:
         """Returns True if an entry after `applied_index` already advances cluster time to `due_ms`. The driver must
-        then not propose another ADVANCE entry. One per tick could fill the log faster than a slow group commits,
-        and the size limits do not count empty entries."""
+        then not propose another ADVANCE entry. The size limits do not count empty entries, so an ADVANCE entry per
+        tick could make the log of a slow group grow without bound."""
         return self.log.last_index > applied_index and self.log.last_time_ms >= due_ms
 
     @property
@@ -266,7 +269,7 @@ class RaftCore(Server):
         if self.state.role is Role.LEADER:
             if self.reads.count and reads.maybe_start_round(self):
                 replication.broadcast_heartbeat(self)
-                # If this node is the only voter, no reply will arrive to confirm the round.
+                # Check the round now, because a leader that is the only voter gets no reply that would confirm it.
                 reads.on_ack(self)
             replication.flush(self)
             if self.retiring:
@@ -304,8 +307,7 @@ class RaftCore(Server):
             election.reset_deadline(self)
 
     def become_leader(self) -> None:
-        """Becomes leader and appends a no-op. Committing it also commits entries of earlier terms (paper 5.4.2, 8).
-        """
+        """Becomes leader and appends a no-op, whose commit also commits entries of earlier terms (paper 5.4.2, 8)."""
         self.state.become_leader()
         cluster_time.begin(self)
         self.last_sequence = max(self.last_sequence, messages.sequence_before(self.state.term))
@@ -341,7 +343,7 @@ class RaftCore(Server):
     def _settle_term(self, message: Message) -> bool:
         """Applies the term rules for all servers (Figure 2). Returns False if the message must be dropped."""
         if isinstance(message, messages.RequestVote):
-            # The handler checks the term, because a node in contact with a leader must not adopt it.
+            # Let the handler check the term, because a node in contact with a leader must not adopt a new term.
             return True
         if message.term > self.state.term:
             if isinstance(message, messages.RequestVoteReply) and message.pre_vote and message.granted:
@@ -371,7 +373,7 @@ class RaftCore(Server):
 
     def _on_log_durable(self, written: Persist) -> None:
         """Advances the durable index, but not over entries that a later write replaces. Comparing index and term is
-        not enough, because an entry can be replaced and then restored while both writes are pending."""
+        not enough, because later pending writes can replace an entry and then restore it."""
         if written.entries:
             index = written.entries[-1].index
         elif written.snapshot is not None:

@@ -9,8 +9,8 @@ ReadRequest = tuple[NodeId, int]
 
 #: Maximum number of concurrent rounds. Further reads wait and share the next round.
 ROUNDS_MAX = 64
-#: Minimum interval between the starts of overlapping rounds. On a fast network a round takes less time than this,
-#: so rounds do not overlap, and each round serves all reads that arrived during the previous one.
+#: Minimum interval between the starts of overlapping rounds. On a fast network a round finishes sooner, so rounds
+#: do not overlap. Each round then serves all reads that arrived during the previous round.
 ROUND_PAUSE_MS = 5
 
 
@@ -29,7 +29,7 @@ class ReadRounds:
 
     @property
     def due_ms(self) -> int | None:
-        """Time at which an overlapping round may start. None if no read waits, no round runs, or too many run."""
+        """Time at which the next round may start. None unless reads wait and 1 to `ROUNDS_MAX - 1` rounds run."""
         if not self._waiting or not 0 < len(self._rounds) < ROUNDS_MAX:
             return None
         return self._begun_ms + ROUND_PAUSE_MS

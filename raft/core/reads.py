@@ -1,15 +1,14 @@
-"""Linearizable reads without a log entry (ReadIndex, thesis 6.4).
+"""Implements linearizable reads without a log entry (ReadIndex, thesis 6.4).
 
 The leader records its commit index as the read index. It returns that index once a quorum has acknowledged a round
 of AppendEntries that was *sent afterwards*. A new leader does not know the commit index until it has committed an
 entry of its own term, so reads wait for its no-op (etcd#7331). One round serves all reads that were waiting when it
-started. Later reads wait for the next round, which may overlap with it (`raft.core.read_rounds`). The driver
-chooses the context of each read, which is unique across restarts (etcd-io/raft#397).
+started. Later reads wait for the next round, and rounds may overlap (`raft.core.read_rounds`). Each read has an id,
+its *context*, which the driver chooses and which is unique across restarts (etcd-io/raft#397).
 
-A follower's ReadIndex request is itself an acknowledgement, sent after the follower's read arrived. If that
-follower and the leader form a quorum, as with three voters, the read needs no round: no node can have won a later
-term by then without the vote of one of the two. The request does not confirm other reads, which may have arrived
-after it was sent.
+A follower's read needs no round if that follower and the leader form a quorum, as with three voters. The ReadIndex
+request proves that the follower was still in the leader's term after the read arrived. A new leader would have
+needed the vote of one of these two nodes. The request does not confirm other reads, which may have arrived later.
 """
 
 from mufakat_server.raft.core.messages import ReadIndex, ReadIndexReply

@@ -1,4 +1,4 @@
-"""`Ready` is the output of the core, as in etcd. The driver feeds in events and then processes one `Ready`.
+"""Defines `Ready`, the work that the Raft core hands to the driver, which performs the I/O (as in etcd).
 
 1. `messages` may be sent immediately.
 2. `persist` goes to the disk through one queue, which never reorders writes.
@@ -26,7 +26,7 @@ class Persist(Struct, frozen=True):
 
 
 class ReadState(Struct, frozen=True):
-    """The read `context` may be served once `index` is applied. An `index` of 0 means rejected: retry the read."""
+    """The read with the id `context` may be served once `index` is applied. If `index` is 0, retry the read."""
 
     context: int
     index: Index

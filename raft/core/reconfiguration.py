@@ -41,7 +41,7 @@ def propose(raft: Server, configuration: Configuration) -> Index:
     bound = dict(current.incarnations)
     for member, incarnation in configuration.incarnations:
         if bound.get(member, incarnation) != incarnation:
-            # A new incarnation (data directory) is a new server. This would be a removal and an addition at once.
+            # A member with another data directory is another server. That would be two changes: remove and add.
             raise ConfigurationRefused(f"{member} is already bound to another data directory; remove it first")
     voter_liveness.check_removal(raft, configuration)
     raft.append_own(EntryKind.CONFIGURATION, (encode_configuration(configuration),))
@@ -64,12 +64,12 @@ def on_entries_appended(raft: Server, entries: Sequence[Entry]) -> None:
             continue
         known = progress.get(peer)
         if known is None or before.get(peer) != after.get(peer):
-            # The id now refers to a new disk, which may be empty. Discard the old disk's acknowledgements.
+            # The peer is new, or its id now refers to another disk, which may be empty. Start with no progress.
             contact_ms = raft.now_ms if known is None else known.acked_sent_ms
             known = raft.new_progress(contact_ms)
             raft.leases.on_joined(peer)
         raft.progress[peer] = known
-    # The replies already received may form a quorum of the new configuration, and no further reply may arrive.
+    # Check pending reads now. Earlier replies may form a quorum of the new voters, and no more replies may arrive.
     reads.on_ack(raft)
 
 

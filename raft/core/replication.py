@@ -56,8 +56,8 @@ def flush(raft: Server) -> None:
 
 
 def _release_notice_is_due(raft: Server, peer: NodeId, progress: Progress) -> bool:
-    """Returns True if a follower needs the released responses (`raft.core.leases`) now instead of with the next
-    message. Either its clients are waiting for them, or withheld responses are waiting for this follower to apply."""
+    """Returns True if the leader must send this follower the list of released responses (`raft.core.leases`) now.
+    Either clients on the follower wait for these responses, or other responses wait until it applies entries."""
     return progress.released_index < progress.commit_wanted or raft.leases.wants_applied(peer)
 
 
@@ -67,7 +67,7 @@ def _commit_notice_is_due(raft: Server, progress: Progress) -> bool:
     if progress.commit_sent >= known:
         progress.commit_notice_due_ms = None
         return False
-    # A leader that is about to step down will send no later message with the commit index.
+    # Send now if a client waits, or if the leader is about to step down and will send no later message.
     if raft.retiring or progress.commit_sent < min(progress.commit_wanted, known):
         return True
     if raft.now_ms >= progress.notify_until_ms and raft.config.commit_notice_ms:
@@ -137,7 +137,7 @@ def _send_tail_probe(raft: Server, peer: NodeId, progress: Progress) -> None:
     index = progress.next_index - 1
     term = raft.log.term_at(index)
     if term is None:
-        # The last entry sent has been compacted since. Only a new probe can find the peer's last index.
+        # The last entry sent is now compacted, so its term is unknown. Probe again to find the peer's last index.
         progress.become_probe()
     else:
         _send(raft, peer, progress, index, term, ())
@@ -169,7 +169,7 @@ def on_append_entries(raft: Server, message: AppendEntries) -> None:
     previous, entries = message.prev_log_index, message.entries
     verified = previous + len(entries)
     if previous < log.compacted_index:
-        # Skip compacted entries: they are committed, so they match (openraft#511 deleted them instead).
+        # Skip compacted entries. They are committed, so they match the leader's (see bug openraft#511).
         entries = entries[log.compacted_index - previous :]
     elif log.term_at(previous) != message.prev_log_term:
         _reject(raft, message)
@@ -187,7 +187,7 @@ def on_append_entries(raft: Server, message: AppendEntries) -> None:
         log.append(entries[position:])
         reconfiguration.on_entries_appended(raft, entries[position:])
         break
-    # Not min(leader_commit, last_index): entries after `verified` may be from an old leader (Figure 2, step 5).
+    # Commit only up to `verified`, because later local entries may be from an old leader (Figure 2, step 5).
     log.commit_to(min(message.leader_commit, max(verified, log.commit_index)))
     _reply(raft, message, success=True, match_index=verified)
 
@@ -278,8 +278,8 @@ def on_append_entries_reply(raft: Server, message: AppendEntriesReply) -> None:
         maybe_commit(raft)
         transfer.maybe_finish(raft, message.sender)
     elif progress.match_index < raft.log.last_index and message.match_index <= progress.match_index:
-        # The reply's index can be lower than ours: heartbeats use index 0 if the entry at `match_index` is
-        # compacted.
+        # No progress, so check for lost messages. The reply's index can be below `progress.match_index`, because
+        # heartbeats use index 0 if the entry at that index is compacted.
         _recover_from_loss(raft, message.sender, progress)
 
 
@@ -291,9 +291,9 @@ def on_applied(raft: Server, message: Applied) -> None:
 
 
 def _recover_from_loss(raft: Server, peer: NodeId, progress: Progress) -> None:
-    """Checks if outstanding entries have arrived, after a reply that shows no progress. Nothing else detects a lost
-    message, and etcd does the same on every heartbeat reply. The minimum pause is half a heartbeat interval, so
-    that every heartbeat reply can trigger a check despite jitter."""
+    """Checks if the entries in flight have arrived, after a reply that shows no progress. Only this check detects a
+    lost message; etcd does the same on every heartbeat reply. Checks are at least half a heartbeat interval apart.
+    With a full interval, jitter would make some heartbeat replies skip the check."""
     if not progress.take_loss_check(raft.now_ms, raft.config.heartbeat_ms // 2):
         return
     if progress.state is ProgressState.PROBE:
@@ -315,7 +315,7 @@ def on_install_snapshot_reply(raft: Server, message: InstallSnapshotReply) -> No
     if progress.on_match(message.match_index):
         progress.advanced_ms = raft.now_ms
         maybe_commit(raft)
-        # If the snapshot covers the whole log, no later append will complete a pending leadership transfer.
+        # Try to finish a leadership transfer now. If the snapshot covers the whole log, no append will follow.
         transfer.maybe_finish(raft, message.sender)
 
 

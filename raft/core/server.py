@@ -1,8 +1,7 @@
-"""`Server` holds the state that the handler modules (`election`, `replication`, ...) share, and the outgoing
-messages.
+"""Defines `Server`, which holds the outgoing messages and the state shared by `election`, `replication`, etc.
 
-Handlers take a `Server`, so they do not depend on its subclass `RaftCore`, which calls them and implements the role
-changes. `Server.send` is the only code that decides which messages must wait for a disk write.
+These handler modules take a `Server`, so they do not depend on its subclass `RaftCore`, which calls them and
+implements the role changes. `Server.send` is the only code that decides which messages must wait for a disk write.
 """
 
 from abc import ABC, abstractmethod
@@ -48,8 +47,7 @@ class Election:
     def __init__(self) -> None:
         #: Time at which this node starts a pre-vote, unless a message from the leader arrives first.
         self.deadline_ms = 0
-        #: Time of the last message from the leader. The node grants no votes for `election_timeout_min_ms` after
-        #: it.
+        #: Time of the leader's last message. For `election_timeout_min_ms` afterwards, the node grants no votes.
         self.leader_contact_ms = 0
         #: True if the connection from the leader broke and no message from a leader has arrived since.
         self.leader_lost = False
@@ -126,19 +124,19 @@ class Server(ABC):
         self.election = Election()
         self.transfer = Transfer()
         self.reads = ReadRounds()
-        # Reply numbers start at a random value, so a lease grant from before a restart matches no new reply. The
-        # clock cannot be used for this, because it restarts when the host reboots.
+        # Start the reply numbers at a random value. A lease grant refers to a reply by number, and a grant from
+        # before a restart must match no new reply. The clock is no substitute, because it restarts at a reboot.
         self.leases = Leases(now_ms, last_reply=random.getrandbits(61) if config.lease_ms else 0)
         self.election.deadline_ms = now_ms + config.draw_election_timeout_ms(random)
         self.cluster_time = ClusterTime(now_ms)
-        #: If True, the node skips one election timeout so that another node wins. Set while its state is restored.
+        #: If True, the node skips one election timeout so that another node wins. Set while it restores a snapshot.
         self.defers_election = False
         #: Leader: the progress of every other member, in sorted order so that iteration is deterministic.
         self.progress: dict[NodeId, Progress] = {}
         self.heartbeat_deadline_ms = 0
         #: Leader: learners that the driver does not want promoted yet, even if they have caught up.
         self.held_back: frozenset[NodeId] = frozenset()
-        #: True if every member can decode a configuration that has `lease_ms`. Set from outside the core.
+        #: False while the log has version 0, because old members cannot decode a configuration with `lease_ms`.
         self.may_agree = True
         #: Leader: index of its no-op. Reads and membership changes wait until it is committed.
         self.term_start_index: Index = 0
@@ -146,7 +144,7 @@ class Server(ABC):
         self.heard_commit_index: Index = 0
         #: Leader: bytes of entries after the commit index.
         self.uncommitted_bytes = 0
-        #: Leader: True if its own removal is committed. It steps down after the next flush.
+        #: Leader: True if its own removal is committed. It steps down after it has sent the new commit index.
         self.retiring = False
         self.last_sequence = 0
         #: Number of peer messages that were dropped because they violated the protocol.

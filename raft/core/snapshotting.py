@@ -15,8 +15,8 @@ def meta_at(raft: Server, index: Index, time_ms: int) -> SnapshotMeta:
 
 
 def may_take(raft: Server, index: Index) -> bool:
-    """Returns True if the configuration at `index` is known. A joining server knows no configuration before the
-    entry that added it, so an earlier snapshot would wrongly list no voters."""
+    """Returns True if a snapshot may be taken at `index`. A joining server knows no configuration before the entry
+    that added it, so a snapshot before that entry would wrongly list no voters."""
     return bool(raft.configurations.at(index).voters)
 
 
@@ -34,8 +34,7 @@ def compact(raft: Server, snapshot: SnapshotMeta, retain_from: Index) -> None:
 
 
 def would_install(raft: Server, message: InstallSnapshot) -> bool:
-    """Returns True if the snapshot is ahead of the local state. The driver checks this before it receives the data.
-    """
+    """Returns True if the snapshot is ahead of the local state. The driver calls this before receiving the data."""
     return message.term >= raft.state.term and message.snapshot.index > raft.log.commit_index
 
 
@@ -43,7 +42,7 @@ def on_install_snapshot(raft: Server, message: InstallSnapshot) -> None:
     """Follower: handles InstallSnapshot (Figure 13). The caller has checked the term and that the sender leads."""
     snapshot, log = message.snapshot, raft.log
     if not snapshot.configuration.voters:
-        # With no voters, this server could never take part in an election again, and could spread the snapshot.
+        # Drop a snapshot without voters. This server could never campaign again, and could pass the snapshot on.
         raft.rejected_messages += 1
         return
     if snapshot.index <= log.commit_index:

@@ -43,8 +43,7 @@ class ServerState:
         self.term: Term = hard_state.term
         #: The candidate that this node voted for in `term`. Set at most once per term.
         self.vote: NodeId = hard_state.vote
-        #: Term and vote, to be persisted. The object is replaced only when they change, so callers compare with
-        #: `is`.
+        #: Term and vote, to be persisted. The object is replaced only when they change, so `is` detects a change.
         self.hard_state = hard_state
         #: Leader of `term`, as far as this node knows.
         self.leader: NodeId = NO_NODE

@@ -19,7 +19,7 @@ def start(raft: Server, to: NodeId) -> bool:
 
 
 def maybe_finish(raft: Server, peer: NodeId) -> None:
-    """Sends TimeoutNow once if `peer` is the successor and has the whole log."""
+    """Sends TimeoutNow if `peer` is the successor and has the whole log. Sends it at most once per transfer."""
     transfer = raft.transfer
     if peer == transfer.to and not transfer.notified and raft.progress[peer].match_index >= raft.log.last_index:
         transfer.notified = True

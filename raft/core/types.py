@@ -32,7 +32,7 @@ class EntryKind(IntEnum):
     COMMAND = 0
     #: The empty entry with which a new leader starts its term (paper section 8).
     NOOP = 1
-    #: An empty entry that advances cluster time when a timer is due and there are no other entries.
+    #: An empty entry that advances cluster time (see `Entry.time_ms`) when a timer is due and the log is idle.
     ADVANCE = 2
     #: An encoded `Configuration` (thesis section 4.1).
     CONFIGURATION = 3
@@ -45,7 +45,7 @@ class Entry(Struct, frozen=True, gc=False):
     index: Index
     #: Term of the leader that created the entry.
     term: Term
-    #: That leader's cluster time (`raft.core.cluster_time`). It never decreases from one entry to the next.
+    #: The group's replicated clock when the entry was created (`raft.core.cluster_time`). It never decreases.
     time_ms: int
     kind: EntryKind
     #: Command bytes, or the encoded configuration, or empty.
@@ -71,10 +71,11 @@ class Configuration:
     learners: tuple[NodeId, ...] = ()
     #: Sorted `(id, "host:port")` pairs. The core stores them but does not use them.
     addresses: tuple[tuple[NodeId, str], ...] = ()
-    #: Sorted `(id, incarnation)` pairs. An incarnation identifies the data directory that a member's id is bound
-    #: to. A member that is not listed is not bound yet. The core compares incarnations but never creates them.
+    #: Sorted `(id, incarnation)` pairs. An incarnation is the unique id of the data directory that a member must
+    #: use. A member that is not listed is not bound to a directory yet. The core never creates incarnations.
     incarnations: tuple[tuple[NodeId, str], ...] = ()
-    #: The group identity (`raft.group_identity`), or empty if there is none yet. Once set, it never changes.
+    #: The group identity, which a restore or recovery replaces (`raft.group_identity`). Empty if there is none yet.
+    #: Once it is set, no log entry can change it.
     life: str = ""
     #: Maximum duration of the read leases that a leader may grant (`raft.core.leases`). 0 allows no leases.
     lease_ms: int = 0
@@ -85,7 +86,7 @@ class Configuration:
 
     @property
     def needs_later_version(self) -> bool:
-        """True if the configuration has a field that version 1 of the formats cannot represent."""
+        """True if the configuration has a field that version 1 of the disk and network formats cannot represent."""
         return bool(self.life or self.lease_ms)
 
     def address_of(self, member: NodeId) -> str:

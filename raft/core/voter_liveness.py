@@ -3,9 +3,9 @@
 A configuration takes effect as soon as it is in the log (thesis 4.1). Without a live majority it could be neither
 committed nor reverted, and the group would be stuck. The leader puts each voter into one of three classes:
 
-    alive     replied to a message that was sent in this term, at most one election timeout ago
-    silent    has not replied to any message of the last election timeout
-    unknown   is not silent, but has not yet replied in this term, or to a message sent after `after_ms`
+    silent    has replied to no message that was sent within the last election timeout
+    alive     has replied to such a message, and that message was sent in this term and after `after_ms`
+    unknown   any other voter, for example just after an election
 
 An unknown voter becomes alive or silent within an election timeout. Until then the caller must retry. A voter can
 fail just after it has replied, so a caller that removes a voter passes the time of its request as `after_ms`.

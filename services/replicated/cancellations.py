@@ -1,8 +1,9 @@
-"""Replicates cancellations for disconnected clients, and retries each one until it is confirmed.
+"""Proposes cancellations for disconnected clients, and retries each cancellation until it is applied.
 
-A cancellation is a normal command, so it can fail without a leader or have an unknown outcome. Retrying is safe,
-because cancellations are idempotent. One entry holds many cancellations, so thousands of disconnects during a
-leader change need only a few entries. A node that stops proposes its pending cancellations before it leaves.
+A cancellation undoes a request whose client has disconnected, such as a wait for a lock. It is a normal command, so
+it can fail without a leader or have an unknown outcome. Retrying is safe, because cancellations are idempotent. One
+entry holds many cancellations, so thousands of disconnects during a leader change need only a few entries. A node
+that stops proposes its pending cancellations before it exits.
 """
 
 import asyncio
@@ -19,22 +20,22 @@ from mufakat_server.services.replicated.machine import machine_of
 
 Item = TypeVar("Item")
 
-#: Maximum number of items in one entry. With names of maximum length, they fill half of the maximum command size.
+#: Maximum number of cancellations per entry. With the longest names, they fill half of the maximum command size.
 CANCELLED_PER_ENTRY_MAX = 500
-#: Maximum number of pending items. Above it, the oldest is dropped, and a timeout or the leader must clean up.
+#: Maximum number of pending cancellations. Above it, the oldest is dropped. Its request then stays in the
+#: replicated state until it times out or the leader cancels it.
 PENDING_MAX = 100_000
-#: Pause before a retry.
 RETRY_S = 0.2
 
 logger = get_logger("services.replicated.withdrawals")
 
 
 class Cancellations(Generic[Item]):
-    """The pending cancellations of one kind at one node.
+    """The pending cancellations of one kind at one node. Each *item* describes one request to cancel.
 
     Args:
         command_of: builds the command that cancels several items.
-        version0_of: builds the command that cancels one item in log version 0.
+        version0_of: builds the command for one item, if the group still has log version 0 (release `fc3f489`).
         background: runs the tasks that outlive a request.
         size_of: how much an item counts against `CANCELLED_PER_ENTRY_MAX`. An item is never split over two entries.
     """
@@ -85,7 +86,7 @@ class Cancellations(Generic[Item]):
         try:
             await self._cancel_all()
         finally:
-            # A done callback would run too late: an item added before the callback would never be proposed.
+            # Clear this here, not in a done callback. An item added before the callback would start no new task.
             self._running = None
 
     def _oldest(self, size_max: int) -> list[tuple[Hashable, Item]]:

@@ -2,14 +2,14 @@
 
     [op, [field, ...], idempotency key or nil, fingerprint or nil]          (msgpack)
 
-Trailing fields that a later log version added (`FIELDS_SINCE`) are omitted while they have their default value.
 `services.replicated.machine` decodes the entry. Several encoded commands can be batched in one entry:
 
     ["shared", [bytes, ...], nil, nil]
 
-`propose` rejects a command that is newer than the log version on this node. This check is enough: the entry that
-raised the version is committed, so it precedes the command in the log of every future leader, and all members had
-confirmed their support before that entry was proposed.
+A group's *log version* determines which commands and fields all its members support. Trailing fields that a later
+version added (`FIELDS_SINCE`) are omitted while they have their default value. `propose` rejects a command that
+needs a higher version than this node has applied. This local check is enough, because the entry that raised the
+version is committed. It therefore precedes the command in the log of every future leader.
 """
 
 from collections.abc import Callable, Coroutine, Sequence
@@ -61,7 +61,7 @@ def propose(
         raise NotKnownToAll()
     data = encode_command(command, idempotency_key=key, fingerprint=fingerprint)
     shares = version >= BATCH_SINCE and node.machine.inner.can_batch(command)
-    # Hot path: return the coroutine instead of awaiting it.
+    # Return the coroutine instead of awaiting it, which is faster on this hot path.
     return node.propose(data, is_cleanup=is_cleanup, on_undelivered=on_undelivered, shares=shares)
 
 

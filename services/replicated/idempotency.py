@@ -1,11 +1,11 @@
-"""Stores the response for each `Idempotency-Key` in the replicated state.
+"""Stores the response for each `Idempotency-Key` in the replicated state, one *row* per key.
 
-A request that waits first stores `{"waiting": True}`, and its final result replaces that later. The row stays
-linked to the waiter. If the request is cancelled, even after a grant, the row is removed and the key counts as
+A request that must wait, such as for a lock, is a *waiter*. Its row first holds `{"waiting": True}` and later the
+final result. If the request is cancelled, even after it got the lock, the row is removed and the key counts as
 unused. The general rule is that undoing an effect also removes its stored response.
 
-A response is stored for ten minutes of cluster time from the first use of its key. If the table exceeds its limits,
-the oldest rows are evicted early; `forgotten_early` counts them.
+A response is stored for ten minutes of cluster time (the group's replicated clock) from the first use of its key.
+If the table exceeds its limits, the oldest rows are evicted early; `forgotten_early` counts them.
 """
 
 from collections import OrderedDict
@@ -29,14 +29,14 @@ LIMITS = (
         "Bytes of stored responses and their keys, plus 400 for each. Above this limit, the oldest are evicted.",
     ),
 )  # fmt: skip
-#: A larger response is replaced by `_TOO_LONG`. The largest real response, a popped item, fits.
+#: A larger response is replaced by `_TOO_LONG`. The largest real response, a popped queue message, fits.
 ANSWER_BYTES_MAX = 5 << 20
 #: Maximum number of expired rows that one entry removes.
 FORGOTTEN_PER_ENTRY_MAX = 64
-#: Maximum number of rows evicted for one new row. This is enough for the largest response. Only a lowered limit can
-#: need more; later entries then continue.
+#: Maximum number of rows evicted for one new row. This makes enough space for the largest response. After a limit
+#: was lowered, the table may still be too large, and later entries continue the eviction.
 EVICTED_PER_ENTRY_MAX = 20_000
-#: Reasons of temporary rejections. These results are not stored, so a retry can succeed.
+#: The `reason` codes of temporary rejections. These results are not stored, so a retry can succeed.
 NOT_DONE = frozenset({"quota", "overloaded"})
 #: The reason in the result of a waiting request that was cancelled.
 CANCELLED = "cancelled"
@@ -53,7 +53,7 @@ class Row(NamedTuple):
     answer: bytes
     #: The cluster time of the key's first use.
     since_ms: int
-    #: The id of the waiter that the response is linked to. Set only for requests that can be cancelled.
+    #: The id of the waiter that this row belongs to. Set only for requests that can be cancelled.
     waiter: str | None = None
 
 

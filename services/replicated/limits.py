@@ -3,13 +3,13 @@
 A state machine uses limits to reject requests and evict data. All replicas must use the same value at the same log
 index, so a limit cannot be a setting of a node. The rules are:
 
-- A service declares its limits as `Limit` rows in its `limits.py`, and passes them to its state machine.
-- `Limit.default` must never change. It applies until the limit is set, and the log does not record it. A release
+- A service declares its limits as `Limit` objects in its `limits.py`, and passes them to its state machine.
+- `Limit.default` must never change, because the log does not record it and all replicas must agree on it. A release
   that wants a different default needs a new limit.
 - A name is never reused. A limit stays declared even if the code no longer uses it.
 - `ReplicatedMachine` applies the command `SetLimits` for every group. Snapshots contain the values that were set.
-- Lowering a limit below the current usage removes nothing; only new items are rejected. The exception is the cache,
-  which evicts as usual, because its data is only a copy.
+- Lowering a limit below the current usage removes nothing; only new items are rejected. The exceptions are the
+  cache and the stored responses of idempotency keys, which evict as usual.
 
 A limit in bytes counts the memory use of an item: its strings (`text_bytes`), its payload, and a constant overhead
 for objects and tables. The overheads were measured, and like the defaults they must never change.
@@ -24,8 +24,6 @@ from msgspec import Struct
 
 @dataclass(frozen=True, slots=True)
 class Limit:
-    """The declaration of one replicated limit."""
-
     name: str
     #: The value until the limit is set. It must never change.
     default: int
@@ -50,7 +48,7 @@ class Limits:
     __slots__ = ("_set", "declared", "in_force")
 
     def __init__(self, declared: Iterable[Limit]) -> None:
-        #: The declarations by name, in the order of the docs.
+        #: The declarations by name, in the order in which the documentation lists them.
         self.declared: dict[str, Limit] = {}
         #: The current values by name. The dict is updated in place, so a state machine may keep a reference to it.
         self.in_force: dict[str, int] = {}
@@ -67,8 +65,8 @@ class Limits:
             self.in_force[limit.name] = limit.default
 
     def set(self, changes: Iterable[tuple[str, int | None]]) -> dict[str, int]:
-        """Changes limits and returns their new values. Ranges are checked before the proposal and not here, because
-        releases with different ranges must apply the entry in the same way.
+        """Changes limits and returns their new values. The proposer checks the allowed range. This method must not,
+        because releases with different ranges must apply the entry in the same way.
 
         Raises:
             KeyError: this release does not know one of the names. Nothing was changed.
@@ -107,8 +105,7 @@ class Limits:
         return [[name, self._set[name]] for name in sorted(self._set)]
 
     def restore(self, row: Iterable[list[Any]]) -> None:
-        """Restores the result of `row`. Raises `ValueError` if a newer release has set a limit that is unknown
-        here."""
+        """Restores the values from a result of `row()`. Raises `ValueError` for a limit that this release lacks."""
         try:
             self.set((name, number) for name, number in row)
         except KeyError as error:

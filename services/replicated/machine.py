@@ -2,7 +2,8 @@
 
 `ReplicatedMachine` decodes commands (`services.replicated.envelope`), encodes snapshots, and returns the stored
 response for a repeated `Idempotency-Key`, marked with `"replayed": true`. Stored responses are replicated state, so
-they survive failovers, restarts and snapshots.
+they survive failovers, restarts and snapshots. It also tracks the *log version*, which determines the commands that
+all members support. Version 0 means the rules of the old release `fc3f489`.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -22,8 +23,8 @@ if TYPE_CHECKING:
 Row = list[Any]
 #: A snapshot chunk ends when it reaches this size.
 CHUNK_BYTES = 32 << 10
-#: The first chunk of a backup of a group with log version 0. The snapshot itself cannot contain the version,
-#: because release `fc3f489` must be able to read it.
+#: Marks a backup of a group with log version 0, as its first chunk. The snapshot itself cannot contain the version,
+#: because release `fc3f489` must be able to read the snapshot.
 VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
 #: Topic of the event that reports a new log version.
 RAISED_TOPIC = "version.raised"
@@ -42,8 +43,8 @@ class ServiceMachine(Protocol):
     def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]: ...
 
     def can_batch(self, command: Any) -> bool:
-        """Returns True if the command may be batched with others in one entry, judged by the proposing node's
-        state. Such a command must be cheap, because an entry is applied without interruption."""
+        """Returns True if the command may share an entry with other commands. The proposing node calls this. Such a
+        command must be cheap, because an entry is applied without interruption."""
 
     def to_store(self, answer: dict[str, Any]) -> dict[str, Any]:
         """Returns the part of a result that must be stored so that `repeat` can rebuild it."""
@@ -58,7 +59,7 @@ class ServiceMachine(Protocol):
         """
 
     def advance(self, context: ApplyContext, command: Any = None) -> None:
-        """Advances to the entry's cluster time. If a `command` follows, do little work: its client is waiting."""
+        """Runs the timers due at the entry's time. If a `command` follows, do little work, because a client waits."""
 
     def next_due_ms(self) -> int | None: ...
 
@@ -71,7 +72,8 @@ class ServiceMachine(Protocol):
         """Fills an empty state machine with the records of `snapshot`."""
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """Skips the next `count` numbers (such as tokens) and all below `floor`. Called after restoring a backup."""
+        """Skips the next `count` ids or tokens, and all below `floor`. Called after a restore or recovery, because
+        clients may still hold numbers that were issued in the lost part of the log."""
 
 
 class Version0Machine(ServiceMachine, Protocol):
@@ -79,7 +81,7 @@ class Version0Machine(ServiceMachine, Protocol):
 
     def hand_over(self, context: ApplyContext, to: Any) -> None:
         """Moves all state into `to`, an empty state machine with the current rules. Data that version 0 would have
-        kept stays, even if it exceeds a current limit."""
+        kept is not dropped, even if it exceeds a current limit."""
 
 
 class Version0Rules(NamedTuple):
@@ -96,7 +98,7 @@ class ReplicatedMachine:
 
     Args:
         known: the highest log version that this release and the commands of `make_inner` support.
-        version0: the rules of log version 0; None if no log of this group begins with that version.
+        version0: the rules of log version 0, or None if this service has none.
         begins: the version that the group's log began with.
     """
 
@@ -114,8 +116,7 @@ class ReplicatedMachine:
         self.begins = begins
         #: The log version, which all members support (`services.replicated.versions`). Replicated; never decreases.
         self.version = begins
-        #: The state machine of the service. A restore replaces it and `idempotency`, so do not keep references to
-        #: them.
+        #: The state machine of the service. Do not keep references to it or `idempotency`: a restore replaces both.
         self.inner: ServiceMachine
         self.idempotency: IdempotencyTable
         self.idempotency, self.inner = self._empty_state(begins)
@@ -172,7 +173,7 @@ class ReplicatedMachine:
         self, context: ApplyContext, command: Any, key: str, fingerprint: bytes
     ) -> dict[str, Any] | None:
         """Returns the result for a key that was used before, or None if the command must be applied."""
-        # Advance the time first: that may decide the waiting request that this command repeats.
+        # Run the timers first, because they may complete the waiting request that this command repeats.
         if not context.part:
             self.inner.advance(context, None if type(command) in _COMMANDS else command)
             self._settle(context)
@@ -193,7 +194,6 @@ class ReplicatedMachine:
     def _keep(
         self, context: ApplyContext, command: Any, key: str, fingerprint: bytes, answer: dict[str, Any]
     ) -> None:
-        """Stores the result as the response for the key."""
         waiter = answer.get("waiter") or getattr(command, "waiter", "") or None
         if answer.get("reason") in NOT_DONE or (answer.get("waiting") and waiter is None):
             # Nothing was done and a retry may succeed, so leave the key unused.
@@ -286,7 +286,7 @@ class ReplicatedMachine:
         return version
 
     def _settle(self, context: ApplyContext) -> None:
-        """Updates or removes the stored responses of the waiters that this entry has decided."""
+        """Updates or removes the stored responses of the waiting requests that this entry has ended."""
         for waiter, answer in context.decided:
             self.idempotency.settle(waiter, answer)
         context.decided.clear()

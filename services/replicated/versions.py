@@ -1,4 +1,4 @@
-"""Defines the log versions, which decide the commands that a group may use (see also `raft.versions`).
+"""Defines the log versions, which determine the commands that a group may use (see also `raft.versions`).
 
 A node stops when it meets an entry that it does not understand. To let two releases run in one cluster, a new
 feature is used only after all members of the group support it. The rules are:
@@ -7,7 +7,7 @@ feature is used only after all members of the group support it. The rules are:
   `SINCE`. A new field goes at the end, with its version in `FIELDS_SINCE` and its default in `ADDED`. The field is
   not written while it has its default, so every node can still read the command.
 - The effect of a command never changes. Different behaviour needs a new command.
-- A version number is never reused. Once a release has a number, the next change gets the next number.
+- After a version has been released, it gets no more features. The next change gets the next number.
 - All commands are proposed through `services.replicated.envelope`, which checks their versions.
 """
 
@@ -27,13 +27,12 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:     2   cache: `Fill.beside`. Queue: `GiveBack.seen`
 #:     3   queue: `Redrive.ids`, `Dequeue.consumer`, `Dequeue.node`
 #:     4   queue: `GiveBack.due_ms`. Cache: `Invalidate.exact`
-#:     5   the upgrade from version 0, which a release that supports less than 5 would not notice
+#:     5   the upgrade of a log from version 0 to the current rules (see `AFTER_VERSION_0`)
 #:     6   cache: `Commit`
 #:     7   entries that batch several commands
 #:         queue: `Cancel`, `AckThen`, `Schedule`, `Unschedule`, `Fire`, `Move`, `MoveOn`, `CancelMove`; message
 #:         groups, `dedup_id` and headers; `several` and `wall_ms` of `Dequeue`; `reason` of `Nack` and `Reject`;
-#:             new
-#:         settings; labels; `begins` of `Configure` and `EnqueueBatch`; failure details in dead letters
+#:         new settings; labels; `begins` of `Configure` and `EnqueueBatch`; failure details in dead letters
 #:         lock: `AcquireMany`; `period`, `slots` and `take` of `Acquire`; `Release.done`
 #:     8   bounded work per entry
 #:         cache: `Barrier`; `sender`, `number`, `scripts` and `absent_since` of `Commit`
@@ -44,7 +43,7 @@ KNOWN = 8
 #: From this version on, one entry does a bounded amount of work, and the entries after it do the rest. Entries of
 #: earlier versions keep their effect.
 BOUNDED_SINCE = 8
-#: A log of version 0 is raised to at least this version.
+#: A log of version 0 is raised to at least this version. A release that supports less would not notice the upgrade.
 AFTER_VERSION_0 = 5
 
 
