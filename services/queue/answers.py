@@ -37,7 +37,7 @@ class Message(Struct):
     delivery: int
     queue: str
     headers: Raw | UnsetType = UNSET
-    #: Earlier deliveries ended without a response. The message may crash its consumer, so process it alone.
+    #: Earlier deliveries ended in a timeout or a disconnect. The message may crash consumers, so process it alone.
     suspect: bool | UnsetType = UNSET
 
 
@@ -292,7 +292,7 @@ class Peeked(Answer, kw_only=True):
 
 
 def with_raw_payloads(messages: list[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Returns copies of the messages with payload and headers wrapped in `Raw`, so they are not encoded again."""
+    """Returns copies of the messages. Payload and headers are wrapped in `Raw`, so they are not encoded again."""
     copies = [{**message, "payload": Raw(message["payload"])} for message in messages]
     for message in copies:
         if "headers" in message:

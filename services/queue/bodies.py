@@ -124,8 +124,6 @@ NewMessage = EnqBody | PushBody | EnqItem
 
 
 class Bounds(Struct):
-    """The limits and the state that are needed to validate new messages."""
-
     #: Names of the existing queues.
     queues: Container[str]
     name_bytes_max: int
@@ -266,7 +264,6 @@ class PeekQuery(Struct, forbid_unknown_fields=True):
 
 
 def milliseconds(seconds: float | None) -> int:
-    """Converts seconds to milliseconds, rounded up. None becomes 0."""
     return ceil(seconds * 1000) if seconds else 0
 
 
@@ -298,7 +295,6 @@ def more_of(request: NewMessage, name_bytes_max: int, path: str = "") -> More:
 
 
 def _headers_of(headers: dict[str, Raw] | None, path: str) -> bytes:
-    """Returns the headers as JSON, or empty bytes if there are no headers."""
     if not headers:
         return b""
     return plain_payload(Raw(msgspec.json.encode(headers)), f"{path}headers", HEADERS_BYTES_MAX)
@@ -319,7 +315,7 @@ def _delay_until(moment: Moment, delay: float, now_ms: int, path: str) -> int:
 
 
 def check_queue(name: str, queues: Container[str], name_bytes_max: int, field: str = "queue") -> None:
-    """Validates a queue name. Stricter rules apply to a new name, which is not in `queues`."""
+    """Validates a queue name. If the name is not in `queues`, the stricter rules for new names apply."""
     is_new = name not in queues
     check_name(name, field, name_bytes_max, is_new=is_new)
     if is_new:
@@ -405,7 +401,7 @@ def cancel_of(body: CancelBody) -> Cancel:
 
 
 def message_id_of(text: str) -> int:
-    """Parses a message id. Returns 0, which no message has, if the text is not a valid id."""
+    """Parses a message id. Returns 0 for an invalid id; no message has the id 0."""
     if text.isascii() and text.isdigit() and len(text) <= MSG_ID_DIGITS_MAX and text[0] != "0":
         return int(text)
     return 0

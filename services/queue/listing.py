@@ -1,4 +1,7 @@
-"""Builds the pages and totals of `/queue/list`. Each page scans all queues in slices; see `services.api.ranking`."""
+"""Builds the pages and totals of `/queue/list`.
+
+Each page scans all queues, in slices that keep the event loop responsive. See `services.api.ranking`.
+"""
 
 from collections.abc import Callable, Iterator
 from typing import Annotated, Literal
@@ -61,7 +64,7 @@ async def page_of(call: Call, query: ListQuery) -> Listed:
 
 
 def _limit_size(store: QueueStore, keys: list[Cursor]) -> list[Cursor]:
-    """Shortens the page so that the response is not too large. Queues can have long labels."""
+    """Shortens the page if the labels of its queues would make the response too large."""
     size = 0
     for number, (_, name) in enumerate(keys):
         if size >= DELIVERY_BYTES_MAX:

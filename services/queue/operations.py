@@ -65,7 +65,7 @@ from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.replicated import commands, queries
 from mufakat_server.services.replicated.machine import machine_of
 
-#: Errors of writes that have newer fields. Such a field is rejected until all nodes support it.
+#: The possible errors of a write with fields of a later log version, which are rejected until all nodes know them.
 _WRITE = (*WRITE, *LATER)
 _ONE = {"msg_id": "17", "receipt": "4"}
 

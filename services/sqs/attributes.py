@@ -1,4 +1,4 @@
-"""Maps SQS queue attributes to the settings and labels of a queue.
+"""Maps SQS queue attributes to the settings and labels (key-value metadata) of a queue.
 
 An attribute that the queue itself enforces becomes a setting, so it applies to all clients. Other attributes are
 stored as labels such as `sqs/DelaySeconds`, which only the SQS protocol reads. Tags are labels without a prefix.
@@ -35,13 +35,12 @@ CHOICES = {
     "DeduplicationScope": ("queue", "messageGroup"),
     "FifoThroughputLimit": ("perQueue", "perMessageGroupId"),
 }
-#: Stored and returned, but without effect. Token roles control access, and the operator handles disk encryption.
+#: Text attributes. They are stored, but have no effect: tokens control access, and the operator encrypts the disks.
 TEXTS = ("Policy", "RedriveAllowPolicy", "KmsMasterKeyId")
-#: Size limit of each text attribute. Settings are in every snapshot, and no other limit counts them.
+#: Size limit of each text attribute. They are stored as labels, which every snapshot includes.
 TEXT_BYTES_MAX = 8_192
 #: Attributes that only FIFO queues have.
 FIFO_ONLY = ("ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
-#: Read-only attributes.
 READ_ONLY: dict[str, Callable[[Queue], object]] = {
     "ApproximateNumberOfMessages": lambda queue: queue.ready,
     "ApproximateNumberOfMessagesNotVisible": lambda queue: len(queue.in_flight),
@@ -71,7 +70,6 @@ def tags_of(queue: Queue) -> dict[str, str]:
 
 
 def attributes_of(queue: Queue) -> dict[str, str]:
-    """Returns all attributes of a queue."""
     settings = queue.settings
     found = {name: str(number_of(queue, name)) for name in NUMBERS if not name.startswith("Kms")}
     found["VisibilityTimeout"] = str(settings.visibility_ms // 1_000)
@@ -103,7 +101,7 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
     labels: dict[str, str | None] = {MODIFIED: str(now_s)}
     for attribute, text in attributes.items():
         if attribute == "FifoQueue":
-            # The name of the queue determines this attribute. Tools resend it with each change.
+            # Only check the value, because the queue name determines it. Tools resend it with each change.
             if text != str(name.endswith(FIFO)).lower():
                 wanted = f"A FIFO queue has a name that ends with {FIFO}, and the attribute FifoQueue=true."
                 raise SqsError("InvalidParameterValue", wanted)
@@ -112,7 +110,8 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
         elif attribute in NUMBERS:
             value = _number(attribute, text)
             if attribute == "VisibilityTimeout":
-                # A timeout of 0 is valid and makes the message available again immediately. It is stored as 1 ms.
+                # SQS allows 0 (redeliver immediately). Store it as 1 ms, because the queue needs a positive
+                # timeout.
                 changes["visibility_ms"] = value * 1_000 or 1
             elif attribute == "MessageRetentionPeriod":
                 changes["message_ttl_ms"] = value * 1_000
@@ -138,8 +137,7 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
 
 def new_queue(name: str, attributes: Mapping[str, str], tags: Mapping[str, str], queues: Mapping[str, Queue],
               now_s: int) -> Configure:  # fmt: skip
-    """Returns the command that creates a queue. Missing attributes get SQS's defaults; invalid ones raise
-    `SqsError`.
+    """Returns the command that creates a queue, with SQS's defaults. Raises `SqsError` for an invalid attribute.
 
     Without a `RedrivePolicy`, the number of deliveries is unlimited, so no message becomes a dead letter.
     """

@@ -9,7 +9,6 @@ _TEXT, _BINARY = b"\x01", b"\x02"
 
 
 def md5_of_text(text: str) -> str:
-    """Returns the checksum of a message body."""
     return md5(text.encode(), usedforsecurity=False).hexdigest()
 
 

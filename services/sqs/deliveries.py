@@ -41,11 +41,11 @@ async def delete_message_batch(call: SqsCall, params: shapes.DeleteMessageBatch)
 
 
 async def _delete(call: SqsCall, queue: Queue, deliveries: Sequence[tuple[int, str]]) -> None:
-    """Deletes messages without an idempotency key. A repeat changes nothing, and stored responses use memory."""
+    """Deletes messages. Uses no idempotency key, because a retry is harmless and stored responses take memory."""
     check(await call.replicate_without_key(AckBatch(tuple(deliveries))))
     held = store_of(call.node()).messages
-    # These messages are no longer in flight, but were not delivered again. So their late consumer may still delete
-    # them.
+    # The ack fails for a message whose visibility timeout has expired. If that message was not delivered again, its
+    # consumer may still delete it, so cancel the message.
     late = tuple(
         message_id
         for message_id, receipt in deliveries

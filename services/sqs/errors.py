@@ -13,7 +13,8 @@ from mufakat_server.services.api.errors import from_raft
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One row of `ERRORS`. If a code is empty, that protocol uses the key of the row."""
+    """One row of `ERRORS`. If `query` or `json` is empty, that protocol uses the key in `ERRORS` as the error code.
+    """
 
     status: int = 400
     #: The code in the query protocol. SDKs that use the JSON protocol report this code, too.
@@ -22,12 +23,10 @@ class Kind:
 
     @property
     def is_sender_fault(self) -> bool:
-        """True if the error is the fault of the request, not of the service."""
         return self.status < 500
 
 
 def _prefixed(name: str, status: int = 400) -> Kind:
-    """Returns a row with the SQS prefix in its query code."""
     return Kind(status, query=f"AWS.SimpleQueueService.{name}")
 
 
@@ -75,7 +74,7 @@ ERRORS: dict[str, Kind] = {
     "SignatureDoesNotMatch": Kind(403, json="InvalidSignatureException"),
 }
 
-#: SQS codes for the reasons of `services.api.errors` that the HTTP status alone does not identify.
+#: SQS codes for some `reason`s of an `ApiError`. For all other reasons, the HTTP status selects the code.
 _CODES = {
     "forbidden": "AccessDenied",
     "internal": "InternalFailure",
@@ -110,7 +109,6 @@ class SqsError(Exception):
 
 
 def from_decode_error(error: BaseException | None, message: str) -> SqsError:
-    """Converts a decoding error of msgspec to an `SqsError`."""
     if not isinstance(error, ValidationError):
         return SqsError("MalformedInput", message)
     is_missing = str(error).startswith("Object missing required field")

@@ -80,7 +80,6 @@ def _header(value: MessageAttributeValue) -> Any:
 
 
 def read_headers(headers: bytes) -> tuple[MessageAttributes, dict[str, str]]:
-    """Decodes headers into message attributes and system attributes."""
     attributes: MessageAttributes = {}
     system_headers: dict[str, str] = {}
     for name, value in _decode(headers).items() if headers else ():

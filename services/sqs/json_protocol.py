@@ -14,8 +14,6 @@ TARGET = "AmazonSQS."
 
 
 class JsonRequest:
-    """A request in the JSON protocol."""
-
     content_type = "application/x-amz-json-1.0"
 
     def __init__(self, target: str, body: bytes) -> None:

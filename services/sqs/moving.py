@@ -1,4 +1,4 @@
-"""The SQS operations that move dead letters. A message move task is a queue move, and its handle is the move's id."""
+"""The SQS operations that move dead letters. Each task is a native `queue.move`, and its handle is the move's id."""
 
 from collections.abc import Mapping
 

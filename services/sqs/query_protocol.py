@@ -2,8 +2,8 @@
 
     Action=SendMessage&MessageBody=hello&MessageAttribute.1.Name=size&MessageAttribute.1.Value.DataType=Number...
 
-Parameter names are derived from `services.sqs.shapes`. Lists and maps are flattened: an item is named after its
-struct, or else after its field without the plural "s". Each item of a map has a name and a value.
+Parameter names are derived from `services.sqs.shapes`. Lists and maps become numbered items. An item has the name
+of its struct type, or else of its field without the plural "s". Each item of a map has a name and a value.
 """
 
 from base64 import b64encode
@@ -22,7 +22,7 @@ from mufakat_server.services.sqs.texts import as_xml
 
 #: Maximum number of parameters. It is enough for ten messages with ten attributes each.
 PARAMETERS_MAX = 1_000
-#: Maximum nesting of a parameter name. Deeper parts stay joined, so they match no field.
+#: A parameter name is split at no more than this many dots. The rest stays joined, so it matches no field.
 LEVELS_MAX = 16
 
 _NAMESPACE = "http://queue.amazonaws.com/doc/2012-11-05/"
@@ -90,8 +90,8 @@ def _tree(body: bytes) -> Tree:
 def _unescaped(text: bytes) -> str:
     """Decodes %-escapes with the quoted-printable decoder, which is fast because it is written in C.
 
-    The two encodings differ only in the escape character. A valid escape turns three bytes into one, so the length
-    reveals invalid escapes. A `%` at the end of a line is checked separately, because the decoder drops it.
+    The two encodings differ only in the escape character. Each valid escape shortens the text by two bytes, so any
+    other length means an invalid escape. A `%` before a line break needs its own check: the decoder drops both.
     """
     if b"%" in text or b"+" in text:
         plain = a2b_qp(text.replace(b"+", b" ").replace(b"=", b"=3D").replace(b"%", b"="))
@@ -155,7 +155,7 @@ def _read(kind: inspect.Type, node: Any, key: str = "") -> Any:
     if isinstance(kind, inspect.StructType):
         members = members_of(kind.cls)
         found = {each.name: _read(each.kind, node[each.query], each.key) for each in members if each.query in node}
-        # An empty batch has no parameter for its entries.
+        # Default to an empty list, because a request with an empty batch has no parameter for `Entries`.
         return {"Entries": [], **found} if "Entries" in kind.cls.__struct_encode_fields__ else found
     if isinstance(kind, inspect.DictType):
         return _read_map(kind.value_type, _items(node), key)

@@ -39,7 +39,7 @@ _LABEL = re.compile(r"[A-Za-z0-9_-]{1,80}")
 
 
 async def find_queue(call: SqsCall, url: str) -> Queue:
-    """Returns a queue from the local replica. If the replica does not have it yet, falls back to `_read_queue`."""
+    """Returns a queue from the local replica. If it is missing there, tries a linearizable read."""
     name = queue_of_url(url)
     queue = store_of(call.node()).queues.get(name)
     return await _read_queue(call, name) if queue is None else queue
@@ -117,8 +117,8 @@ async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
     check(result)
     if not result["deleted"]:
         raise _no_such_queue(name)
-    # Deleting a large queue takes several log entries, and a message sent between them recreates the queue. Delete
-    # that queue, too, unless this request is a retry of a completed request.
+    # Deleting a large queue takes several log entries, and a message that is sent between them keeps the queue
+    # alive. Repeat the delete until the queue is gone, unless this request is a retry of a completed request.
     call.key = None
     while "replayed" not in result and name in store_of(call.node()).queues:
         result = await run_sweep(call, command, "purged")

@@ -37,8 +37,8 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
     keeps_order = queue.name.endswith(FIFO)
     attempt = params.receive_request_attempt_id if keeps_order else None
     check_id("ReceiveRequestAttemptId", attempt)
-    # Without an attempt id, a retry is a new request. If the first response was lost, its messages are redelivered
-    # after their visibility timeout.
+    # Use the attempt id as the idempotency key. Without one, a retry is a new request, and the messages of a lost
+    # response are redelivered after their visibility timeout.
     call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()
     command = Dequeue(
         queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=keeps_order,

@@ -23,9 +23,9 @@ from mufakat_server.services.sqs.query_protocol import QueryRequest
 from mufakat_server.services.sqs.signatures import Signed, signer
 from mufakat_server.services.sqs.table import OPERATIONS, Row
 
-#: The route in metrics for requests that do not name their operation in a header.
+#: The `route` label in metrics for a request that does not name its operation in a header.
 ANY_OPERATION = "/{account}/{queue}"
-#: The routes in metrics for all other requests, by operation.
+#: The `route` labels for all other requests, by operation.
 OF_OPERATION = {name: f"/{TARGET}{name}" for name in OPERATIONS}
 ROUTES = (ANY_OPERATION, *OF_OPERATION.values())
 
@@ -64,7 +64,7 @@ class SqsResource(web.DynamicResource):
         try:
             return await self._answer(request, protocol, request_id, headers)
         except (web.HTTPMethodNotAllowed, ConnectionError):
-            # The request is not an SQS request, or the client has disconnected.
+            # Leave these to aiohttp: the request is not an SQS request, or the client has disconnected.
             raise
         except Exception as error:
             route = request.match_info.route.resource or self
@@ -81,7 +81,7 @@ class SqsResource(web.DynamicResource):
         self._guard.check(request.headers, "public")
         body = await self._read(request)
         if protocol is QueryRequest and request.path == "/" and b"Action=" not in body:
-            # Not an SQS request. curl, for example, sends any body as a form by default.
+            # Reject a form that is not an SQS request. curl, for example, labels any body as a form by default.
             raise web.HTTPMethodNotAllowed(request.method, {hdrs.METH_GET})
         role = self._role_of(request, body)
         asked = protocol(request.headers.get(_TARGET, request.rel_url.raw_path), body)

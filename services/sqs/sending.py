@@ -1,7 +1,7 @@
 """The SQS operations SendMessage and SendMessageBatch.
 
-A batch is one command. An invalid entry is reported individually, and the other entries are still enqueued. The
-fingerprint for the idempotency key omits fields that differ between retries.
+A batch is one command. An invalid entry is reported individually, and the other entries are still enqueued. A retry
+must match the *fingerprint* stored with its idempotency key, so the fingerprint omits the send time.
 """
 
 import re
@@ -31,8 +31,6 @@ _ID = re.compile(rf"[!-~]{{1,{ID_MAX}}}")
 
 
 class PreparedMessage(NamedTuple):
-    """A validated message that is ready to be enqueued."""
-
     fields: NewFields
     more: More
     #: `more` without the send time, which differs between retries.
@@ -151,7 +149,7 @@ def _delay_ms(queue: Queue, asked_s: int | None) -> int:
     if queue.name.endswith(FIFO):
         if asked_s:
             raise SqsError("InvalidParameterValue", "In a FIFO queue, DelaySeconds is an attribute of the queue.")
-        # Some SDKs always send 0. The delay of the queue applies.
+        # Treat 0 as not set, because some SDKs always send 0. The delay of the queue then applies.
         asked_s = None
     return 1_000 * (number_of(queue, "DelaySeconds") if asked_s is None else asked_s)
 

@@ -27,8 +27,6 @@ _MOMENT = "%Y%m%dT%H%M%SZ"
 
 
 class Signed(NamedTuple):
-    """The parts of a request that a signature covers."""
-
     method: str
     #: The raw path and query, with their escapes.
     address: str
@@ -52,7 +50,7 @@ def signer(request: Signed, tokens: Sequence[tuple[str, str]], now_s: float) -> 
     key_id, *scope = parts.get("Credential", "").split("/")
     moment = request.headers.get("X-Amz-Date", "")
     signed = parts.get("SignedHeaders", "").split(";")
-    # The scope is date, region, service and `aws4_request`. Repeated header names would multiply the work.
+    # The scope is date, region, service and `aws4_request`. Reject repeated header names, which multiply the work.
     is_whole = len(scope) == 4 and "host" in signed and len(set(signed)) == len(signed) and "Signature" in parts
     if not is_whole or not authorization.isascii():
         raise _incomplete("Authorization needs Credential, SignedHeaders with host, and Signature.")
@@ -79,8 +77,7 @@ def _check_moment(moment: str, day: str, now_s: float) -> None:
 
 @lru_cache(maxsize=16)
 def _seconds_of(moment: str) -> int | None:
-    """Parses `X-Amz-Date` to Unix time, or returns None. Cached, because many requests are signed in the same
-    second."""
+    """Parses `X-Amz-Date` to Unix time, or returns None. Cached, because many requests have the same date."""
     try:
         return timegm(strptime(moment, _MOMENT))
     except ValueError:

@@ -18,7 +18,7 @@ class Row(NamedTuple):
 
 
 def _rows(right: Right, *operations: CarryOut) -> dict[str, Row]:
-    """Builds rows from handlers. The type of a handler's `params` parameter gives the operation its name."""
+    """Builds rows from handlers. An operation has the name of the type of its handler's `params` parameter."""
     asked = [get_type_hints(carry_out)["params"] for carry_out in operations]
     return {kind.__name__: Row(kind, right, each) for kind, each in zip(asked, operations, strict=True)}
 

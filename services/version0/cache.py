@@ -1,7 +1,7 @@
 """Applies cache entries by the rules of log version 0 (release `fc3f489`). See `services.replicated.versions`.
 
-In that version, the size of a line was only the length of its key, value and tags. A write evicted lines without a
-budget. Every entry swept the maximum number of lines, even if a client was waiting for it.
+In that version, the size of a cache line (one cached key) was only the length of its key, value and tags. A write
+evicted any number of lines. Every log entry swept up to `SWEPT_PER_ENTRY_MAX` lines, even if a client was waiting.
 """
 
 from mufakat_server.raft.state_machine import ApplyContext

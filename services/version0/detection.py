@@ -1,9 +1,9 @@
-"""Detects data directories that only release `fc3f489` has written. Their logs begin with version 0.
+"""Detects data directories that only release `fc3f489` has written. Their logs begin with log version 0.
 
-`fc3f489` writes no version marker. `a6f0564` applies the same logs with later rules, and also leaves no marker in a
-group's folder until all members have met. But `a6f0564` and all later releases create the file PROCESS in the data
-directory before they open anything. So any code that creates PROCESS must first call `mark_version0_logs`, which
-writes the version next to each log.
+`fc3f489` writes no version file. The next release, `a6f0564`, applies logs with later rules, but its Raft group
+folders can look the same until all members have met. The difference is the file PROCESS, which `a6f0564` and all
+later releases create in the data directory before they open anything. Creating PROCESS erases that difference. So
+any code that creates it must first call `mark_version0_logs`, which writes a version file next to each log.
 """
 
 from pathlib import Path
@@ -57,7 +57,8 @@ def beginning_of(
     """
     files = files if files is not None else RealFiles()
     if snapshot is not None and is_restored(snapshot.configuration.life):
-        # Only later releases can restore a backup. PROCESS may be missing because no node has run here yet.
+        # Only later releases can restore a backup, so this log is not version 0, even if PROCESS does not exist
+        # yet.
         return FIRST_VERSION
     if not has_process_file and _is_unmarked(files, directory):
         return VERSION_0

@@ -1,6 +1,6 @@
 """Implements idempotency keys with the rules of log version 0 (release `fc3f489`).
 
-That release looks up a key before it advances the time. Only entries with a key remove expired rows, and they
+That release looks up a key before it advances the time. Only log entries with a key remove expired keys, and they
 remove all of them at once. Responses of any size are stored; only their number is limited.
 """
 
@@ -44,7 +44,8 @@ class Version0Table(IdempotencyTable):
             self.forget(next(iter(self._rows)))
 
     def settle(self, waiter: str, answer: dict[str, Any]) -> None:
-        """Stores the final result of a waiter, and unlinks its keys. A later cancellation does not remove them."""
+        """Stores the result of a waiting lock request under its keys. A later cancellation does not remove the
+        keys."""
         for key in self._waiters.pop(waiter, ()):
             row = self._rows[key]._replace(waiter=None)
             self._put(key, row)
@@ -66,7 +67,7 @@ def apply_once(
     """Applies a command that has an idempotency key, or returns the stored response for that key.
 
     Args:
-        settle: updates the table with the results of decided waiters.
+        settle: stores the results of the lock requests that have just stopped waiting.
     """
     row = table.find(key, context.time_ms)
     if row is None:

@@ -1,11 +1,12 @@
 """Implements the lock state machine with the rules of log version 0 (release `fc3f489`).
 
-The differences from the current rules are:
+A *hold* is a lock that was granted to an owner. A *waiter* is an entry in the wait list of a lock. The differences
+from the current rules are:
 
 - Each request is a separate waiter, even if its owner already waits for the key. When one request is granted, the
-  owner's other requests that the hold covers get the same result.
-- Cancelling the one request that waited for a hold ends the hold, unless the owner has requested it again.
-- One entry sweeps everything that has expired, without a bound.
+  owner's other requests for that key in the same or a weaker mode are granted, too.
+- If a request is cancelled after its grant, the hold ends, unless the owner has requested the lock again.
+- One log entry removes all expired holds and waiters, without a limit.
 """
 
 from collections.abc import Iterator
@@ -58,7 +59,8 @@ class Version0LockMachine(LockMachine):
     def __init__(self) -> None:
         super().__init__()
         self._tables = Version0Tables()
-        # `fc3f489` has no `bytes_max`. Copying the limits is safe, because a version 0 log never changes them.
+        # Disable `bytes_max`, which `fc3f489` lacks. This copy cannot go stale, because version 0 never changes
+        # limits.
         self._limit = {**self._limit, "bytes_max": maxsize}
         #: Maps a waiter id to the ids of its retries with the same `Idempotency-Key`, which get the same result.
         #: This is not replicated: it matters only on the node at which the client waits.
@@ -68,7 +70,7 @@ class Version0LockMachine(LockMachine):
         tables = self._tables
         moved: dict[str, Lock] = {}
         timeouts: list[Waiter] = []
-        # Remove waiters first. This entry must not grant a waiter after its deadline.
+        # Remove expired waiters before expired holds, so that no waiter gets a lock after its deadline.
         while (waiter := tables.first_late()) is not None:
             timeouts.append(waiter)
             moved[waiter.key] = tables.remove_waiter(waiter)
@@ -110,7 +112,7 @@ class Version0LockMachine(LockMachine):
         waiter = new_waiter(context, command)
         if tables.holds_or_waits(waiter.owner) and not self._already_waits(waiter):
             search = Search(tables.locks, tables.waits, context.time_ms)
-            # `fc3f489` has no step limit.
+            # Search the whole wait-for graph, because `fc3f489` has no step limit.
             search.steps_max = maxsize
             cycle = search.find_cycle(waiter)
             if cycle is not None:
@@ -150,7 +152,7 @@ class Version0LockMachine(LockMachine):
             self._notify(context, waiter, waiter.listeners, cancelled())
         return {"ok": True, "dropped": len(dropped), "more": False}
 
-    # Steps that several commands use
+    # Helpers that several commands use
 
     def _grant(self, context: ApplyContext, waiter: Waiter) -> Hold:
         hold = super()._grant(context, waiter)
@@ -177,7 +179,7 @@ class Version0LockMachine(LockMachine):
         for waiter in waiting:
             self._tables.remove_waiter(waiter)
             for id in self._again.pop(waiter.id, ()):
-                # This event makes the node propose the retry again, so that it joins the waiter.
+                # Report the retry as cancelled. Its node then proposes it again, and it joins the original waiter.
                 context.events.append((OUTCOME_TOPIC, WaitOutcome(id, waiter.key, waiter.owner, cancelled())))
         tables = to.take_over(self._tables)
         for waiter in waiting:

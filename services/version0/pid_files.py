@@ -20,8 +20,6 @@ PID_NAME = "pid.json"
 
 
 class _PidFile(msgspec.Struct):
-    """The contents of pid.json."""
-
     pid: int
     started: str
 

@@ -72,8 +72,6 @@ class Version0Store(QueueStore):
 
 
 class Version0Capacity(Capacity):
-    """The capacity checks of version 0, which count only payload bytes and include dead letters."""
-
     def _check_total(self, count: int, size: int) -> Answer | None:
         store, space = self._store, BYTES_MAX - size
         # Counting the messages is slow, so do it only near the limit.
@@ -88,8 +86,6 @@ class Version0Capacity(Capacity):
 
 
 class Version0QueueMachine(QueueMachine):
-    """Applies commands by the rules of log version 0."""
-
     store: QueueStore
 
     def __init__(self) -> None:
@@ -159,8 +155,8 @@ class Version0QueueMachine(QueueMachine):
     def hand_over(self, context: ApplyContext, to: QueueMachine) -> None:
         """Transfers the state to `to`, which uses the current rules.
 
-        The byte limits grow by the overhead that the existing messages now count. Existing queues keep their
-        unlimited dead letters.
+        The current rules count an overhead per message, so the byte limits are raised by that amount. Existing
+        queues still have no limit for their dead letters.
         """
         store = QueueStore()
         vars(store).update(vars(self.store))
@@ -191,7 +187,7 @@ def _from_version0(record: list[Any]) -> list[Any]:
 
 
 def _changed_into(cls: type[Queue], queue: Queue) -> Queue:
-    """Returns the queue as an instance of `cls`. The original shares its data and must not be used afterwards."""
+    """Returns the queue as an instance of `cls`. Both objects share their data, so stop using the original."""
     changed = cls(queue.name)
     for name in Queue.__slots__:
         setattr(changed, name, getattr(queue, name))
@@ -199,7 +195,7 @@ def _changed_into(cls: type[Queue], queue: Queue) -> Queue:
 
 
 def _keep_endless(store: QueueStore) -> None:
-    """Exempts messages that were enqueued before their queue had a `message_ttl` from that TTL."""
+    """Marks messages without a TTL as never expiring. Otherwise, the `message_ttl` of their queue would now apply."""
     ending = {queue.name for queue in store.queues.values() if queue.settings.message_ttl_ms}
     if not ending:
         return

@@ -1,13 +1,14 @@
 """Dequeues messages for a request, immediately or by long polling.
 
-Taking a message needs a log entry, but an empty queue needs only a linearizable read. One entry drops a limited
-number of expired messages. If it does not reach a live message, the command is proposed again.
+Taking a message needs a log entry. Reporting an empty queue needs only a linearizable read. One entry drops only a
+limited number of expired messages. If it finds no live message behind them, the command is proposed again.
 
-A waiting consumer sleeps in a wait list of this node until a message is ready, its time is over, or it disconnects.
+A long-polling consumer sleeps in a wait list of this node until a message is ready, the wait ends, or it
+disconnects.
 
-If the client disconnects before it receives a committed delivery, the node requeues the message and retries until
-that succeeds. Such a delivery does not count. There are two exceptions: a client that sent an `Idempotency-Key`
-will retry and get the stored response, and a pop cannot be undone.
+If a delivery is committed but the client has disconnected, the node requeues the message, with retries if
+necessary. Such a delivery does not count towards `max_deliveries`. Two cases are not requeued: a request with an
+`Idempotency-Key`, whose retry gets the stored response, and a pop, which has already removed the message.
 """
 
 import asyncio
@@ -28,7 +29,7 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.machine import machine_of
 
-#: A waiting consumer also polls at this interval, because installing a snapshot emits no events.
+#: A waiting consumer also polls at this interval, because messages that arrive in a snapshot wake no consumer.
 RECHECK_S = 1.0
 #: Maximum number of entries that one request proposes in a row. This is enough to skip a million expired messages.
 ATTEMPTS_MAX = 1_500
@@ -41,7 +42,7 @@ def store_of(node: RaftNode) -> QueueStore:
 
 
 def consumer_args(call: Call, consumer: str | None) -> dict[str, Any]:
-    """Returns the `Dequeue` fields with the consumer's name or address, or no fields until all nodes support them."""
+    """Returns the `Dequeue` fields that identify the consumer. The result is empty until all nodes support them."""
     name = consumer or call.asked_from
     if name is None or machine_of(call.node()).version < Dequeue.FIELDS_SINCE["consumer"]:
         return {}
@@ -66,7 +67,8 @@ async def consume(call: Call, command: Dequeue | Pop, wait_s: float) -> dict[str
 
 
 async def take_if_ready(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
-    """Like `take`, but starts with a linearizable read, so that an empty queue needs no log entry."""
+    """Like `take`, but first checks whether the queue is empty. A linearizable read can then replace the log entry.
+    """
     if not _may_find(call, command.queue):
         await call.linearizable()
         if not _may_find(call, command.queue):
@@ -75,7 +77,7 @@ async def take_if_ready(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
 
 
 def _may_find(call: Call, queue: str) -> bool:
-    """Returns True if a message is ready, or a deadline has passed that the state machine has not processed yet."""
+    """Returns True if a message is ready, or may become ready when the next entry processes an overdue deadline."""
     node = call.node()
     return queries.may_have_ready(store_of(node), queue, node.cluster_time_ms())
 
@@ -86,7 +88,7 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     Raises RaftError (see `RaftNode.propose`), or ApiError 429 if too many expired messages must be dropped first.
     """
     for _ in range(ATTEMPTS_MAX):
-        # With `waits`, an empty result is not stored under the idempotency key, so the command can be repeated.
+        # Set `waits`, so that an empty result is not stored under the idempotency key and the loop can try again.
         result = await ask(call, replace(command, waits=True), command)
         if "waiting" not in result:
             return result
@@ -99,8 +101,8 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
 async def _find_nothing(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     """Returns the result for an empty queue.
 
-    A request with an idempotency key still goes through the log, because a response may already be stored. Storing
-    the empty response also stops a delayed earlier attempt from taking a message that no client would receive.
+    A request with an idempotency key still goes through the log, because a response may already be stored. If not,
+    the empty response is stored. So an earlier attempt that arrives late cannot take a message and lose it.
     """
     return nothing_for(command) if call.given_key is None else await ask(call, command)
 
@@ -111,8 +113,8 @@ async def wait_ready(call: Call, node: RaftNode, queue: str, waiter: Waiter, giv
         if await waiter.wait_woken(min(left_s, RECHECK_S)):
             if not call.is_disconnected():
                 return True
-            # This consumer will not use the wake-up. Mark it as awake, so that it wakes the next waiter when it
-            # leaves.
+            # The client has disconnected. Mark the waiter as awake again, so that leaving the wait list passes the
+            # wake-up to the next waiter.
             waiter.wake()
             return False
         if call.is_disconnected():
@@ -134,7 +136,7 @@ async def ask(call: Call, command: Dequeue | Pop, original: Dequeue | Pop | None
 
 
 def unseen(delivery: tuple[int, str]) -> Nack:
-    """Returns a `Nack` that requeues the message without counting the delivery."""
+    """Returns a `Nack` for `(message id, receipt)`. The delivery does not count towards `max_deliveries`."""
     return Nack(*delivery, unseen=True)
 
 
@@ -145,8 +147,7 @@ class UndeliveredMessages(Cancellations[tuple[int, str]]):
         super().__init__(node, GiveBack, unseen, background)
 
     def requeue(self, result: dict[str, Any]) -> None:
-        """Requeues the messages in a dequeue result. If the result is unknown, the visibility timeout requeues
-        them."""
+        """Requeues the messages of a dequeue result."""
         for message in result.get("messages", ()):
             delivery = (int(message["msg_id"]), message["receipt"])
             self.add(delivery, delivery)

@@ -1,7 +1,7 @@
-"""Stores the dates (`not_before`) of messages, and lets the leader report when a date is reached.
+"""Replicates messages with a date (`not_before`, the earliest delivery time), and releases them at that date.
 
-The wall clock of the leader decides when a date is reached. The leader keeps no state here, so a new leader
-continues from the replicated dates.
+The state machine has no wall clock, so the leader proposes a `ReachDate` when its own clock reaches a date. The
+leader keeps no state here, so a new leader continues from the replicated dates.
 """
 
 import asyncio
@@ -25,25 +25,26 @@ from mufakat_server.services.replicated.machine import machine_of
 
 Send = Enqueue | EnqueueBatch | AckThen
 
-#: A date up to this far in the past causes no warning. The cause may be clock skew or a slow client.
+#: The response has a warning if a date is further in the past than this. Less may be clock skew or a slow client.
 SKEW_MS_MAX = 60_000
-#: The same limit for a retried request. Its first attempt may have been on time.
+#: Replaces `SKEW_MS_MAX` for a retried request, because the date may have been in the future at the first attempt.
 REPEAT_MS_MAX = 86_400_000
 #: Interval at which the leader reads its wall clock, which can jump. Other nodes check for leadership as often.
 POLL_S = 0.5
 
 
 async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessage]) -> dict[str, Any]:
-    """Replicates new messages of which some have a date. The result has a `warning` if a date is in the past.
+    """Replicates new messages, at least one with a date. The result has a `warning` if a date is in the past.
 
-    In `command`, each date is given as a delay. That form is used until all nodes can store dates. Raises the
-    errors of `Call.replicate`.
+    `command` has each date as a delay from now. The dates replace these delays if all nodes can store dates. Raises
+    the errors of `Call.replicate`.
     """
     node, now_ms = call.node(), call.context.environment.wall_ms()
     dates_ms = [None if each.not_before is None else since_1970_ms(each.not_before) for each in messages]
-    # The remaining delay differs between retries, so the idempotency fingerprint uses the date itself.
+    # Build the command that identifies a retry. It has the dates, because the delays differ between retries.
     original = _with_delays(command, dates_ms)
-    # Do not store a past date: the rest of the message group could overtake the briefly delayed message.
+    # Do not store a past date. It would delay the message briefly, so later ones in its message group could pass
+    # it.
     stored_ms = [0 if each is None or each <= now_ms else each for each in dates_ms]
     if machine_of(node).version >= ReachDate.SINCE and any(stored_ms):
         command = _with_dates(command, stored_ms)

@@ -1,4 +1,4 @@
-"""Starts the background tasks of the queue leader: schedules, moves and dates."""
+"""Starts the leader's tasks: firing schedules, moving messages between queues, and applying `not_before`."""
 
 import asyncio
 

@@ -1,8 +1,8 @@
 """Prometheus metrics of the queues.
 
 Clients choose the queue names, so the number of series must be limited. Only some queues get their own label, and
-the rest are summed up as `other`. A scrape can name the queues that it wants. By default, the oldest queues get a
-label, and keep it for as long as they exist.
+the rest are summed up as `other`. A scrape can name the queues that it wants. Otherwise, the oldest queues get the
+labels, so a queue keeps its label for as long as it exists.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -25,8 +25,8 @@ QUEUES_COUNTED_MAX = 1_000
 class Deliveries:
     """Counts the messages that this node has delivered since it started.
 
-    No counter ever decreases. This includes `other`, as long as the scrapes name the same queues. A delivery never
-    moves to another counter, even if its queue is deleted.
+    The counters never decrease, because a delivery stays in its counter even if the queue is deleted. The sum
+    `other` can decrease only if two scrapes name different queues.
     """
 
     def __init__(self) -> None:
@@ -41,7 +41,7 @@ class Deliveries:
             self._by_queue[queue] = count
 
     def rows(self, named: Collection[str]) -> Iterator[tuple[str, int]]:
-        """Yields the count of each named queue (by default, the first queues), and then the count for `other`."""
+        """Yields the count of each queue in `named` (if empty, of the first counted queues), and then of `other`."""
         for queue in named:
             self.add(queue, 0)
         left = self._total

@@ -1,11 +1,12 @@
-"""Pushes messages to a subscribed consumer (`queue.consume`), with credit-based flow control.
+"""Pushes messages to a subscribed consumer (`queue.consume`). Its credit is the number of messages it can accept.
 
     wait for credit ──> dequeue ──> send the messages ──> go to the end of the wait list
                            └──queue is empty──> sleep in the wait list until a message is ready
 
-A delivery belongs to the consumer, not to its subscription or connection. When a connection breaks, the consumer
-has `GRACE_SECONDS` to extend its deliveries through another connection. The other messages are requeued in one
-entry. These deliveries count, so that a message that always crashes its consumer finally becomes a dead letter.
+A delivery can outlive its subscription and its connection. When a connection breaks, the consumer has
+`GRACE_SECONDS` to extend its deliveries through another connection. The messages that it does not extend are
+requeued. Their deliveries count towards `max_deliveries`, so a message that always crashes its consumer becomes a
+dead letter.
 """
 
 import asyncio
@@ -64,7 +65,6 @@ class AbandonedDeliveries(Cancellations[Delivery]):
         return super().__len__() + sum(map(len, self._in_grace_period))
 
     def start_grace_period(self, unacked: "Unacked") -> None:
-        """Starts the grace period for the deliveries of a broken connection."""
         if unacked.unchanged():
             self._in_grace_period[unacked] = None
             asyncio.get_running_loop().call_later(GRACE_SECONDS, self._end_grace_period, unacked, len(unacked))
@@ -73,16 +73,16 @@ class AbandonedDeliveries(Cancellations[Delivery]):
         del self._in_grace_period[unacked]
         unchanged = unacked.unchanged()
         if len(unchanged) < count:
-            # The client is alive, and may need more time to extend all its deliveries.
+            # The client has ended or extended some deliveries, so it is alive. Give it more time for the rest.
             self.start_grace_period(unacked)
         elif self._node.closed is None:
-            # A node that is shutting down requeues nothing.
+            # Requeue the remaining messages, unless this node is shutting down.
             for delivery in unchanged:
                 self.add(delivery[:2], delivery)
 
     def _give_back(self, deliveries: tuple[Delivery, ...]) -> GiveBack:
         version = machine_of(self._node).version
-        # Until all nodes support `seen`, these deliveries do not count.
+        # `seen` makes the deliveries count towards `max_deliveries`. Set it only if all nodes support the field.
         seen = version >= GiveBack.FIELDS_SINCE["seen"]
         due_ms = tuple(due_ms for _, _, due_ms in deliveries)
         return GiveBack(
@@ -121,7 +121,7 @@ class Unacked:
                     self._has_ended.set()
 
     def unchanged(self) -> list[Delivery]:
-        """Returns the deliveries that are unchanged since their last use on this connection. Forgets the others."""
+        """Forgets the deliveries that timed out or that another connection ended or extended. Returns the rest."""
         self._unacked = {each: unacked for each, unacked in self._unacked.items() if self._due_ms(each) == unacked[1]}
         return [(each, *unacked) for each, unacked in self._unacked.items()]
 
@@ -133,7 +133,7 @@ class Unacked:
                 async with asyncio.timeout(RECHECK_S):
                     await self._has_ended.wait()
                     continue
-            # The client may have ended deliveries through another connection, which is not reported here.
+            # Check the store: `refresh` is not called for deliveries that end through another connection.
             self._unacked = {each: unacked for each, unacked in self._unacked.items() if self._due_ms(each)}
         return UNACKED_MAX - len(self._unacked)
 
@@ -157,7 +157,7 @@ def update_unacked(call: Call, command: Ack | AckBatch | AckThen | Nack | Extend
 
 
 def attach_delivery(call: Call, command: Extend) -> None:
-    """Attaches a delivery from any subscription to this connection. If the connection breaks, it is requeued."""
+    """Attaches an existing delivery to this connection, so that the message is requeued if the connection breaks."""
     if call.stays_connected and command.receipt is not None:
         unacked = unacked_of(call)
         if len(unacked) < UNACKED_MAX:
@@ -191,7 +191,8 @@ async def subscribe(
         with call.context.parts[WaitLists].waiter_in(queue) as waiter:
             messages: list[dict[str, Any]] = []
             while not messages:
-                # A local read is enough: this node gets an event for every message that becomes ready later.
+                # A stale local read is safe here: the waiter is woken for every message that this node applies
+                # later.
                 is_ready = queries.has_ready(store_of(node), queue)
                 if not is_ready and not await wait_ready(call, node, queue, waiter, inf):
                     return
@@ -205,6 +206,6 @@ async def _take(call: Call, command: Dequeue, unacked: Unacked) -> list[dict[str
     check(result)
     messages: list[dict[str, Any]] = result.get("messages", [])
     unacked.add(messages)
-    # `unacked` now tracks the messages, so they are not requeued when this call ends.
+    # Disable the requeue that `ask` set up for this call. From here on, `unacked` is responsible for the messages.
     call.undo = None
     return messages

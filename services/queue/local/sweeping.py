@@ -8,8 +8,8 @@ from mufakat_server.services.api.call import Call
 
 
 async def run_sweep(call: Call, command: Any, counted: str) -> dict[str, Any]:
-    """Proposes `command` repeatedly until it is finished. Returns the last result, with the field `counted` summed
-    up.
+    """Proposes `command` until it is finished. Returns the last result, with the total of the field named
+    `counted`.
 
     If the request has an idempotency key, each entry gets its own key. A retry therefore replays the results of the
     finished steps and then continues.

@@ -23,8 +23,6 @@ WAITING_MAX = 20_000
 
 
 class Waiter:
-    """One consumer in a wait list."""
-
     __slots__ = ("_future", "_wait_list", "number")
 
     def __init__(self, wait_list: "WaitList", number: int) -> None:
@@ -102,13 +100,11 @@ class WaitList:
 
 
 class WaitLists:
-    """The wait lists of all queues on one node."""
-
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         node.subscribe(CLOSED_TOPIC, self._wake_all)
         node.subscribe(LEADERLESS_TOPIC, self._wake_all)
-        #: Spreads wake-ups over event loop iterations: one entry can trigger 1,000 dequeue proposals.
+        #: Spreads wake-ups over event loop iterations, because one entry can wake 1,000 consumers that all propose.
         self._waking = LoopBudget(WAKEUP_BUDGET)
         self._lists: dict[str, WaitList] = {}
         #: Number of consumers in all wait lists.
@@ -124,7 +120,8 @@ class WaitLists:
             wait_list = self._lists[queue] = WaitList(self._node, queue, self._waking)
         waiter = wait_list.join()
         if self._node.closed is not None:
-            # This consumer missed `_wake_all`. Wake it, so that it also retries and gets the error.
+            # The node has closed, and `_wake_all` has already run. Wake this consumer, so that it gets the error,
+            # too.
             waiter.wake()
         self.waiting += 1
         try:

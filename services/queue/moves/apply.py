@@ -1,7 +1,7 @@
-"""Applies the move commands to the replicated state.
+"""Applies the commands of moves, which transfer messages from one queue to another in steps.
 
-Each step contains the number of messages moved before it. If two leaders propose the same step, only the first has
-an effect.
+Each step states how many messages were moved before it. So if two leaders propose the same step, only the first
+proposal has an effect.
 
 A moved message keeps its id, its `dedup_id` and its own TTL. Its delivery count is reset, and the `message_ttl` of
 the target queue starts from the move. Messages are moved in delivery order, so message groups stay in order.
@@ -90,9 +90,10 @@ def _run_step(store: QueueStore, context: ApplyContext, before: MoveRecord, coun
 
 
 def _next(store: QueueStore, context: ApplyContext, queue: Queue) -> tuple[Lane, int, Message] | None:
-    """Returns the lane, id and record of the next message to deliver, without removing it."""
+    """Returns the next message to deliver, with its id and its lane (the ready ids of one priority). Removes
+    nothing."""
     if queue.ready == queue.held_up:
-        # Moving a message may have unblocked its message group.
+        # All ready messages wait for their message groups. Release those whose predecessor this step has moved.
         store.activate_groups(context)
     for lane in queue.lanes:
         for message_id in lane.heads(store.messages.__contains__):
@@ -115,8 +116,7 @@ def _target_of(store: QueueStore, to: str, message: Message) -> Queue | FailureR
 
 
 def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:
-    """Returns the details of a message in the queue `to`. `source` is cleared if the message returns to its source.
-    """
+    """Returns the details that a message keeps in the queue `to`. Clears `source` if `to` is that source queue."""
     details = message.details or NO_DETAILS
     source = "" if details.source == to.name else details.source
     dedup_id = details.dedup_id if context.version >= REQUEUE_SINCE else ""

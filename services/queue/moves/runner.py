@@ -1,4 +1,5 @@
-"""The leader task that proposes the steps of running moves, at the requested rate.
+"""The leader task that drives moves (transfers of messages between queues). It proposes steps at the requested
+rate.
 
 The progress of a move is in the replicated state, so a new leader continues where the old leader stopped.
 """
@@ -34,7 +35,7 @@ async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
             with suppress(RaftError):
                 await propose(node, MoveOn(steps))
                 continue
-        # If `steps` is not empty, the proposal has failed. Pause before the retry.
+        # Sleep until the next step is due. If `steps` is not empty, the proposal failed, so pause before the retry.
         await asyncio.sleep(POLL_S if steps else min(pace.next_s - clock(), POLL_S))
 
 
@@ -49,7 +50,7 @@ class RateLimiter:
         return min(self._next_s.values(), default=float("inf"))
 
     def steps(self, running: Sequence[MoveRecord], now_s: float) -> tuple[Step, ...]:
-        """Returns a step for each running move that is due."""
+        """Returns a step for each running move that is due. Together, the steps move at most `COUNT_MAX` messages."""
         self._next_s = {each.id: self._next_s.get(each.id, now_s) for each in running}
         due = [each for each in running if self._next_s[each.id] <= now_s][:COUNT_MAX]
         steps = []

@@ -1,4 +1,4 @@
-"""Replicated state of the running moves and of the most recent finished moves.
+"""Replicated state of the running and recently finished moves (transfers of messages between queues).
 
 A queue has at most one running move, which is always its newest move. A new leader needs only this state to
 continue.
@@ -28,7 +28,8 @@ class MoveRecord(Struct, frozen=True):
     #: The command that started the move.
     said: Move
     id: int
-    #: Number of ready messages at the start. The move stops there, or a failing message could circulate forever.
+    #: Number of messages to move: those ready at the start. Without this limit, a failing message could loop
+    #: forever.
     count: int
     moved: int = 0
     state: MoveState = "running"
@@ -36,8 +37,6 @@ class MoveRecord(Struct, frozen=True):
 
 
 class Moves:
-    """All remembered moves, indexed by id and by queue."""
-
     __slots__ = ("_by_id", "_ended", "_ids", "_last_id", "_running")
 
     def __init__(self) -> None:
@@ -90,7 +89,8 @@ class Moves:
             del self._ids[queue]
 
     def records(self) -> Iterator[list[Any]]:
-        """Copies the moves now. Yields `["moves", last id]` and a `["move", ...]` per move, if there ever was one."""
+        """Returns snapshot records of a copy of the moves: `["moves", last id]`, then one `["move", ...]` per move.
+        """
         return self._records(self._last_id, list(self._by_id.values())) if self._last_id else iter(())
 
     @staticmethod
@@ -101,7 +101,6 @@ class Moves:
             yield ["move", astuple(said), *fields]
 
     def restore(self, record: list[Any]) -> None:
-        """Restores one snapshot record from `records`."""
         match record:
             case ["moves", last_id]:
                 self._last_id = last_id

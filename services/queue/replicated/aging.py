@@ -9,8 +9,8 @@ immediately to any number of existing messages.
 - Dead letters are sorted by id, which is their enqueue order. The oldest are dropped after `dead_ttl`, or when a
   limit of the queue or of the Raft group is exceeded.
 
-`Queue.due_ms` is the time of the next cleanup of a queue. It is exact after every entry, because the store records
-the changed queues in `QueueStore.changed_queues`.
+`Queue.due_ms` is the time of the next cleanup of a queue. Every log entry recomputes this time for the queues that
+it changed (`QueueStore.changed_queues`).
 """
 
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ from mufakat_server.services.queue.replicated.messages import Message
 from mufakat_server.services.queue.replicated.state import Queue, QueueSettings
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: A time before any cluster time, which means "immediately".
+#: A due time that is always in the past, so the cleanup runs immediately. (0 means never.)
 AT_ONCE_MS = 1
 
 
@@ -51,7 +51,7 @@ def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
 
 
 def forget_idle(store: QueueStore, count_max: int | None) -> None:
-    """Deletes up to `count_max` unconfigured queues that were empty for `IDLE_MS`, except dead-letter queues."""
+    """Deletes up to `count_max` unconfigured queues that were empty for `IDLE_MS`. Keeps any `dead_letter_queue`."""
     plain = QueueSettings()
     before_ms = store.time_ms - IDLE_MS
     named = {queue.settings.dead_letter_queue for queue in store.queues.values()}
@@ -71,7 +71,6 @@ def forget_idle(store: QueueStore, count_max: int | None) -> None:
 
 
 def update_due_times(store: QueueStore) -> None:
-    """Recomputes `due_ms` for each queue that has changed."""
     for queue in store.changed_queues:
         due_ms = min(_times_due(store, queue), default=0)
         if due_ms != queue.due_ms:

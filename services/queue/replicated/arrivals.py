@@ -1,7 +1,7 @@
 """Enqueues messages that have a message group, a `dedup_id` or headers, or that are part of an `AckThen`.
 
-There are two phases: `check` checks the limits and changes nothing, and `enqueue` then cannot fail. A change
-between the two phases, such as an ack, is therefore atomic with the enqueue.
+There are two phases. `check` checks the limits and changes nothing. After that, `enqueue` cannot fail. So `AckThen`
+can acknowledge its message between the two phases, and either both changes happen or neither.
 """
 
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 
 Answer = dict[str, Any]
 
-#: The `More` of a message without a message group, `dedup_id` or headers.
+#: The optional fields (`More`) of a message that has no message group, `dedup_id` or headers.
 PLAIN: More = ("", "", False, b"")
 
 #: Name suffix of a FIFO queue. From log version `FIFO_SINCE` on, a delayed message in such a queue blocks the later
@@ -34,14 +34,14 @@ class NewMessages:
         self._messages = messages
         self._more = more
         self._details = [_details_of(new, each, context.version) for new, each in zip(messages, more, strict=True)]
-        #: Accounted size of the details of each message.
+        #: For each message, the bytes that its optional fields count towards the limits.
         self._details_bytes = [0 if each is None else each.counted_bytes for each in self._details]
         #: For each message, the id of the earlier message with the same `dedup_id`, or None. Set by `check`.
         self._firsts: list[int | None] = [None] * len(messages)
         self._has_dedup_ids = any([dedup_id for _, dedup_id, _, _ in more])
 
     def check(self, store: QueueStore, capacity: Capacity, done_id: int = 0) -> Answer | None:
-        """Returns an error result if the messages do not fit. `done_id` is acknowledged in the same step."""
+        """Returns an error result if the messages do not fit. `done_id` is the message that an `AckThen` removes."""
         wanted: dict[str, tuple[int, int]] = {}
         id_bytes = 0
         rows = zip(self._messages, self._more, self._details_bytes, strict=True)
@@ -59,8 +59,7 @@ class NewMessages:
             return None
         done = store.messages.get(done_id)
         if done is not None:
-            # The acknowledged message frees space. Without this credit, a chain of jobs would stall in a full
-            # queue.
+            # Subtract the acknowledged message. Otherwise, a job in a full queue could never enqueue its follow-up.
             count, size = wanted.get(done.queue, (0, 0))
             wanted[done.queue] = (count - 1, size - (done.counted_bytes - MESSAGE_OVERHEAD_BYTES))
         return capacity.check(wanted) or capacity.check_dedup_ids(id_bytes)
@@ -77,8 +76,7 @@ class NewMessages:
         return {"ok": True, "msg_ids": msg_ids, **({"duplicates": duplicates} if duplicates else {})}
 
     def _add(self, store: QueueStore, context: ApplyContext, indexes: Sequence[int]) -> list[str]:
-        """Adds the messages at these indexes and returns their ids. Consecutive messages of one queue are added
-        together."""
+        """Adds the messages at these indexes, in one batch per run of the same queue. Returns their ids."""
         ids: list[str] = []
         for name, run in groupby(indexes, lambda index: self._messages[index][0]):
             each = list(run)
@@ -100,8 +98,8 @@ class NewMessages:
         return str(store.add_one(context, queue, message))
 
     def _reserve_ids(self, store: QueueStore, context: ApplyContext) -> list[int | None]:
-        """Reserves the `dedup_id`s. Returns, per message, the id of the earlier message that it duplicates, or
-        None."""
+        """Reserves the `dedup_id`s. Returns the id of the original for each duplicate, and None for other messages.
+        """
         firsts = self._firsts
         taken: set[tuple[str, str]] = set()
         message_id = store.next_id
@@ -109,7 +107,7 @@ class NewMessages:
             name, (group, dedup_id, until_done, _) = new[0], more
             if dedup_id:
                 if (name, dedup_id) in taken:
-                    # An earlier message of this batch may have reserved the id.
+                    # Look again, because an earlier message of this batch may have reserved the id after `check`.
                     firsts[index] = _first_with(store, name, dedup_id)
                 taken.add((name, dedup_id))
             if firsts[index] is not None:
@@ -118,7 +116,7 @@ class NewMessages:
             if dedup_id and queue.dedup is not None:
                 store.free(queue, dedup_id)
             if group and not new[3]:
-                # Record the message group after `free`, so that a message group that `free` unblocked is first.
+                # Message groups are served in this order. `free` may have unblocked another one, which goes first.
                 store.changed_groups[queue, group] = None
             if dedup_id and until_done:
                 queue.ids.reserve_until_done(dedup_id, message_id)
@@ -131,7 +129,8 @@ class NewMessages:
 def _details_of(new: NewFields, more: More, version: int) -> Details | None:
     group, dedup_id, until_done, headers = more
     if not until_done:
-        # An id that is reserved for a window is stored in the queue, not in the message.
+        # Store the id in the message only for `until_done`. The queue stores ids that are reserved for
+        # `dedup_window`.
         dedup_id = ""
     if group and new[3] and new[0].endswith(FIFO) and version >= FIFO_SINCE:
         return Details(group, dedup_id, headers=headers, keeps_position=True)
@@ -141,7 +140,8 @@ def _details_of(new: NewFields, more: More, version: int) -> Details | None:
 def _first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -> int | None:
     """Returns the id of the message that has reserved `dedup_id` in this queue, or None.
 
-    An expired or cancelled message does not count. It will never be delivered, so both messages would be lost.
+    Ignores an `until_done` message that has expired or was cancelled. It will never be delivered, so dropping the
+    new message as its duplicate would lose both.
     """
     queue = store.queues.get(name)
     if queue is None or queue.dedup is None:
@@ -151,7 +151,7 @@ def _first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -
         return recent_id
     for holder_id in queue.dedup.holders_of(dedup_id):
         message = store.messages.get(holder_id)
-        # A message that does not exist yet is part of the same command.
+        # If `message` is None, this command is about to add it, so its reservation counts.
         if holder_id != done_id and (message is None or not store.is_expired(queue, message)):
             return holder_id
     return None

@@ -20,8 +20,6 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 
 
 class Capacity:
-    """Checks changes to the store against the limits of the Raft group and of each queue."""
-
     def __init__(self, store: QueueStore, limit: Mapping[str, int]) -> None:
         self._store = store
         #: The current limits of the Raft group.
@@ -33,8 +31,8 @@ class Capacity:
         return min(self._limit["dead_bytes_max"], self._limit["bytes_max"] // 2)
 
     def check(self, wanted: Mapping[str, tuple[int, int]]) -> dict[str, Any] | None:
-        """Checks the space for `wanted`, the change per queue as `(messages, payload bytes)`. Both can be negative.
-        """
+        """Checks the space for `wanted`, which maps queue names to added (or, if negative, removed) `(messages,
+        bytes)`."""
         store = self._store
         error = self.check_queues(wanted)
         if error is not None:
@@ -58,7 +56,7 @@ class Capacity:
         return error
 
     def check_dedup_ids(self, size: int) -> dict[str, Any] | None:
-        """Checks the space for `size` bytes of `dedup_id`s that are reserved for a window."""
+        """Checks the space for `size` more bytes of `dedup_id`s that stay reserved for the `dedup_window`."""
         if not size or self._store.dedup_bytes + size <= DEDUP_BYTES_MAX:
             return None
         return quota(
@@ -67,7 +65,6 @@ class Capacity:
         )
 
     def check_labels(self, before: Labels, after: Labels) -> dict[str, Any] | None:
-        """Checks the space for the changed labels of a queue."""
         size = labels_bytes(after)
         grown = size - labels_bytes(before)
         if grown > 0 and size > LABEL_BYTES_PER_QUEUE_MAX:

@@ -2,7 +2,7 @@
 
 A command is stored on disk as its `OP` and its fields in order. So add a field only at the end and with a default,
 and never reuse an `OP`. Also list a new field in `ADDED`, so that an `Idempotency-Key` from before the upgrade
-still matches its request.
+still matches its request. `SINCE` and `FIELDS_SINCE` give the log version that introduced a command or a field.
 
 Times are in milliseconds. Message ids are integers (decimal strings in the API). Payloads are JSON text and are
 never parsed. A receipt identifies one delivery of a message; None means the current delivery.
@@ -60,7 +60,7 @@ class EnqueueBatch(Struct, frozen=True):
 
 
 class ReachDate(Struct, frozen=True):
-    """Reports the leader's wall clock, and makes up to `DUE_ALONE_MAX` messages with a past date ready.
+    """Reports the leader's wall clock. Up to `DUE_ALONE_MAX` messages whose `date_ms` has passed become ready.
 
     The time is not stored, so a clock that was ahead has no effect on later messages.
     """
@@ -72,8 +72,7 @@ class ReachDate(Struct, frozen=True):
 
 
 class Dequeue(Struct, frozen=True):
-    """Delivers up to `max` messages. Each is hidden until it is acknowledged or requeued, or `visibility_ms`
-    passes."""
+    """Delivers up to `max` messages. Each stays hidden until an ack, a nack or the end of `visibility_ms`."""
 
     OP: ClassVar[str] = "deq"
     ADDED: ClassVar[dict[str, Any]] = {"consumer": "", "node": "", "several": False, "wall_ms": 0}
@@ -87,7 +86,7 @@ class Dequeue(Struct, frozen=True):
     #: The name of the consumer and the node that it called. Empty if unknown.
     consumer: str = ""
     node: str = ""
-    #: Fill the rest of the batch with further messages of the same message groups, in order.
+    #: If true, the batch may have several messages of one message group, in order. Otherwise it has at most one.
     several: bool = False
     #: The node's wall clock, to record the time of the first delivery in `Details.first_ms`. 0 records nothing.
     wall_ms: int = 0
@@ -149,7 +148,8 @@ class Nack(Struct, frozen=True):
 
 
 class GiveBack(Struct, frozen=True):
-    """Requeues the messages of disconnected consumers, like one `Nack` each. The deliveries count only if `seen`."""
+    """Requeues the messages of disconnected consumers. The deliveries count towards `max_deliveries` only if
+    `seen`."""
 
     OP: ClassVar[str] = "give_back"
     SINCE: ClassVar[int] = 1
@@ -215,16 +215,19 @@ class Configure(Struct, frozen=True):
     retry_factor: float | None = None
     retry_ms_max: int | None = None
     dedup_window_ms: int | None = None
-    #: This queue is created if necessary. An empty name removes the setting.
+    #: The queue that receives the dead letters. It is created if necessary. An empty name removes the setting.
     dead_letter_queue: str | None = None
     #: Pairs of `(name, value)`. A value of None removes the label. Other labels are kept.
     labels: tuple[tuple[str, str | None], ...] | None = None
-    #: True: fail if the queue exists. False: fail if it does not exist.
+    #: True: only create, and fail if the queue exists. False: only update, and fail if it is missing. None: either.
     begins: bool | None = None
 
 
 class ChangeDelay(Struct, frozen=True):
-    """Changes initial delays of `old_ms` to `new_ms`, counted from the enqueue. Checks `DUE_ALONE_MAX` per entry."""
+    """Gives the messages that were enqueued with the delay `old_ms` the delay `new_ms`, counted from their enqueue.
+
+    One entry checks at most `DUE_ALONE_MAX` messages.
+    """
 
     OP: ClassVar[str] = "change_delay"
     SINCE: ClassVar[int] = 8
@@ -243,7 +246,7 @@ class Redrive(Struct, frozen=True):
     ADDED: ClassVar[dict[str, Any]] = {"ids": ()}
     FIELDS_SINCE: ClassVar[dict[str, int]] = {"ids": 3}
     queue: str
-    #: Only lower ids are affected. 0 means all current messages.
+    #: Only messages with a lower id are affected. 0 means all current messages.
     before_id: int = 0
     #: If not empty, only these messages are affected. At most `SWEEP_PER_ENTRY_MAX` ids.
     ids: tuple[int, ...] = ()
@@ -257,7 +260,7 @@ class Purge(Struct, frozen=True):
     queue: str
     #: Values of `State`.
     states: tuple[int, ...]
-    #: Only lower ids are affected. 0 means all current messages.
+    #: Only messages with a lower id are affected. 0 means all current messages.
     before_id: int = 0
     #: Earlier entries have already scanned the messages up to this id.
     after_id: int = 0

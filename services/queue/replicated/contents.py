@@ -3,9 +3,9 @@
 A message changes only in `add` (or `add_one`), `move` and `drop`. These keep the message table, the queue, the byte
 counts and the deadline calendar consistent. Nothing here reads a clock: time is an argument.
 
-A ready message waits in a lane, the delivery order for its priority. A message group has at most one message there,
-its active message. `activate_groups` adds the next message at the end of the entry, so that the lanes do not
-change while a command iterates over them.
+A queue has one *lane* per priority, with the ids of the ready messages in delivery order. Only one message of each
+message group is in a lane: its *active* message. `activate_groups` adds the next one after the command, so that the
+lanes do not change while a command iterates over them. *Details* are the optional fields of a message.
 """
 
 from collections.abc import Sequence
@@ -41,8 +41,6 @@ REQUEUE_SINCE = 8
 
 
 class QueueContents:
-    """The replicated state of all queues."""
-
     def __init__(self) -> None:
         #: By name, in order of creation.
         self.queues: dict[str, Queue] = {}
@@ -58,7 +56,7 @@ class QueueContents:
         self.next_receipt = 1
         #: The part of `bytes` that dead letters take.
         self.dead_bytes = 0
-        #: Cluster time of the last entry.
+        #: Cluster time of the last entry. Cluster time is the clock that the leader writes into each entry.
         self.time_ms = 0
         self.calendar: DeadlineCalendar[int] = DeadlineCalendar()
         #: `(date_ms, id)` of the messages that are delayed until a date. Derived from the messages.
@@ -67,13 +65,14 @@ class QueueContents:
         self.queue_calendar: DeadlineCalendar[str] = DeadlineCalendar()
         #: Number of queues in `queue_calendar`.
         self.queues_due = 0
-        #: Changed queues. Their `due_ms` is recomputed before the entry ends (a dict as an ordered set).
+        #: The queues that this entry changed (a dict as an ordered set). Their `due_ms` is recomputed at its end.
         self.changed_queues: dict[Queue, None] = {}
         #: The next full hour of cluster time, at which `aging.forget_idle` runs.
         self.forget_at_ms = 0
         #: True if the last entry did not delete all idle queues. The next entry continues.
         self.has_more_idle = False
-        #: Number of expired messages that this entry may still drop (before `BOUNDED_SINCE`: this command).
+        #: Number of expired messages that this entry may still drop. Before `BOUNDED_SINCE`, the limit is per
+        #: command.
         self.expiry_budget = 0
         #: Message groups that may need a new active message (a dict as an ordered set).
         self.changed_groups: dict[tuple[Queue, str], None] = {}
@@ -102,8 +101,8 @@ class QueueContents:
         if message.due_ms or message.expires_ms:
             self._set_deadlines(message_id, message)
             if context.version < REQUEUE_SINCE and message.state == READY and not message.deadline_ms:
-                # Release `34a1b20` drops a moved message with `ENDLESS_MS` in the next entry. All replicas must do
-                # the same.
+                # Release `34a1b20` sets the deadline 0 for a moved message that never expires (`ENDLESS_MS`), so
+                # the next entry drops it. Do the same at older log versions, because all replicas must agree.
                 self.calendar.set(message_id, 0)
         if message.state == READY and (message.details is None or not message.details.group):
             self.announce_ready(context, queue, 1)
@@ -174,7 +173,7 @@ class QueueContents:
             self.dates.add((message.due_ms - DATED_MS, message_id))
 
     def move(self, queue: Queue, message_id: int, old: Message, new: Message) -> None:
-        """Changes the state of a message. If the message was ready, the caller must have popped its id from the
+        """Replaces the record `old` with `new`. If `old` is ready, the caller must have popped its id from the
         lane."""
         deadline_ms = old.deadline_ms
         if deadline_ms:
@@ -207,7 +206,7 @@ class QueueContents:
             self.calendar.set(message_id, deadline_ms)
 
     def drop(self, queue: Queue, message_id: int, message: Message) -> bool:
-        """Removes a message. Returns True if its id was in a lane, from which the caller must remove the id."""
+        """Removes a message, but not its id from the lane. Returns True if it was in a lane; see `remove`."""
         deadline_ms = message.deadline_ms
         if deadline_ms:
             self.calendar.clear(message_id, deadline_ms)
@@ -238,14 +237,12 @@ class QueueContents:
             queue.lane(message.priority).note_removed(message_id, message, self.messages.__contains__)
 
     def is_expired(self, queue: Queue, message: Message) -> bool:
-        """Returns True if the TTL of the message or dead letter is over."""
         expires_ms = queue.expires_ms(message)
         return expires_ms != 0 and expires_ms <= self.time_ms
 
     # Deduplication and message groups
 
     def reserve_for_window(self, queue: Queue, dedup_id: str, recent: Recent) -> None:
-        """Reserves a `dedup_id` for the `dedup_window` of the queue."""
         self.dedup_bytes += queue.ids.reserve_for_window(dedup_id, recent)
         self.changed_queues[queue] = None
 
@@ -256,7 +253,8 @@ class QueueContents:
             self.garbage += queue.dedup.forget_recent()
 
     def free(self, queue: Queue, dedup_id: str) -> None:
-        """Frees a `dedup_id` from its expired or cancelled holder. The holder is removed unless it is in flight."""
+        """Takes a `dedup_id` from the expired or cancelled message that has it. Removes that message unless in
+        flight."""
         message_id = next(iter(queue.ids.holders_of(dedup_id)), None)
         message = None if message_id is None else self.messages.get(message_id)
         if message_id is None or message is None:
@@ -291,23 +289,21 @@ class QueueContents:
         return msgspec.structs.replace(details, position=position)
 
     def _add_details(self, queue: Queue, message_id: int, message: Message) -> None:
-        """Updates the `dedup_id` and the message group after a message was added."""
         assert message.details is not None, "the message has details"
         if message.state != DEAD and (dedup_id := message.details.reserved_id):
             queue.ids.reserve_until_done(dedup_id, message_id)
         if message.state == READY:
-            # A delayed message is skipped. It would put its message group ahead of earlier ones in the same batch.
+            # Message groups are served in the order in which they are noted. So do not note one for a delayed
+            # message.
             self._note_group(queue, message)
 
     def _move_details(self, queue: Queue, message_id: int, new: Message) -> None:
-        """Updates the `dedup_id` and the message group after a message changed its state."""
         assert new.details is not None, "the message has details"
         if new.state == DEAD and (dedup_id := new.details.reserved_id):
             queue.ids.release(dedup_id, message_id)
         self._note_group(queue, new)
 
     def _drop_details(self, queue: Queue, message_id: int, message: Message) -> None:
-        """Updates the `dedup_id` and the message group after a message was removed."""
         assert message.details is not None, "the message has details"
         if message.state != DEAD and (dedup_id := message.details.reserved_id):
             queue.ids.release(dedup_id, message_id)
@@ -320,8 +316,8 @@ class QueueContents:
     def activate_groups(self, context: ApplyContext) -> None:
         """Activates the next message of each changed message group. Call this at the end of the entry.
 
-        Expired messages are dropped here. Otherwise, each expired message of a large message group would need its
-        own entry.
+        Also drops the expired messages before that message. Otherwise, a large message group would need one entry
+        for each expired message.
         """
         old_max = left = DUE_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else max(0, self.expiry_budget)
         #: Number of activated messages by queue.
@@ -356,7 +352,8 @@ class QueueContents:
             context.spend(old_max - left)
 
     def _announce(self, context: ApplyContext, queue: Queue, message: Message) -> None:
-        """Announces a ready message. A message in a message group is announced later, when it becomes active."""
+        """Wakes a consumer for a ready message. For a message in a message group, `activate_groups` does that
+        later."""
         if not message.group:
             self.announce_ready(context, queue, 1)
 
@@ -378,7 +375,6 @@ class QueueContents:
         self._set_deadlines(message_id, message)
 
     def queue(self, name: str) -> Queue:
-        """Returns the queue with this name. Creates it if necessary."""
         queue = self.queues.get(name)
         if queue is None:
             queue = self.queues[name] = Queue(name)

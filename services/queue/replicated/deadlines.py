@@ -29,16 +29,15 @@ class DeadlineCalendar(Generic[Id]):
     __slots__ = ("_far", "_far_numbers", "_horizon", "_near", "quiet_until_ms")
 
     def __init__(self) -> None:
-        #: Number of the current bucket.
+        #: Number of the current bucket. A bucket number is a time in ms, shifted right by `BUCKET_BITS`.
         self._horizon = 0
-        #: Future buckets by number. A bucket maps ids to deadlines, or is a sorted set if it is large. No bucket is
-        #: empty.
+        #: Future buckets by number; none is empty. A small bucket maps ids to deadlines, and a large one is sorted.
         self._far: dict[int, dict[Id, int] | Sorted[Id]] = {}
         #: The keys of `_far`.
         self._far_numbers: SortedSet[int] = SortedSet()
         #: The deadlines of the current bucket and of earlier buckets.
         self._near: Sorted[Id] = SortedSet()
-        #: No deadline is earlier than this time. Callers use it to skip `pop_due` for most entries.
+        #: `pop_due` finds nothing before this time, so callers can skip the call for most log entries.
         self.quiet_until_ms = 0
 
     def __len__(self) -> int:
@@ -89,7 +88,8 @@ class DeadlineCalendar(Generic[Id]):
         return first[1]
 
     def next_due_ms(self) -> int | None:
-        """Returns the next deadline (for a future bucket, the start of the bucket), or None without deadlines."""
+        """Returns the next deadline, or None. If it is in a future bucket, returns the start of that bucket
+        instead."""
         first = self._near.first()
         if first is not None:
             return first[0]
@@ -97,7 +97,10 @@ class DeadlineCalendar(Generic[Id]):
         return None if number is None else number << BUCKET_BITS
 
     def begin(self, now_ms: int) -> None:
-        """Advances to the first bucket that has started by `now_ms`. The current bucket must be empty."""
+        """Makes the earliest bucket with deadlines current, or the bucket of `now_ms` if that comes first.
+
+        `_near` must be empty.
+        """
         horizon = now_ms >> BUCKET_BITS
         number = self._far_numbers.first()
         if number is not None and number <= horizon:

@@ -1,12 +1,12 @@
-"""Deduplication: tracks the reserved `dedup_id`s of a queue. A message with a reserved id is not enqueued.
+"""Deduplication: tracks the reserved `dedup_id`s of a queue. A new message with a reserved id is not enqueued.
 
 An id is reserved in one of two ways:
 
-- Until done: while the message is in the queue and is not a dead letter. This is derived from the messages.
-- For a window: for `dedup_window` after the enqueue, even if the message is done. This is stored in snapshots.
+- Until done: while the message (the id's *holder*) is in the queue and is not a dead letter. A restore derives
+  these reservations from the messages.
+- For a window: for `dedup_window` after the enqueue, even if the message is done. Snapshots store these.
 
-A redrive or a move can add a second holder of a reserved id. The id is then reserved until all holders are
-done.
+A redrive or a move can add a second holder of an id. The id is then reserved until all holders are done.
 """
 
 from collections.abc import Sequence
@@ -30,12 +30,10 @@ class Recent(Struct, frozen=True, gc=False):
 
 
 class DedupIds:
-    """The reserved `dedup_id`s of one queue."""
-
     __slots__ = ("_by_age", "_queued", "_recent", "bytes")
 
     def __init__(self) -> None:
-        #: The holders of each until-done reservation. Several message ids are stored negated, to sort newest first.
+        #: Maps a `dedup_id` to its holder's id, or to a set of ids. Ids in a set are negated, to sort newest first.
         self._queued: ShardedTable[int | SortedSet[int]] = ShardedTable()
         #: Maps a `dedup_id` to its window reservation.
         self._recent: ShardedTable[Recent] = ShardedTable()
@@ -76,8 +74,7 @@ class DedupIds:
             self._queued.set(dedup_id, holders if len(holders) > 1 else -holders.pop_first())
 
     def reserve_for_window(self, dedup_id: str, recent: Recent) -> int:
-        """Reserves an id for a window, and returns the number of added bytes. The message must be the newest so
-        far."""
+        """Reserves an id for a window and returns the added bytes. `recent` must be the newest reservation so far."""
         before = self._recent.get(dedup_id)
         if before is not None:
             self._by_age.remove((before.message_id, before.since_ms, dedup_id))

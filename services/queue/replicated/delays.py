@@ -1,9 +1,8 @@
-"""Applies the commands that end or change the initial delay of messages, for a limited number of messages per
-entry.
+"""Applies the commands that end or change the initial delay of messages. Each handles a limited number per entry.
 
-A delay counts in cluster time, which stops during an outage. A date must not shift like that, but the state machine
-has no wall clock. So a message with a date stays delayed until the leader reports that date
-(`services.queue.local.dates`).
+A delay is measured in cluster time, the clock in the log entries, which stops during an outage. A date
+(`not_before`) must not be postponed by an outage, but the state machine has no wall clock. So a message with a date
+stays delayed until the leader reports that the date is reached (`services.queue.local.dates`).
 """
 
 from collections.abc import Callable
@@ -19,7 +18,7 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 
 Answer = dict[str, Any]
 
-#: Topic of the event for an entry that added or reached dates. The event has no body.
+#: This event makes the leader look up the earliest date again. It is emitted when dates are added or reached.
 DATES_TOPIC = "queue.dates"
 
 

@@ -2,7 +2,7 @@
 
 The ids are stored in append-only chunks, so a copy needs only the list of chunks and two indexes. If a message in
 the middle expires or is purged, its id remains as a *stale* id, which the caller of `pop` must skip. A chunk is
-compacted when more than half of it is stale, so a caller skips at most one chunk's worth of ids.
+compacted when more than half of it is stale, so a caller skips at most `CHUNK_IDS` ids in a row.
 """
 
 from bisect import bisect_left
@@ -25,7 +25,7 @@ class FrozenFifo:
         self._chunks = chunks
         #: Index of the first id in the first chunk.
         self._head = head
-        #: Length of the last chunk at the time of the copy. The `Fifo` may have appended to it since.
+        #: Length of the last chunk at the time of the copy. Ids that the `Fifo` appends later are ignored.
         self._tail = tail
 
     def __iter__(self) -> Iterator[int]:
@@ -38,7 +38,7 @@ class FrozenFifo:
     def after(self, message_id: int) -> Iterator[int]:
         """Iterates over the ids after `message_id`. If that id was already popped, iterates over all ids."""
         chunks = self._chunks
-        # Ids are mostly ascending, so start with the chunks that span this id.
+        # Ids are mostly ascending, so first search the chunks whose range of ids includes this id.
         likely = sorted(range(len(chunks)), key=lambda each: not _spans(chunks[each], message_id))
         for number in likely:
             try:
@@ -73,7 +73,7 @@ class Fifo:
         #: Index of the next id in the first chunk.
         self._head = 0
         self._greatest = 0
-        #: Maps each out-of-order id to its chunk. The chunk of any other id is found by binary search.
+        #: The chunk of each id that was appended after a greater id. Binary search finds the chunk of any other id.
         self._out_of_order: NumberDict[Chunk] = NumberDict()
 
     def __len__(self) -> int:

@@ -9,10 +9,10 @@ from mufakat_server.services.replicated.limits import Limit
 
 # Limits of the Raft group
 
-#: Accounted bytes per message in addition to its payload: record, deadline and table entries. Measured: 174 for a
-#: ready message, 294 with a delay and a TTL.
+#: Bytes that each message counts towards the limits in addition to its payload, for its record, deadline and table
+#: entries. Measured: 174 for a ready message, 294 with a delay and a TTL.
 MESSAGE_OVERHEAD_BYTES = 300
-#: Accounted bytes of a message group and of a `dedup_id`, without the text. Measured: 190, and 130 for a window id.
+#: Bytes counted for a message group and for a `dedup_id`, without the text. Measured: 190 and 130 (mode `window`).
 GROUP_OVERHEAD_BYTES = 200
 DEDUP_ID_OVERHEAD_BYTES = 300
 #: Accounted bytes of headers and other optional details, in addition to their text. Measured: 100.
@@ -40,7 +40,7 @@ LIMITS = (
     ),
 )  # fmt: skip
 
-#: Default `max_messages` and `max_bytes` of a queue. Like the defaults of `LIMITS`, they must never change.
+#: Default `max_messages` and `max_bytes` of a queue. Never change them: the log does not record defaults.
 MESSAGES_DEFAULT = 10_000_000
 BYTES_DEFAULT = 1 << 30
 
@@ -51,7 +51,7 @@ BYTES_PER_QUEUE_MAX = 1 << 40
 #: Maximum number of messages in a batch request or in a response.
 BATCH_MAX = 1_000
 
-#: A response takes no further message once its payloads reach this size. The first message always fits.
+#: No further message is added to a response once its payloads reach this size. The first message always fits.
 DELIVERY_BYTES_MAX = 4 << 20
 
 #: Highest priority. The lowest priority and the default is 0.
@@ -78,7 +78,7 @@ DELIVERIES_MAX_MAX = 1_000_000
 #: Maximum size of the headers of a message, as JSON.
 HEADERS_BYTES_MAX = 64 << 10
 
-#: Maximum `labels_bytes` per queue and in total. Not in `LIMITS`, for the same reason as `DEDUP_BYTES_MAX`.
+#: Maximum size of the labels per queue and in total. Not in `LIMITS`: older nodes stop at an unknown limit.
 LABEL_BYTES_PER_QUEUE_MAX = 128 << 10
 LABEL_BYTES_MAX = 64 << 20
 
@@ -98,8 +98,8 @@ DEDUP_BYTES_MAX = 64 << 20
 DEDUP_WINDOW_MS_DEFAULT = 300_000
 DEDUP_WINDOW_MS_MAX = 7 * 86_400_000
 
-#: Number of holders of a `dedup_id` that an enqueue checks, newest first. Only a redrive or a move creates several
-#: holders. If all checked holders are expired or cancelled, the new message is accepted.
+#: Number of messages with the same `dedup_id` that an enqueue checks, newest first. Only a redrive or a move
+#: creates several. If all checked messages are expired or cancelled, the new message is accepted.
 DEDUP_HOLDERS_CHECKED_MAX = 4
 
 #: Default limits for the number and size of the dead letters of a queue. The oldest are dropped first.
@@ -109,26 +109,25 @@ DEAD_BYTES_MAX_DEFAULT = 64 << 20
 #: Default TTL of a dead letter, counted from its enqueue time. 14 days is the longest retention in SQS.
 DEAD_TTL_MS_DEFAULT = 14 * 86_400_000
 
-#: An unconfigured queue that was empty for this long is deleted by the first entry of the next hour.
+#: An unconfigured queue is deleted when it was empty for `IDLE_MS`. The check runs every `FORGET_EVERY_MS`.
 IDLE_MS = 86_400_000
 FORGET_EVERY_MS = 3_600_000
 
-#: Maximum number of recorded consumers with messages in flight: 50 MB with names of 256 bytes. Further consumers
-#: still receive messages, but are not recorded.
+#: Maximum number of consumers whose names are recorded for their messages in flight (50 MB with 256-byte names).
+#: Further consumers still receive messages, but a peek does not show their names.
 CONSUMERS_MAX = 100_000
 
-#: Maximum number of deadlines, and separately of expired messages, per entry. The next entry continues.
+#: One entry handles at most this many deadlines, and drops at most this many expired messages. The next continues.
 DUE_PER_ENTRY_MAX = 2_000
 
-#: Maximum number of messages per entry of a redrive, purge or delete. The operation proposes entries until it is
-#: done.
+#: Maximum number of messages in one entry of a redrive, purge or delete. Further entries handle the rest.
 SWEEP_PER_ENTRY_MAX = 2_000
 
-# Lower limits per entry from log version `BOUNDED_SINCE` on. They keep an entry below 20 ms.
+# From log version `BOUNDED_SINCE` on, these stricter limits apply to one entry. They keep it below 20 ms.
 
 #: Deadlines in an entry without a command: up to 25 us each, if the message is moved to a dead-letter queue.
 DUE_ALONE_MAX = 400
-#: Deadlines before a command. This limit is lower because a client is waiting.
+#: Deadlines that are processed before the entry's command. This limit is lower because a client is waiting.
 DUE_BEFORE_COMMAND_MAX = 100
 #: Expired messages that are skipped to reach a live message: 6 us each.
 EXPIRED_PER_ENTRY_MAX = 1_000
@@ -137,10 +136,10 @@ SWEPT_PER_ENTRY_MAX = 1_000
 #: Idle queues that are deleted.
 FORGOTTEN_PER_ENTRY_MAX = 500
 
-#: Discarded containers, of about 1,000 items each, that one entry frees.
+#: Number of discarded containers (`QueueContents.garbage`, about 1,000 items each) that one entry frees.
 GARBAGE_PER_ENTRY = 8
 
-#: A dequeue of more messages than this gets its own log entry.
+#: A dequeue of more messages than this does not share its log entry with other commands.
 SHARED_DELIVERIES_MAX = 100
 
 #: Messages, of any queue, that one entry of a purge or delete scans.

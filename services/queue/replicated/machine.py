@@ -1,7 +1,8 @@
 """The state machine of the queue service.
 
 A handler validates before it changes anything, so a rejected command has no effect. The state depends only on the
-log: the time is the cluster time of the entry, and deadlines up to that time are processed before the command.
+log. The only clock is cluster time, which the leader writes into each entry. Deadlines up to that time are
+processed before the command.
 
 Waiting consumers are not replicated. Their dequeue returns `{"waiting": True}`. When messages become ready, the
 state machine emits their number as an event on the topic `queue:<name>`, and each node wakes its own consumers.
@@ -119,7 +120,7 @@ class QueueMachine:
         return {"messages": [without_content(result) for result in answer["messages"]]}
 
     def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer:
-        """Replays a stored result, without the deliveries that have since ended or been cancelled."""
+        """Returns a stored result for a retry. Leaves out deliveries that have ended or were cancelled in between."""
         if "messages" not in kept:
             return kept
         current = []
@@ -194,7 +195,8 @@ class QueueMachine:
         self._capacity = Capacity(store, self._limit)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """Skips `count` message ids and receipts, and all below `floor`. After a restore, clients may hold them."""
+        """Skips `count` ids and receipts, and all below `floor`. Clients may have seen numbers that a backup lacks.
+        """
         store = self.store
         store.next_id, store.next_receipt = max(store.next_id + count, floor), max(store.next_receipt + count, floor)
 
@@ -261,7 +263,8 @@ class QueueMachine:
         due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
         consumer = self.store.consumers.named(command.consumer, command.node) if command.consumer else None
         messages: list[Answer] = []
-        #: With `several`: the message groups that already have a message in this batch.
+        #: With `several`: the message groups already in this batch. They supply more messages when no other is
+        #: ready.
         groups: deque[str] = deque()
         size = 0
         for _ in range(min(command.max, free_slots)):
@@ -336,8 +339,7 @@ class QueueMachine:
     # Ending a delivery
 
     def _current(self, message_id: int, receipt: str | None) -> Message | Answer:
-        """Returns the message if it is in flight and `receipt` is current or None. Otherwise returns an error
-        result."""
+        """Returns the message if it is in flight and `receipt` is current or None, or else an error result."""
         message = self.store.messages.get(message_id)
         if message is not None and message.state == IN_FLIGHT:
             if receipt is None or receipt == str(message.receipt):

@@ -1,12 +1,12 @@
 """Message groups, as in SQS FIFO queues: each delivers its messages one at a time, in order.
 
-A message group has at most one message in the delivery order of its queue. This is its *active* message. The others
-wait here, sorted by position. The next message becomes active when the message group has no message in progress (in
+Only one message of a message group is in the delivery order of its queue: the *active* message. The others wait
+here, sorted by position. The next message becomes active when the message group has no message *in progress* (in
 flight, or waiting for a retry). So message groups take turns regardless of their size, and a failing message blocks
 only its own message group.
 
-The position of a message is its id, unless it was redriven or moved (`Details.position`). A message in its initial
-delay waits here only if it has `Details.keeps_position`. Later messages then cannot overtake it.
+The position of a message is its id, unless it was redriven or moved (`Details.position`). Later messages overtake a
+message that was enqueued with a delay, unless that message has `Details.keeps_position`.
 
 This state is not in snapshots. A restore derives it from the messages and the delivery order.
 """
@@ -21,9 +21,9 @@ from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY, Message
 from mufakat_server.services.queue.replicated.sharded_table import ShardedTable
 
-#: Up to this number of positions is stored as a tuple, which each change copies. More are stored as a sorted set.
+#: A message group keeps up to this many positions in a tuple, which each change copies. More go into a sorted set.
 TUPLE_MAX = 64
-#: Maximum size of `_unsorted`. Sorting is deferred because a new message often becomes active in the same entry.
+#: Maximum size of `_unsorted`. Sorting is deferred, because a new message often stops waiting in the same entry.
 UNSORTED_MAX = 1024
 
 
@@ -134,7 +134,6 @@ class MessageGroups:
         return group not in self._in_progress and not ready.active
 
     def set_active(self, ready: MessageGroup, position: int) -> None:
-        """Makes a waiting message the active message of its message group."""
         self._stop_waiting(ready, position)
         ready.active = position
 
@@ -175,5 +174,5 @@ class MessageGroups:
 
 
 def _is_in_progress(message: Message) -> bool:
-    """Returns True if the message is in flight or waits for a retry. An initial delay blocks no earlier message."""
+    """Returns True if the message is in flight or waits for a retry. A delay from the enqueue does not count."""
     return message.state == IN_FLIGHT or (message.state == DELAYED and message.receipt > 0)

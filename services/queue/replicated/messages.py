@@ -4,10 +4,12 @@ A `Message` is immutable. A state change stores a new record, so a snapshot can 
 split into copy-on-write segments by message id, so copying a million messages copies about a thousand references.
 
 `Message` has `gc=False`, because a million tracked objects would pause the event loop for many milliseconds at each
-full garbage collection. The record cannot be part of a reference cycle.
+full garbage collection. This is safe, because the record is never part of a reference cycle.
 
 All messages of a consumer refer to one `Consumer` object, which exists only while it has messages. The set of
 consumers is thus derived from the messages, and is the same on all replicas, even after a restore.
+
+Times are in cluster time (the clock that the leader writes into each log entry), unless stated otherwise.
 """
 
 from bisect import bisect_left
@@ -30,13 +32,12 @@ SEGMENT_BITS = 10
 SEGMENT_IDS = 1 << SEGMENT_BITS
 
 
-#: The `expires_ms` of a message that never expires, even if its queue has a `message_ttl`. No cluster time is so
-#: late.
+#: The `expires_ms` of a message that never expires, even if its queue has a `message_ttl`.
 ENDLESS_MS = 1 << 52
 #: The `expires_ms` of a message that was cancelled in flight. It counts as expired, but can still be acknowledged.
 CANCELLED_MS = -1
-#: A date (Unix time in ms) is stored in `due_ms` with this offset. Cluster time never reaches such a value, so only
-#: the leader's wall clock ends the delay (`delays.reach_date`).
+#: For a message with `not_before`, `due_ms` is that date (Unix time in ms) plus this offset. Cluster time never
+#: reaches such a value, so only the leader's wall clock ends the delay (`delays.reach_date`).
 DATED_MS = ENDLESS_MS
 
 
@@ -54,7 +55,7 @@ READY, DELAYED, IN_FLIGHT, DEAD = (int(state) for state in State)
 
 
 class Consumer(msgspec.Struct, gc=False, eq=False):
-    """Identifies a consumer for operators. Only `in_flight` changes."""
+    """A consumer, as a peek shows it to operators. Only `in_flight` changes."""
 
     #: The name that the consumer gave, or else its address.
     name: str
@@ -140,16 +141,19 @@ class Details(msgspec.Struct, frozen=True, gc=False):
         if self.dedup_id:
             size += DEDUP_ID_OVERHEAD_BYTES + text_bytes(self.dedup_id)
         if self.failure is not None:
-            # `MESSAGE_OVERHEAD_BYTES` covers the record itself, because a dead letter has no deadline to store.
+            # Count only the texts. A dead letter has no deadline, so `MESSAGE_OVERHEAD_BYTES` has space for the
+            # rest.
             size += text_bytes(self.failure.consumer) + text_bytes(self.failure.reason)
         return size
 
 
 NO_DETAILS = Details()
-#: After this many deliveries without a response, a message is suspected of crashing its consumers. One delivery is
-#: not enough: every host failure causes one, and consumers run suspect messages one at a time.
+#: After this many deliveries that end in a timeout or disconnect, a message is *suspect*: it may crash consumers,
+#: so they process it alone. A limit of 1 would slow down harmless messages after every failure of a consumer's
+#: host.
 SUSPECT_UNANSWERED = 2
-#: Shared `Details`, indexed by `unanswered`. A message without other details needs no extra memory for the count.
+#: Shared `Details` objects, one per value of `unanswered`. They save memory for messages that have no other
+#: details.
 _ONLY_UNANSWERED = (None, *(Details(unanswered=count + 1) for count in range(SUSPECT_UNANSWERED)))
 
 
@@ -178,7 +182,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def deadline_ms(self) -> int:
-        """The time of the message's entry in the deadline calendar, or 0 if it has no entry."""
+        """The next deadline of the message (end of its visibility timeout, delay or own TTL), or 0 if it has none."""
         if self.state == IN_FLIGHT:
             return self.due_ms
         if self.state == READY or self.due_ms > DATED_MS:
@@ -200,7 +204,6 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def content_bytes(self) -> int:
-        """The size of the payload and the headers."""
         return len(self.payload) if self.details is None else len(self.payload) + len(self.details.headers)
 
     @property
@@ -217,8 +220,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         )  # fmt: skip
 
     def first_delivered(self, wall_ms: int) -> "Message":
-        """Returns the message with `wall_ms` as the time of its first delivery, unless an earlier delivery set that
-        time."""
+        """Returns the message with `wall_ms` as the time of its first delivery, unless that time is already set."""
         details = self.details or NO_DETAILS
         if details.first_ms and self.deliveries > 1:
             return self
@@ -280,7 +282,6 @@ class MessageTable:
         self._owned.add(number)
 
     def put_run(self, ids: range, messages: Sequence[Message]) -> None:
-        """Stores messages with consecutive ids."""
         done = 0
         while done < len(ids):
             first = ids[done]
@@ -301,8 +302,7 @@ class MessageTable:
             self._owned.discard(number)
 
     def following(self, after_id: int) -> Iterator[tuple[int, Message]]:
-        """Yields the messages with an id above `after_id`, in id order. Do not change the table during the
-        iteration."""
+        """Yields the messages with an id above `after_id`, in id order. Do not change the table while iterating."""
         numbers = sorted(self._segments)
         for number in numbers[bisect_left(numbers, after_id >> SEGMENT_BITS) :]:
             segment = self._segments[number]

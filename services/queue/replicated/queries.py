@@ -1,6 +1,7 @@
-"""Read-only queries of the queue state. `now_ms` is cluster time, and `wall_ms` is the wall clock of this node.
+"""Read-only queries of the queue state.
 
-The cost of a query should be proportional to the size of its result.
+`now_ms` is cluster time (the clock in the log entries), and `wall_ms` is the wall clock of this node. The cost of a
+query should be proportional to the size of its result.
 
 `peek` scans a limited number of messages and bytes, and returns a cursor for the next page. A message can be missed
 or listed twice only if its position changes between two pages. Ready messages are listed in delivery order,
@@ -27,7 +28,7 @@ TIMED_OUT = "it was not acknowledged in time"
 #: The state names in the API.
 STATES = tuple(state.name.lower() for state in State)
 
-#: The priority in the cursor of a ready message that waits for its message group.
+#: `Cursor.priority` of a ready message that waits for its message group. It sorts after all real priorities.
 HELD_UP = -1
 
 _CURSOR = re.compile(r"(?:([0-9])\.([01])\.)?([1-9][0-9]{0,18})")
@@ -40,7 +41,6 @@ def describe(store: QueueStore, name: str, now_ms: int) -> dict[str, Any]:
 
 
 def rows(store: QueueStore, names: Iterable[str], now_ms: int) -> Iterator[dict[str, Any]]:
-    """Yields the statistics of each named queue that exists."""
     return (_described(store, store.queues[name], now_ms) for name in names if name in store.queues)
 
 
@@ -87,8 +87,8 @@ def _oldest_age_s(store: QueueStore, queue: Queue, now_ms: int) -> float | None:
 def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
     """Returns the enqueue time of the oldest ready message, or None if no message is ready.
 
-    Only the head of each lane and the first message that waits for a message group are checked. So the result can
-    miss an older message that was delayed or came from another queue.
+    Checks only the first messages of each priority, and the first message that waits for its message group. So the
+    result can miss an older message that was delayed or came from another queue.
     """
     if not queue.ready:
         return None
@@ -221,8 +221,7 @@ def _needles(text: str) -> set[bytes]:
 
 
 def _cursors(queue: Queue, state: str, after: Cursor | None) -> Iterator[Cursor]:
-    """Yields a cursor for each message in `state` that follows `after`. Do not change the queue during the
-    iteration."""
+    """Yields a cursor for each message in `state` that follows `after`. Do not change the queue while iterating."""
     if state == "ready":
         yield from _ready(queue, after)
         return

@@ -2,7 +2,7 @@
 
 A starting node serves no client until the restore is finished, so speed matters: a million messages take two
 seconds. Most messages were never delivered, and these have a fast path. Message groups are built at the end, when
-all their messages are known.
+all their messages are known. Only the *active* message of a message group is in the delivery order.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,13 +21,12 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 #: Indexes in the snapshot row of a message. Index 0 is the id. The last two fields are optional.
 QUEUE, PAYLOAD, PRIORITY, ENQUEUED_MS, EXPIRES_MS, STATE, _, RECEIPT, DELIVERIES, CONSUMER, DETAILS = range(1, 12)
 
-#: Message groups to collect per queue before a flush. Resizing a dict with a million entries blocks for too long.
+#: At most this many message groups are collected per queue, because resizing a larger dict would block for too
+#: long.
 GROUPS_MAX = 200_000
 
 
 class Restorer:
-    """Restores the messages into a store that already has its queues."""
-
     def __init__(self, store: QueueStore) -> None:
         self._store = store
         #: By queue and message group: the shared `Details`, and the ids of the messages that were never delivered.
@@ -36,15 +35,15 @@ class Restorer:
         self._orders: dict[tuple[str, int], Fifo] = {}
 
     def restore_messages(self, rows: Sequence[list[Any]], stamped_ms: dict[str, int]) -> None:
-        """Restores messages in id order. `stamped_ms` has the queue TTLs that an old release copied into messages."""
+        """Restores messages in id order. `stamped_ms` has, by queue, the TTL that an old release copied into
+        messages."""
         for name, run in groupby(rows, itemgetter(QUEUE)):
             queue = self._store.queues[name]
             for row in self._restore_fresh(queue, run):
                 self._restore_used(queue, row, stamped_ms.get(name, 0))
 
     def _restore_fresh(self, queue: Queue, rows: Iterable[list[Any]]) -> list[list[Any]]:
-        """Fast path: restores the simple messages that were never delivered. Returns the rows of all other
-        messages."""
+        """Fast path: restores the simple messages that were never delivered. Returns the other rows."""
         others = []
         groups = self._groups.setdefault(queue.name, {})
         held_up: list[int] = []
@@ -123,8 +122,7 @@ class Restorer:
             queue.groups.enter_all(group, ids)
 
     def _activate_all(self, queue: Queue, ids: Iterable[int]) -> None:
-        """Makes each of these messages the active message of its message group. Only active messages are in a lane.
-        """
+        """Makes each of these messages the active message of its message group. `ids` is a delivery order."""
         if queue.groups is None:
             return
         for message_id in ids:
@@ -135,8 +133,7 @@ class Restorer:
                 queue.held_up -= 1
 
     def _activate_requeued(self) -> None:
-        """Activates a requeued message in each message group that has no active message and no message in progress.
-        """
+        """Activates a requeued message in each message group that has none active, in flight or awaiting a retry."""
         store = self._store
         for queue, group in store.changed_groups:
             ready = None if queue.groups is None else queue.groups.ready_of(group)

@@ -1,4 +1,5 @@
-"""A table with string keys that starts as one small dict, and becomes a `TextDict` to avoid large resizes."""
+"""A table with string keys. It starts as one dict and later becomes a `TextDict` (many dicts), to keep resizes
+short."""
 
 from typing import Generic, TypeVar
 
@@ -39,6 +40,6 @@ class ShardedTable(Generic[Value]):
         return value
 
     def take_parts(self) -> list[dict[str, Value]]:
-        """Removes all entries and returns them as small dicts, like `SortedSet.take_parts`."""
+        """Removes all entries and returns them as small dicts, which the caller can free one at a time."""
         values, self._values = self._values, {}
         return [values] if isinstance(values, dict) else values.parts

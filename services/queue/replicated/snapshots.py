@@ -15,8 +15,8 @@ records lazily while the state machine keeps running.
 | `["moves", ...]`, `["move", ...]` | see `Moves.records` |
 
 The `consumer` of a message is `[name, node]`, and its `details` are a list of fields. Add new fields only at the
-end of a list. Trailing fields with default values are omitted, so that older releases can read the record. The
-order of requeued messages, the message groups, the deadlines and all counts are derived from the messages.
+end of a list. Trailing fields with default values are omitted, so that older releases can read the record. A
+restore derives the rest from the messages: the order of requeued messages, message groups, deadlines and counts.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -132,7 +132,7 @@ def _without_end(fields: list[Any], always: int, plain: Sequence[Any]) -> list[A
 def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
     """Fills an empty `store` from snapshot records. Raises ValueError for an unknown record."""
     restorer = Restorer(store)
-    #: The `message_ttl` of each queue in the snapshot of an old release, which copied that TTL into each message.
+    #: An old release copied the `message_ttl` into each message. This has that TTL by queue, to undo the copying.
     stamped: dict[str, int] = {}
     for record in records:
         match record:

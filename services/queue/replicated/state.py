@@ -4,8 +4,8 @@ A queue holds only message ids; the records are in the `MessageTable` of the sto
 id sets when the store reports a change, and makes no decisions itself.
 
 Higher priorities are delivered first. Within a priority, requeued messages come first, oldest first, because they
-were already at the front. The other messages follow in the order in which they became ready. A message group has at
-most one message in this order, its active message (see `message_groups`).
+were already at the front. The other messages follow in the order in which they became ready. Only one message of a
+message group is in this order: its *active* message. The others are *held up* (see `message_groups`).
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -77,8 +77,7 @@ class QueueSettings(msgspec.Struct, frozen=True):
     retry_ms_max: int = RETRY_MS_MAX_DEFAULT
     #: Duration of a `dedup_id` reservation in the mode `window`.
     dedup_window_ms: int = DEDUP_WINDOW_MS_DEFAULT
-    #: The queue that receives the dead letters. They stay here if the name is empty, or that queue is missing or
-    #: full.
+    #: The queue that receives the dead letters. If it is unset, missing or full, they stay in this queue.
     dead_letter_queue: str = ""
     #: User-defined metadata.
     labels: Labels = ()
@@ -86,7 +85,7 @@ class QueueSettings(msgspec.Struct, frozen=True):
     def pause_ms(self, deliveries: int) -> int:
         """Returns the retry backoff after this number of deliveries."""
         pause_ms, longest_ms = float(self.retry_ms), max(self.retry_ms, self.retry_ms_max)
-        # Multiply in a loop, because the result of `**` can differ between hosts.
+        # Multiply in a loop. The result of `**` can differ between hosts, and all replicas must agree.
         for _ in range(min(deliveries - 1, GROWTHS_MAX)):
             if pause_ms >= longest_ms or self.retry_factor == 1:
                 break
@@ -119,7 +118,7 @@ class QueueCounters(msgspec.Struct):
 
 
 class Lane:
-    """The ids of the ready messages with one priority. The caller must skip stale ids (see `Fifo`)."""
+    """The ids of the ready messages with one priority. The caller must skip stale ids (those of removed messages)."""
 
     __slots__ = ("fresh", "priority", "returned")
 
@@ -152,15 +151,13 @@ class Lane:
             yield fresh
 
     def ids(self) -> Iterator[int]:
-        """Yields the ids lazily in delivery order, including stale ids. Do not change the lane during the
-        iteration."""
+        """Yields the ids in delivery order, including stale ids. Do not change the lane while iterating."""
         yield from self.returned
         yield from self.fresh.copy()
 
 
 def iter_sorted(heap: list[int]) -> Iterator[int]:
-    """Yields the items of a heap in ascending order without changing it. The first items are cheap for any heap
-    size."""
+    """Yields the items of a heap in ascending order. Is lazy, and neither copies nor changes the heap."""
     #: The next candidates, as `(item, index)`: the children of the items that were already yielded.
     front = [(heap[0], 0)] if heap else []
     while front:
@@ -189,11 +186,10 @@ class Queue:
         self.ready = 0
         #: Number of ready messages that wait for an earlier message of their message group.
         self.held_up = 0
-        #: Both tables are created on first use.
+        #: The message groups and the reserved `dedup_id`s. Both tables are created on first use.
         self.groups: MessageGroups | None = None
         self.dedup: DedupIds | None = None
-        #: Ids of the messages in flight. Sort them before iterating, because the order of a set is not
-        #: deterministic.
+        #: Ids of the messages in flight. Sort them before iterating: the order of a set can differ between nodes.
         self.in_flight: set[int] = set()
         self.delayed: SortedSet[int] = SortedSet()
         self.dead: SortedSet[int] = SortedSet()
@@ -214,8 +210,7 @@ class Queue:
         return self.bytes
 
     def exceeded_limit(self, count: int, size: int) -> str | None:
-        """Returns the name of the limit that `count` more messages with `size` payload bytes would exceed, or None.
-        """
+        """Returns the limit that `count` more messages with `size` payload bytes would exceed, or None."""
         settings = self.settings
         if self.ready + len(self.in_flight) + len(self.delayed) + count > settings.max_messages:
             return "max_messages"
@@ -245,8 +240,7 @@ class Queue:
         return lane
 
     def enter(self, message_id: int, message: Message, *, active: bool = False) -> None:
-        """Registers a message in its new state. A ready message joins its lane unless its message group holds it
-        up."""
+        """Registers a message in its new state. A ready message joins its lane, unless it is held up."""
         state = message.state
         if message.details is not None and not active and self._enter_group(message_id, message) and state == READY:
             self.ready += 1

@@ -43,9 +43,10 @@ class QueueStore(QueueContents):
         self.drop(queue, *self.oldest_dead(queue))
 
     def take(self, queue: Queue) -> tuple[int, Message] | None:
-        """Pops the next message to deliver from its lane. The caller must then move or drop the message.
+        """Pops the next message from the delivery order. The caller must then call `move` or `drop` for the
+        message.
 
-        Returns None if no message is ready, or if this entry may not drop any more expired messages.
+        Returns None if no message is ready, or if this entry has used up its `expiry_budget` on expired messages.
         """
         if not queue.ready:
             return None
@@ -58,8 +59,8 @@ class QueueStore(QueueContents):
                 may_expire = message.expires_ms or queue.settings.message_ttl_ms
                 if not may_expire or not self.is_expired(queue, message):
                     return message_id, message
-                # `aging` missed this expired message: it reached its limit per entry, or the message was not at the
-                # head.
+                # Drop an expired message that `aging` has not reached. `aging` drops a limited number per entry,
+                # and only at the head of the queue.
                 self.drop(queue, message_id, message)
                 queue.counters.expired += 1
                 self.expiry_budget -= 1
@@ -82,8 +83,8 @@ class QueueStore(QueueContents):
     ) -> str:
         """Ends a delivery without an ack, and returns the name of the message's new state.
 
-        `unseen` means that the delivery reached no consumer and does not count. `is_abandoned` means that the
-        consumer disconnected. For `reason` and `is_late`, see `Failure`.
+        `unseen` means that the delivery reached no consumer and does not count towards `max_deliveries`. `is_late`
+        means that the visibility timeout expired, and `is_abandoned` that the consumer disconnected.
         """
         settings = queue.settings
         deliveries = message.deliveries - unseen
@@ -104,7 +105,8 @@ class QueueStore(QueueContents):
         if not unseen and context.version >= UNANSWERED_SINCE:
             before, count = 0 if back.details is None else back.details.unanswered, 0
             if is_late or is_abandoned:
-                # The final delivery is suspect, so that a crash caused by another message does not dead-letter it.
+                # Mark the message as suspect before its last delivery. Consumers process a suspect message alone,
+                # so a crash that another message causes cannot make this one a dead letter.
                 is_last = deliveries + 1 == settings.max_deliveries
                 count = SUSPECT_UNANSWERED if is_last else min(before + 1, SUSPECT_UNANSWERED)
             if count != before:
@@ -147,7 +149,8 @@ class QueueStore(QueueContents):
         details = Details(before.group, dedup_id, before.failure, before.headers, source=queue.name)
         if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes):
             return False
-        # The message keeps its enqueue time. Add its age, so that it gets the full TTL in the new queue.
+        # A TTL counts from the original enqueue time. Add the age, so that the message gets the new queue's full
+        # TTL.
         ttl_ms = to.settings.message_ttl_ms
         if ttl_ms:
             ttl_ms += context.time_ms - dead.enqueued_ms

@@ -24,7 +24,8 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 Answer = dict[str, Any]
 
-#: Number of scanned messages that count as one unit of work for `context.spend`.
+#: Scanning this many messages counts as one unit of work. `context.spend` uses the units to limit a batch of
+#: entries.
 SCANNED_PER_WORK = 8
 
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
@@ -39,7 +40,8 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
     ttl_ms = queue.settings.message_ttl_ms
     ids = [each for each in sorted(set(command.ids)) if each in queue.dead] if command.ids else queue.dead
     moved = list(islice(takewhile(before_id.__gt__, ids), _most(context)))
-    #: Number of messages without a message group. The others are announced when they become active.
+    #: Number of messages without a message group, each of which wakes a consumer. `activate_groups` handles the
+    #: rest.
     alone = 0
     for message_id in moved:
         dead = store.messages.get(message_id)
@@ -105,8 +107,7 @@ def _end(store: QueueStore, context: ApplyContext, queue: Queue) -> None:
 def _drop(
     store: QueueStore, context: ApplyContext, queue: Queue, states: frozenset[int], before_id: int, after_id: int
 ) -> Answer:
-    """Drops the oldest dead letters, and then scans the table of all messages from `after_id` for the other states.
-    """
+    """Runs one step. Drops dead letters first, then scans all messages after `after_id` for the other `states`."""
     dropped, most = 0, _most(context)
     if DEAD in states:
         while _has_dead(queue, before_id) and dropped < most:

@@ -1,7 +1,8 @@
-"""Applies the schedule commands to the replicated state.
+"""Applies the commands of schedules, which enqueue a message at each *due time*.
 
-Every change of a schedule, including a firing, gives it a new revision. A firing applies only to the revision for
-which it was computed. If two leaders fire the same due time, only the first has an effect.
+The leader proposes a *firing* when due times are reached. Every change of a schedule, including a firing, gives it
+a new revision. A firing applies only to the revision for which it was computed. So if two leaders fire the same due
+time, only the first has an effect.
 """
 
 from collections.abc import Callable
@@ -38,7 +39,6 @@ def schedule(store: QueueStore, capacity: Capacity, context: ApplyContext, comma
 
 
 def _times(spec: Schedule) -> tuple[str, str, int]:
-    """Returns the fields that determine the due times."""
     return spec.cron, spec.zone, spec.every_ms
 
 
@@ -60,8 +60,7 @@ def unschedule(store: QueueStore, capacity: Capacity, context: ApplyContext, com
 
 
 def fire(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Fire) -> Answer:
-    """Enqueues a message for each due time and records the progress. If the queue is full, the time is retried
-    later."""
+    """Enqueues a message for each due time and records the progress. A full queue causes a retry at `again_ms`."""
     schedules = store.schedules
     for row in command.firings:
         firing = Firing(*row)

@@ -1,15 +1,14 @@
-"""Log commands for schedules, which enqueue a message repeatedly. The rules of `services.queue.replicated.commands`
-apply.
+"""Log commands for schedules, which enqueue a message at each *due time*.
 
-The state machine does not evaluate time zones or cron expressions, and cluster time is not the time of day. So the
-proposing node computes all due times from its wall clock, as Unix time in milliseconds.
+The state machine has no wall clock and does not evaluate time zones or cron expressions. So the proposing node
+computes all due times, as Unix time in milliseconds. The rules of `services.queue.replicated.commands` apply.
 """
 
 from typing import ClassVar, Literal, NamedTuple
 
 from msgspec import Struct
 
-#: Selects the missed due times that still produce a message, for example after an outage.
+#: Selects which due times still produce a message after they were missed, for example during an outage.
 Missed = Literal["none", "last", "all"]
 
 
@@ -60,7 +59,7 @@ class Firing(NamedTuple):
 
 
 class Fire(Struct, frozen=True):
-    """Fires the schedules that are due."""
+    """Enqueues the messages of the schedules that are due."""
 
     OP: ClassVar[str] = "fire"
     SINCE: ClassVar[int] = 7

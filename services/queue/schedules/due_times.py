@@ -1,8 +1,8 @@
-"""Computes the due times of a schedule, from a cron expression in a time zone or from a fixed interval.
+"""Computes when a schedule is due, from a cron expression in a time zone or from a fixed interval.
 
-Expressions behave as in Debian's cron, also for daylight saving time. A skipped time is due right after the clock
-moves forward. A time that occurs twice is due only the first time. Schedules that run hourly or more often follow
-the time that really passes.
+Expressions behave as in Debian's cron, also for daylight saving time. A local time that the clock skips is due
+right after the change. A local time that occurs twice is due only the first time. Schedules that run hourly or more
+often keep their normal interval through both changes.
 
 All times are Unix time in milliseconds.
 """
@@ -68,7 +68,8 @@ class Cron:
         if known[0] <= time_ms < known[-1]:
             return known[bisect_right(known, time_ms)]
         found = CronSim(self._expression, self._moment(time_ms))
-        # In the repeated hour at the end of daylight saving time, the first result may be from the first pass.
+        # Skip results up to `time_ms`. When daylight saving time ends, one hour occurs twice, and CronSim may
+        # return a time from its first occurrence.
         due_ms = next((each for each in map(_ms, found) if each > time_ms), None)
         if due_ms is not None:
             self._remember(time_ms, due_ms)
@@ -86,8 +87,8 @@ class Cron:
             self._known = [time_ms, due_ms]
 
     def back_from(self, time_ms: int) -> Iterator[int]:
-        # CronSim searches backwards in local time. In the second pass of a repeated hour, it would miss some due
-        # times of the first pass. So start the search later, by the length of the repeated period.
+        # CronSim searches backwards in local time. If it starts in the second occurrence of a repeated hour, it
+        # misses due times of the first. So start the search later, by the length of the repeated period.
         before = self._moment(time_ms + 1_000)
         again_ms = _ms(before) - _ms(before.replace(fold=0))
         found = map(_ms, CronSim(self._expression, self._moment(time_ms + 1_000 + again_ms), reverse=True))
@@ -98,7 +99,7 @@ class Cron:
 
 
 class Every:
-    """Due times every `every_ms`, aligned to `since_ms`. Earlier times count too, in case a clock was ahead."""
+    """Due times every `every_ms`, both after and before `since_ms`, which may come from a clock that was ahead."""
 
     def __init__(self, every_ms: int, since_ms: int) -> None:
         self._every_ms, self._since_ms = every_ms, since_ms

@@ -93,5 +93,5 @@ def _moment(time_ms: int, zone: str) -> Moment | None:
     try:
         return moment_of(time_ms, zone)
     except BadZone:
-        # This node has an older time zone database than the node that accepted the schedule.
+        # Fall back to UTC. This node has an older time zone database than the node that accepted the schedule.
         return moment_of(time_ms, "UTC")

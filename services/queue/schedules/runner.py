@@ -1,11 +1,11 @@
-"""The leader tasks that fire schedules when the wall clock reaches their due times.
+"""The leader tasks that fire schedules (enqueue their messages) when the wall clock reaches their due times.
 
 A due time is *settled* once it was fired or skipped. That progress is in the replicated state, so a new leader
 continues where the old leader stopped.
 
 If the wall clock jumps forward, the skipped due times count as missed. If it jumps back, schedules wait until it
-catches up, so that nothing fires twice. After a jump back of more than `CLOCK_WRONG_MS`, the earlier time is
-assumed to be wrong, and schedules continue from the new time.
+catches up, so that nothing fires twice. After a jump back of more than `CLOCK_WRONG_MS`, the time before the jump
+is assumed to be wrong, and schedules continue from the new time.
 """
 
 import asyncio
@@ -30,10 +30,10 @@ MISSED_AFTER_MS = 60_000
 CATCH_UP_MAX = 1_000
 #: Retry delay if a queue is full or this node cannot compute the due times.
 RETRY_MS = 10_000
-#: If a schedule is settled this far ahead of the clock, an earlier clock was wrong. The limit is lower for
+#: If a schedule is settled this far into the future, it restarts from the current time. The limit is lower for
 #: intervals: they are not tied to a time of day, so waiting would only pause them.
 CLOCK_WRONG_MS, CLOCK_WRONG_FOR_INTERVALS_MS = 3_600_000, 60_000
-#: If the wall clock shifts by more than this against the lease clock, the wall clock was set.
+#: The wall clock counts as changed if it shifts by more than this against `clock_ms`, a clock that cannot be set.
 CLOCK_SET_MS = 1_000
 #: Interval at which the leader reads its clocks and other nodes check for leadership.
 POLL_S = 0.5
@@ -41,28 +41,28 @@ POLL_S = 0.5
 FIRED_MAX, MESSAGES_MAX = 250, 500
 #: Maximum number of concurrent proposals.
 PROPOSALS_MAX = 4
-#: Number of schedules in one batch of a review, and the pause after each batch.
+#: `review_schedules` checks this many schedules in one batch, and pauses this long after each batch.
 REVIEWED_MAX, REVIEW_PAUSE_S = 250, 0.01
 
 log = SparseLog(get_logger("services.queue.node.firing"))
 
 
 async def run_schedules(context: NodeContext, node: RaftNode) -> None:
-    """Fires and reviews schedules while this node is the leader. Runs until the node stops."""
     await asyncio.gather(fire_schedules(context, node), review_schedules(context, node))
 
 
 class FiringPeriod:
-    """Tracks since when this node has been firing schedules without interruption.
+    """Tracks how long this node has been firing schedules without an interruption or a clock change.
 
-    A due time in that period never counts as missed. If it has no message yet, the node was only busy.
+    A due time in that period never counts as missed. If it has not fired yet, the node was only busy.
     """
 
     def __init__(self) -> None:
         self._since_ms = self._seen_ms = self._ahead_ms = 0
 
     def since(self, now_ms: int, clock_ms: int) -> int:
-        """Returns the start of the period. Call this regularly with the wall clock and the unsettable lease clock."""
+        """Returns the start of the period. Call this regularly, with the wall clock and a clock that cannot be set.
+        """
         ahead_ms = now_ms - clock_ms
         if now_ms - self._seen_ms > MISSED_AFTER_MS or abs(ahead_ms - self._ahead_ms) > CLOCK_SET_MS:
             self._since_ms = now_ms
@@ -83,7 +83,7 @@ async def fire_schedules(context: NodeContext, node: RaftNode) -> None:
         else:
             period = FiringPeriod()
         until_s = POLL_S if next_ms is None else (next_ms - now_ms) / 1000
-        # If `until_s` is not positive, the proposal has failed. Pause before the retry.
+        # Sleep until the next due time. If that time has passed, the proposal failed, so pause before the retry.
         await asyncio.sleep(min(until_s, POLL_S) if until_s > 0 else POLL_S)
 
 
@@ -132,7 +132,8 @@ def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTim
         # The node that accepted the schedule had a newer release or a newer time zone database.
         log.warning("schedule postponed: cannot compute its due times", schedule=spec.name, error=str(error))
         return Firing(spec.name, schedule.revision, (), 0, schedule.settled_ms, now_ms + RETRY_MS)
-    # Count from the time at which an idle leader would have checked the schedule, so that a backlog is not missed.
+    # Measure lateness at the time when the leader should have checked the schedule, not now. So a due time does not
+    # count as missed only because the leader was busy.
     missed_ms = min(now_ms, max(schedule.next_ms, since_ms)) - MISSED_AFTER_MS
     missed = _missed(schedule, due_times, missed_ms)
     due = [*islice(_following(due_times, max(schedule.settled_ms, missed_ms), now_ms), most)]
@@ -166,7 +167,7 @@ def _following(times: DueTimes, after_ms: int, until_ms: int) -> Iterator[int]:
 
 
 async def review_schedules(context: NodeContext, node: RaftNode) -> None:
-    """Recomputes all due times after an election or a clock change. The old clock or zone rules may have differed."""
+    """Recomputes all due times after an election or a clock change, because another clock or zone data set them."""
     known_ms: int | None = None
     while True:
         ahead_ms = context.environment.wall_ms() - context.environment.clock_ms()

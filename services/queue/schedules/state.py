@@ -1,7 +1,7 @@
 """Replicated state of the schedules: their definitions and their progress.
 
-A due time is *settled* once it was fired or skipped. A new leader needs only this state: it continues after the
-last settled time.
+A schedule fires (enqueues a message) at each due time. A due time is *settled* once it was fired or skipped. A new
+leader needs only this state: it continues after the last settled time.
 """
 
 from collections.abc import Iterator
@@ -49,8 +49,6 @@ class Scheduled(Struct, frozen=True):
 
 
 class Schedules:
-    """All schedules, indexed by name and by `next_ms`."""
-
     __slots__ = ("_by_name", "_last_revision", "_names", "_next", "bytes")
 
     def __init__(self) -> None:
@@ -83,7 +81,8 @@ class Schedules:
             if before.next_ms:
                 self._next.remove((before.next_ms, name))
             if before.said is not schedule.said:
-                # A firing, the most common change, keeps the definition and so the size.
+                # Recompute the size only for a new definition. The most common change, a firing, keeps the
+                # definition.
                 self.bytes += schedule.counted_bytes - before.counted_bytes
         self._by_name[name] = schedule
         if schedule.next_ms:
@@ -113,12 +112,11 @@ class Schedules:
             yield self._by_name[name]
 
     def named(self, prefix: str, after: str) -> Iterator[Scheduled]:
-        """Yields the schedules with this prefix that follow `after`, by name. Do not change any during the
-        iteration."""
+        """Yields, by name, the schedules with this prefix that follow `after`. Do not change any while iterating."""
         return (self._by_name[name] for name in self._names.begins_with(prefix, after))
 
     def records(self) -> Iterator[list[Any]]:
-        """Copies the state now. Yields `["schedules", last revision]` and a `["schedule", ...]` per schedule."""
+        """Returns snapshot records of a copy: `["schedules", last revision]`, then one `["schedule", ...]` each."""
         if not self._last_revision:
             return iter(())
         return self._records(self._last_revision, list(self._by_name.values()))
@@ -131,7 +129,6 @@ class Schedules:
             yield ["schedule", astuple(said), *fields]
 
     def restore(self, record: list[Any]) -> None:
-        """Restores one snapshot record from `records`."""
         match record:
             case ["schedules", last_revision]:
                 self._last_revision = last_revision
