@@ -10,7 +10,6 @@ from mufakat_server.services.launcher.printing import echo
 
 
 def _target_options(command: Callable[..., None]) -> Callable[..., None]:
-    """Adds the options `--node` and `--group` to a command."""
     command = click.option("--group", default=None, help="lock, queue or cache. Default: all groups.")(command)
     return click.option(
         "--node", "address", default="", metavar="HOST:PORT", help="The node to contact. Default: the local cluster."

@@ -101,7 +101,6 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
 
 
 def _node(text: str) -> tuple[str, tuple[str, ...]]:
-    """Parses an argument of the form `NODE[=HOST,...]`."""
     id, _, hosts = text.partition("=")
     try:
         return parse_node_id(id), tuple(parse_host(each) for each in hosts.split(",") if each)

@@ -1,8 +1,8 @@
 """Sends the CLI's HTTP requests to nodes, with the admin token and TLS if they are configured.
 
 With TLS, the token is sent only to a server with a trusted certificate. The host name is not verified for loopback
-addresses, because certificates rarely list them; `services.launcher.calls` checks the node's identity instead. The
-client is the blocking one of the standard library, because the CLI must start fast.
+addresses, because certificates rarely list them; `services.launcher.calls` checks the node's identity instead. This
+module uses the blocking `http.client` of the standard library, because the CLI must start fast.
 """
 
 import functools
@@ -21,12 +21,12 @@ LOOPBACK_HOSTS = frozenset({"127.0.0.1", "localhost", "::1"})
 #: Maps each accepted URL scheme to True if the scheme uses TLS.
 _SCHEMES = {"https://": True, "http://": False}
 
-#: A membership change can take this long per group if it includes a leadership transfer.
+#: Default request timeout. A membership change that transfers leadership can take this long for each group.
 CALL_TIMEOUT_SECONDS = 30.0
 #: Maximum number of bytes that are read from a response.
 ANSWER_BYTES_MAX = 4 << 20
 
-#: Pseudo status codes: the server did not respond; the server's certificate is not trusted.
+#: Pseudo status codes for a server that did not respond, and for a server with an untrusted certificate.
 NO_RESPONSE, UNTRUSTED = 0, -1
 
 
@@ -60,7 +60,7 @@ class Access:
             except ssl.SSLError:
                 return plain
             except OSError:
-                # The request will report this error.
+                # Close the connection. The request will connect again and report the error.
                 encrypted.close()
         return encrypted
 
@@ -130,7 +130,7 @@ def own_address(environ: Mapping[str, str]) -> str:
     except SettingsError as error:
         raise UsageError(f"{error}.") from error
     if not environ.get("MUFAKAT_CLUSTER", "").strip() and settings.listen_host not in ("0.0.0.0", "::"):
-        # A standalone node has no MUFAKAT_CLUSTER to take its address from.
+        # A standalone node has no MUFAKAT_CLUSTER that lists its address, so use its listen address.
         return join_address(settings.listen_host, settings.client_port)
     return settings.address_of(settings.node_id)
 
@@ -154,7 +154,7 @@ def _tls_context(ca: str, is_name_checked: bool) -> ssl.SSLContext:
     except OSError as error:
         raise UsageError(f"MUFAKAT_TLS_CA: {ca} cannot be read, or has no certificate in PEM form.") from error
     if ca:
-        # The nodes use the same flags (`common.tls`).
+        # Turn strict mode off, as the nodes do (`common.tls`). It rejects a CA from `openssl req -x509`.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.check_hostname = is_name_checked
     return context

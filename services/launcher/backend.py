@@ -24,7 +24,7 @@ FOLLOW_SECONDS = 0.25
 class NodeProcess:
     """The state of a node's process."""
 
-    #: Process id on this host. Missing if no process runs or the process has only just started.
+    #: Process id on this host. None if no process runs, or if a new process has not recorded its id yet.
     pid: int | None
     #: One of "running", "stopped" (on request), "dead" (killed or crashed), "elsewhere" (not started by this
     #: launcher) and "unknown" (the data directory cannot be read).
@@ -38,7 +38,10 @@ class NodeProcess:
 
 
 class Backend(ABC):
-    """Manages the nodes of one cluster. `is_running`, `end_all` and `has_data` also cover other topologies."""
+    """Manages the nodes of one cluster in its current topology (a named set of nodes, such as `combined`).
+
+    `is_running`, `end_all` and `has_data` also cover nodes that remain from a run with another topology.
+    """
 
     #: "local" or "docker".
     mode: str
@@ -66,7 +69,7 @@ class Backend(ABC):
 
     @abstractmethod
     def end_leftovers(self) -> list[str]:
-        """Stops nodes that are running although the cluster is down, and returns their names."""
+        """Stops nodes that still run although the cluster is recorded as down. Returns their names."""
 
     @abstractmethod
     def end_all(self) -> None:
@@ -102,7 +105,7 @@ class Backend(ABC):
 
     @abstractmethod
     def dismiss(self, node: Node) -> None:
-        """Stops an added node that is no longer a member. Its data is kept."""
+        """Stops a node that was added to the cluster and later removed from it. Its data is kept."""
 
     @abstractmethod
     def member_address(self, node: Node) -> str:
@@ -110,11 +113,11 @@ class Backend(ABC):
 
     @abstractmethod
     def is_own(self, node: Node, data_dir: str) -> bool:
-        """Returns True if the process that responds as `node` and reports `data_dir` is managed by this backend."""
+        """Returns True if this backend manages the process that responded as `node` and reported `data_dir`."""
 
     @abstractmethod
     def reports_cluster_id(self, node: Node) -> bool:
-        """Returns True if the running node's release reports a cluster id. Release fc3f489 does not."""
+        """Returns True if the running node reports a cluster id. Nodes of the old release fc3f489 do not."""
 
     @abstractmethod
     def log_tail(self, node: Node, lines: int) -> list[str]:
@@ -122,7 +125,7 @@ class Backend(ABC):
 
     @abstractmethod
     def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
-        """Yields the last lines of the node's log, then the new lines on each iteration. The caller closes it."""
+        """Yields the last lines of the log, then the new lines on each iteration. The caller must close it."""
 
     def show_logs(self, nodes: Sequence[Node], *, follow: bool, lines: int, view: LogView) -> None:
         """Prints the last lines of the nodes' logs, merged by time. With `follow`, continues until interrupted."""

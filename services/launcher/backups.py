@@ -1,7 +1,7 @@
-"""Takes a backup of a group, from a running node or from the data directory of a stopped node.
+"""Takes a backup of a Raft group, from a running node or from the data directory of a stopped node.
 
 A backup from a data directory is meant for cases in which no node can run. It contains the state of that one disk,
-which may differ from the committed state. The directory is not modified, not even by a lock file.
+which may differ from the committed state. The directory is not modified, and no lock file is created in it.
 """
 
 import http.client
@@ -37,7 +37,7 @@ PIECE_BYTES = 1 << 20
 #: Maximum number of bytes that are read from an error response.
 ANSWER_BYTES_MAX = 4_096
 
-#: The default node id in the backup of a data directory.
+#: The node id that is written into the backup of a data directory if the real id is unknown.
 OFFLINE_NODE = "offline"
 #: Printed after the backup of a data directory.
 CAVEAT = (
@@ -91,7 +91,6 @@ def _ready_member(backend: Backend, group: str) -> tuple[tuple[str, int], Access
 
 
 def _download(address: tuple[str, int], path: str, access: Access) -> Iterator[bytes]:
-    """Yields the body of the node's response in pieces."""
     named = join_address(*address)
     connection = access.connection(*address, READ_TIMEOUT_SECONDS)
     try:
@@ -146,8 +145,8 @@ def _check_apart(file: Path, root: Path) -> None:
 
 
 def _pieces(disk: "Disk", node: str) -> Iterator[bytes]:
-    # The backup is dated at the last write to the disk, because other nodes may have issued tokens and ids since. A
-    # restore advances these counters by the time that has passed since that date (`services.offline.restore`).
+    # Date the backup at the last write to the disk, because other nodes may have issued tokens and ids after that.
+    # A restore advances these counters by the time that has passed since the date (`services.offline.restore`).
     cluster = load_cluster_id(disk.directory.absolute().parent)
     head = BackupHead(disk.written_us // 1_000, disk.group, node, VERSION, cluster)
     encoder = BackupEncoder(head, disk.meta)

@@ -15,7 +15,7 @@ from mufakat_server.services.launcher.errors import ClusterError, Conflict
 from mufakat_server.services.launcher.probe import NodeReport, ask_health, ask_status, of_cluster
 from mufakat_server.services.launcher.topology import Node
 
-#: After these statuses, the request is retried on the next node.
+#: If a node responds with one of these statuses, the request is retried on the next node.
 RETRY_STATUSES = frozenset({NO_RESPONSE, UNTRUSTED, 429, 502, 503, 504})
 
 

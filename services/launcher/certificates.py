@@ -34,8 +34,6 @@ LOOPBACK_NAMES = ("localhost", "127.0.0.1", "::1")
 
 
 class KeyPair(NamedTuple):
-    """A certificate and its private key."""
-
     certificate: x509.Certificate
     key: ec.EllipticCurvePrivateKey
 
@@ -106,7 +104,6 @@ def _signed(node: str, names: Sequence[str], authority: KeyPair, days: int) -> K
 def _builder(
     subject: x509.Name, issuer: x509.Name, key: ec.EllipticCurvePrivateKey, days: int
 ) -> x509.CertificateBuilder:
-    """Returns a builder with the fields that CA and node certificates have in common."""
     now = datetime.datetime.fromtimestamp(wall_us() // 1_000_000, datetime.UTC)
     return (
         x509.CertificateBuilder()

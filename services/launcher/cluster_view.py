@@ -1,7 +1,7 @@
-"""Queries a running cluster for its nodes and their membership in each group.
+"""Queries a running cluster for its nodes and their membership in each Raft group.
 
-The topology lists the nodes that `up` starts, but the membership may have changed since. An added node outside the
-topology counts in quorums and may be the leader; a removed node does neither. The member list of a group is taken
+The topology lists the nodes that `up` starts, but members may have been added or removed later. So a member can be
+missing from the topology, and a node of the topology may no longer be a member. The member list of a group is taken
 from its leader or, if there is no leader, from the most up-to-date node.
 """
 
@@ -38,7 +38,7 @@ class ClusterMember:
         return set(self.memberships.values()) == {"none"}
 
     def reasons(self) -> dict[str, str]:
-        """Returns the reasons why the node is not ready, by group. Ignores groups that it was removed from.
+        """Returns the reasons why the node is not ready, by group. Ignores groups from which it was removed.
 
         The key "" holds a reason that applies to the whole node, for example that the node does not respond.
         """
@@ -70,7 +70,7 @@ class ClusterView:
 
 
 def cluster_view_of(backend: Backend, group: str = "") -> ClusterView:
-    """Queries the running nodes for their status and membership. If `group` is set, queries only its nodes."""
+    """Queries the running nodes for their status and membership. `group` limits this to one group's nodes."""
     calls = Calls(backend)
     processes = backend.processes()
     nodes = backend.topology.members(group) if group else backend.topology.nodes
@@ -129,7 +129,7 @@ def _unmanaged_members(
 
 
 def _located(node: Node, report: NodeReport | str) -> Node:
-    """Adds the data directory to `node` if the node runs on this host and its process holds that directory."""
+    """Returns `node` with its data directory, if the node runs on this host and has locked that directory."""
     if isinstance(report, str) or node.host not in LOOPBACK_HOSTS or not report.data_dir:
         return node
     try:

@@ -1,8 +1,8 @@
-"""Selects the compose file of a topology in docker/, and generates a second file for added nodes.
+"""Selects the compose file for a topology (a named set of nodes), and generates a second file for added nodes.
 
-An added node is an ordinary compose service, so compose starts, stops and deletes it with the others. Common
-container settings are defined only in docker/. The generated file starts with a copy of them, because YAML anchors
-do not work across files.
+A node that `mufakat member add` creates is an ordinary compose service, so compose starts, stops and deletes it
+with the others. Common container settings are defined only in the files in docker/. The generated file starts with
+a copy of these settings, because YAML anchors do not work across files.
 """
 
 from pathlib import Path
@@ -47,7 +47,7 @@ def port_variable(node: Node, prefix: str = PORT_VARIABLE_PREFIX) -> str:
 
 
 def volume_prefix(topology_name: str) -> str:
-    """Returns the part of a volume name that separates topologies, which reuse node ids such as node1."""
+    """Returns the prefix of a topology's volume names. It is needed because topologies reuse ids such as node1."""
     return "" if topology_name == SEPARATED.name else f"{topology_name}-"
 
 

@@ -72,6 +72,9 @@ def set_settings(context: LauncherContext, assignments: Sequence[str]) -> None:
 
 
 def _are_incompatible(before: Cluster, after: Cluster) -> bool:
-    """Returns True if the change turns peer TLS on or off, so that old and restarted nodes cannot connect."""
+    """Returns True if restarted nodes cannot connect to the nodes that still run with the old settings.
+
+    That happens if the change turns peer TLS on or off, and the new settings do not contain MUFAKAT_TLS_OPTIONAL.
+    """
     uses_tls = {"MUFAKAT_PEER_TLS_CERT" in each.settings for each in (before, after)}
     return len(uses_tls) > 1 and "MUFAKAT_TLS_OPTIONAL" not in after.settings

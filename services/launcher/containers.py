@@ -58,8 +58,8 @@ PROGRESS_TEXTS = {
 #: The compose profile of the monitoring services. `compose down` stops them only if this profile is active.
 MONITORING = "monitoring"
 
-#: Project volumes that belong to no node of a local cluster. `data` is used by the multi-host deployment
-#: (docker-compose.host.yml), and wiping a local cluster must not delete it.
+#: Volumes of the compose project that a wipe keeps, because no node of a local cluster owns them.
+#: `data` belongs to the multi-host deployment (docker-compose.host.yml).
 OTHER_VOLUMES = frozenset({"certs", "prometheus", "data"})
 
 PROJECT_LABEL = "com.docker.compose.project"
@@ -109,7 +109,7 @@ class DockerBackend(Backend):
             **self.cluster.settings,
             **_mounted(self.cluster.settings),
             **ports,
-            # Compose always publishes the Redis port. If Redis is disabled, 0 selects any free host port.
+            # Compose always publishes the Redis port. If Redis is disabled, pass 0 to get any free host port.
             **{variable: str(port) for variable, port in redis_ports.items()},
             CONTAINER_REDIS_VARIABLE: str(REDIS_PORT if any(redis_ports.values()) else 0),
             ID_VARIABLE: self.cluster.id,
@@ -162,9 +162,9 @@ class DockerBackend(Backend):
         self._check_volumes()
 
     def _check_volumes(self) -> None:
-        """Raises Conflict if a new cluster would start on the volumes of another cluster, which its nodes reject.
+        """Raises Conflict if a new cluster would start on another cluster's volumes, which its nodes reject.
 
-        Volumes without a cluster id pass: release fc3f489 wrote them, and it deleted `cluster.json` on `down`.
+        Volumes without a cluster id are accepted: the old release fc3f489 leaves them without a `cluster.json`.
         """
         if self._home.cluster() is None and (volumes := self._volumes()) and self._have_cluster_id(volumes):
             raise Conflict(
@@ -190,7 +190,7 @@ class DockerBackend(Backend):
         return bool(self._containers())
 
     def end_leftovers(self) -> list[str]:
-        # Containers that we did not start have an unknown owner. `prepare` reports them as a conflict.
+        # Stop nothing, because unknown containers may belong to someone else. `prepare` reports them as a conflict.
         return []
 
     def end_all(self) -> None:
@@ -198,7 +198,7 @@ class DockerBackend(Backend):
 
     def wipe(self) -> None:
         self._down("--volumes")
-        # The compose files no longer list the volumes of nodes that were added and later removed.
+        # Delete the volumes of removed nodes separately, because the compose files no longer list them.
         if left := [name for name in self._volumes() if self._is_in_topology(name)]:
             call_docker("volume", "rm", *left)
 
@@ -242,7 +242,7 @@ class DockerBackend(Backend):
         return {node.id for node in nodes if container_process(containers.get(node.id)).state != "stopped"}
 
     def dismiss(self, node: Node) -> None:
-        # The container may be missing after an interrupted command.
+        # Check that the container exists, because an interrupted command may have left the node without one.
         if node.id in self._containers():
             self.stop(node)
             call_docker("rm", self._container_id(node))
@@ -251,7 +251,7 @@ class DockerBackend(Backend):
         return address(node, self._port_offset)
 
     def is_own(self, node: Node, data_dir: str) -> bool:
-        # All containers use the same data path, so the path does not identify a node.
+        # All containers report the same data path, so there is nothing to compare. Accept the node.
         return True
 
     def reports_cluster_id(self, node: Node) -> bool:

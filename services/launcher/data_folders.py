@@ -15,7 +15,6 @@ from mufakat_server.services.launcher.errors import ClusterError, Conflict, Usag
 
 
 def quoted(paths: Iterable[Path]) -> str:
-    """Returns a comma-separated list of shell-quoted paths."""
     return ", ".join(shlex.quote(str(path)) for path in paths)
 
 
@@ -33,7 +32,7 @@ def reading_under(root: Path) -> Iterator[None]:
 
 
 def found_in(root: Path) -> Found:
-    """Returns the directories at or in `root` that contain a log. Raises UsageError if there are none.
+    """Returns the directories with a Raft log: `root` or its subfolders. Raises UsageError if there are none.
 
     Raises:
         OSError: a directory cannot be read.
@@ -50,7 +49,7 @@ def found_in(root: Path) -> Found:
 
 
 def group_folders(root: Path, group: str = "") -> dict[str, Path]:
-    """Returns the group folders at or in `root`, by group. If `group` is set, returns only that folder.
+    """Returns the folder of each group: `root` itself or its subfolders. A non-empty `group` selects one group.
 
     Raises:
         OSError: a directory cannot be read.

@@ -24,7 +24,7 @@ DETECT_TIMEOUT_SECONDS = 10.0
 #: Timeout of short commands, which inspect, start or stop containers.
 CALL_TIMEOUT_SECONDS = 60.0
 
-#: For long commands: the interval of progress updates, and the grace period after Ctrl-C.
+#: For long commands: the interval of progress updates, and the time to exit after Ctrl-C before they are killed.
 PROGRESS_SECONDS = 0.5
 INTERRUPTED_SECONDS_MAX = 20.0
 
@@ -121,7 +121,7 @@ def follow_docker(*arguments: str) -> Generator[list[str], None, None]:
             stderr=subprocess.STDOUT,
             text=True,
             errors="replace",
-            # Keep Ctrl-C away from the child. The `finally` block kills it.
+            # Use a new session, so that Ctrl-C does not reach the child. The `finally` block kills the child.
             start_new_session=True,
         )
     except OSError as error:
@@ -179,7 +179,7 @@ def _await_end(process: "subprocess.Popen[bytes]", what: str, progress: Progress
             except subprocess.TimeoutExpired:
                 continue
     except BaseException:
-        # The command was interrupted too. Give it time to clean up.
+        # The CLI was interrupted, for example by Ctrl-C. Give the child time to undo its work, then kill it.
         process.terminate()
         with contextlib.suppress(subprocess.TimeoutExpired):
             process.wait(INTERRUPTED_SECONDS_MAX)

@@ -2,11 +2,11 @@
 
     MUFAKAT_HOME (default .mufakat)      mode 0700
         cluster.json                     id, settings, mode and topology of the cluster; mode 0600
-        up                               exists while the nodes should run; a separate file, so that `down`
-                                         works on a full disk
+        up                               exists while the nodes should run; a separate file, because `down`
+                                         can delete a file even on a full disk
         cluster_secret                   authenticates the nodes to each other; mode 0600
         lock                             held while a command starts or stops processes
-        separated/node1/                 one folder per topology and node
+        separated/node1/                 one folder per topology (a named set of nodes) and node
             node.log                     output of the process
             data/                        Raft logs and snapshots
                 PROCESS                  locked by the node's process; contains its pid (`services.process_file`)
@@ -31,7 +31,7 @@ from mufakat_server.services.process_file import probe_any_release
 
 try:
     import fcntl
-except ImportError:  # Windows supports only Docker mode, and the engine serializes its own commands.
+except ImportError:  # Windows. Only Docker mode runs there, and Docker serializes commands, so no lock is needed.
     fcntl = None  # type: ignore[assignment]  # mypy expects a module
 
 #: The home folder if MUFAKAT_HOME is not set, relative to the working directory.
@@ -40,7 +40,7 @@ HOME_DEFAULT = ".mufakat"
 #: Format version of cluster.json.
 FORMAT = 2
 
-#: Cluster states: stopped; `up` has begun but may not have started all nodes; all nodes were started.
+#: Cluster states. STARTING means that `up` has begun, but may not have started all nodes yet.
 DOWN, STARTING, UP = "down", "starting", "up"
 
 
@@ -63,7 +63,7 @@ class Record:
 class Cluster:
     """The stored description of a cluster."""
 
-    #: Random and unique; every node reports it. Empty if only release fc3f489 has run the cluster
+    #: A random id that every node reports. Empty if only the old release fc3f489 has run the cluster
     #: (`services.version0.pid_files`). Such a cluster gets its id and settings when this release starts a node.
     id: str
     #: Environment variables for all nodes. Settings that are not listed have their defaults.
@@ -71,8 +71,8 @@ class Cluster:
     #: Set when the cluster runs for the first time.
     record: Record | None = None
     state: str = DOWN
-    #: Nodes that were added on this host, by topology name. The port offset is not included in the ports of nodes
-    #: that the launcher started.
+    #: Nodes that were added on this host, by topology name. For a node that the launcher started, the port is
+    #: stored without the port offset.
     added: Mapping[str, tuple[Node, ...]] = field(default_factory=dict)
     #: True if the Redis ports are disabled because one of them was in use (`services.launcher.redis_ports`).
     is_without_redis: bool = False
@@ -83,7 +83,6 @@ class Cluster:
         return TOPOLOGIES[self.record.topology].with_added(self.added_here()).shifted(self.record.port_offset)
 
     def added_here(self) -> tuple[Node, ...]:
-        """Returns the nodes that were added to the current topology."""
         return self.added.get(self.record.topology, ()) if self.record else ()
 
     def with_added_here(self, added: tuple[Node, ...]) -> "Cluster":
@@ -176,7 +175,7 @@ class Home:
             ) from error
 
     def begin(self) -> Cluster:
-        """Returns a cluster for a home without cluster.json. Reuses the cluster id of existing data, if unique."""
+        """Returns a description for a home without cluster.json. If all stored data has one cluster id, reuses it."""
         ids = {id for folder in self.data_folders() if (id := load_cluster_id(folder))}
         return Cluster(ids.pop()) if len(ids) == 1 else new_cluster()
 
@@ -207,7 +206,7 @@ class Home:
     def _decode(self, text: bytes) -> Cluster:
         fields = msgspec.json.decode(text)
         if isinstance(fields, dict) and "format" not in fields:
-            # The format of release fc3f489, which kept the file only while the cluster was up.
+            # The format of the old release fc3f489, which kept the file only while the cluster was up.
             cluster = Cluster("", record=msgspec.convert(fields, Record), state=UP)
         else:
             content = msgspec.convert(fields, _Content)
@@ -215,13 +214,13 @@ class Home:
                 raise ValueError("another format")
             added = content.added
             if content.home != str(self.root):
-                # The home was copied or moved. External data directories may belong to the original.
+                # The home was copied or moved. Drop nodes with external data, which may belong to the original.
                 added = {name: tuple(node for node in nodes if not node.data_dir) for name, nodes in added.items()}
             cluster = Cluster(
                 content.id, content.settings, content.record, self._state(), added, content.is_without_redis
             )
         if cluster.record is not None:
-            # Raises KeyError for an unknown topology.
+            # Validate the topology name: this call raises KeyError if the name is unknown.
             cluster.nodes()
         return cluster
 
@@ -230,7 +229,7 @@ class Home:
             text = self._state_path.read_text(encoding="utf-8", errors="replace").strip()
         except FileNotFoundError:
             return DOWN
-        # If the content is invalid, assume that only some nodes are running.
+        # Treat invalid content as STARTING, which assumes that only some nodes are running.
         return text if text in (STARTING, UP) else STARTING
 
     def forget(self) -> None:

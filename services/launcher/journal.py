@@ -1,12 +1,12 @@
-"""Keeps a journal file during a restore, so that an interrupted restore can be detected.
+"""Keeps a journal file during the restore of a backup, so that an interrupted restore can be detected.
 
-HOME/restoring.json (mode 0600) records the group, topology, backup, group identity and folders. The steps are:
+The journal is `restoring.json` (mode 0600) in the cluster's home folder. The steps of a restore are:
 
     write temporary folders -> write the journal -> rename the folders one by one -> delete the journal
 
 While the journal exists, some nodes may have the restored data and others may be empty, so no node may start
-(`unfinished_restore`). Repeating the restore resumes it with the same group identity. Abandoning the restore
-deletes the renamed folders, provided that no node has started on them.
+(`unfinished_restore`). Repeating the restore resumes it. Abandoning the restore deletes the renamed folders,
+provided that no node has started on them.
 """
 
 import json
@@ -33,7 +33,7 @@ class Restoring:
     #: The path and `Backup.checksum` of the backup.
     file: str
     checksum: int
-    #: The new group identity.
+    #: The id of the group's new history (`raft.group_identity`). A resumed restore uses the same id.
     life: str
     #: The group's folder on each node, by node id and relative to the home folder.
     folders: Mapping[str, str]
@@ -96,6 +96,6 @@ def remove_journal(home_root: Path) -> None:
 
 
 def remove_temporary_folders(home_root: Path) -> None:
-    """Deletes the temporary folders of interrupted restores. The caller must hold the home lock."""
+    """Deletes the temporary folders of interrupted restores. The caller must hold `Home.exclusive`."""
     for temporary in home_root.glob(f"*/*/data/*{RESTORING_SUFFIX}"):
         shutil.rmtree(temporary, ignore_errors=True)

@@ -1,4 +1,7 @@
-"""Implements `mufakat up` and `mufakat down`, and selects the backend of a cluster."""
+"""Implements `mufakat up` and `mufakat down`, and selects the backend (processes or containers) of a cluster.
+
+The "home" is the folder with the cluster's description and data. A "topology" is a named set of nodes.
+"""
 
 import contextlib
 import os
@@ -63,7 +66,7 @@ class LauncherContext:
         record = cluster.record
         assert record is not None
         if not cluster.id and (tokens := self.environ.get(TOKENS_VARIABLE)):
-            # Release fc3f489 stored no settings. Its nodes and its CLI read the tokens from the environment.
+            # The old release fc3f489 stored no settings, so take the tokens from the environment, as its nodes did.
             cluster = replace(cluster, settings={TOKENS_VARIABLE: tokens, **cluster.settings})
         if record.mode == "local":
             return LocalBackend(self.home, cluster, environ=self.environ, command=self.serve_command)
@@ -77,7 +80,7 @@ class LauncherContext:
         return self.backend(self.home.require_cluster())
 
     def settled(self, cluster: Cluster) -> Cluster:
-        """Returns the cluster with the id and settings to start nodes with, and ensures that it has a secret.
+        """Returns the cluster with its final id and settings, before nodes start. Creates its secret if necessary.
 
         Fails if a restore is unfinished, or if the environment contradicts the stored settings.
         """
@@ -162,7 +165,10 @@ def _up_stopped(context: LauncherContext, cluster: Cluster, request: Request) ->
 
 
 def _prepared(context: LauncherContext, cluster: Cluster, request: Request, mode: str) -> Backend:
-    """Returns a backend that is ready to start. A new cluster falls back to local mode if the build fails."""
+    """Returns a backend that is ready to start.
+
+    If the image build fails for a new cluster and `--mode` was not given, falls back to local mode.
+    """
     record = request.record(cluster.record, mode, stored=context.home.stored_topology())
     wanted = replace(cluster, record=record, state=STARTING)
     backend = context.backend(wanted)
@@ -184,7 +190,7 @@ def _prepared(context: LauncherContext, cluster: Cluster, request: Request, mode
 def _start(home: Home, backend: Backend) -> None:
     """Starts the nodes that are not running.
 
-    The state STARTING is saved first, so that `down` can clean up after an interruption and `up` can resume.
+    The state STARTING is saved first, so that after an interruption `down` stops the nodes and `up` resumes.
     """
     home.keep(replace(backend.cluster, state=STARTING))
     echo(f"Starting {len(backend.topology.nodes)} nodes ({backend.topology.name} topology).")
@@ -193,7 +199,7 @@ def _start(home: Home, backend: Backend) -> None:
 
 
 def _warn_of_other_data(home: Home, cluster: Cluster, backend: Backend) -> None:
-    """Warns if the cluster has data in the other mode, which it will not see in this mode."""
+    """Warns if the cluster has data from the other mode (Docker or local), because this mode cannot see it."""
     folder = home.root / backend.topology.name
     if backend.mode == "docker" and any(folder.glob("*/data/*/")):
         echo(
@@ -273,8 +279,8 @@ def down(context: LauncherContext, *, wipe: bool) -> None:
             end_unknown(home, context.environ)
         home.mark_down()
         if not cluster.id:
-            # A cluster.json from release fc3f489 always means "up", so convert it. If the disk is full, the old
-            # file stays and the next `up` restarts the nodes.
+            # Rewrite the cluster.json of the old release fc3f489, because that format always means "up". If the
+            # disk is full, the old file stays and the next `up` restarts the nodes.
             with contextlib.suppress(OSError):
                 home.keep(replace(cluster, state=DOWN))
         if wipe:
@@ -290,7 +296,7 @@ def down(context: LauncherContext, *, wipe: bool) -> None:
 def _down_unrecorded(context: LauncherContext, *, wipe: bool, is_known: bool) -> None:
     """Handles `down` when no run is recorded, by finding running nodes through their data directories.
 
-    `is_known` is True if cluster.json exists: a cluster that has never run can have settings to wipe.
+    `is_known` is True if cluster.json exists. In that case there may be settings to wipe, even without any data.
     """
     home = context.home
     ended = end_unknown(home, context.environ)

@@ -1,7 +1,8 @@
 """Implements local mode, which runs each node as a detached process on this host.
 
-There is no supervisor, so a killed node is not restarted. A node's process holds a lock on its data directory
-(`services.process_file`). Commands use that lock to find the node, even if the command that started it crashed.
+There is no supervisor, so a killed node is not restarted. A node's process locks the file PROCESS in its data
+directory and writes its pid there (`services.process_file`). Commands use that lock to find the node, even if the
+command that started it crashed. The "home" is the folder with the cluster's description and data.
 """
 
 import contextlib
@@ -54,7 +55,6 @@ class LocalBackend(Backend):
         return self._home.node_folder(self.topology, node)
 
     def data_dir(self, node: Node) -> Path:
-        """Returns the directory with the node's Raft logs and snapshots."""
         return Path(node.data_dir) if node.data_dir else self._folder(node) / "data"
 
     def log_path(self, node: Node) -> Path:
@@ -117,7 +117,7 @@ class LocalBackend(Backend):
         folder = self._folder(node)
         try:
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            # The child inherits this lock, so the directory stays locked even if this command is killed.
+            # Lock the directory now. The child inherits the lock and keeps it even if this command is killed.
             lock = _reserved(self.data_dir(node))
         except DataDirectoryInUse as error:
             raise Conflict(
@@ -144,7 +144,7 @@ class LocalBackend(Backend):
         except OSError as error:
             return NodeProcess(None, "unknown", format_os_error(error))
         if seen.is_held:
-            # The PROCESS file may be stale and name a process other than the lock holder.
+            # Report the pid only if that process still runs, because the PROCESS file may be stale.
             is_current = seen.record is not None and start_mark(seen.record.pid) == seen.record.started
             return NodeProcess(seen.record.pid if seen.record and is_current else None, "running")
         return NodeProcess(None, "dead" if seen.is_left_behind else "stopped")
@@ -156,7 +156,7 @@ class LocalBackend(Backend):
         return f"{LOCAL_HOST}:{node.client_port}"
 
     def is_own(self, node: Node, data_dir: str) -> bool:
-        # A copy of this home has the same cluster id and may run on the same ports.
+        # Compare data directories, because a node from a copy of this home has the same cluster id and ports.
         is_here = node not in self.topology.nodes or data_dir == os.path.abspath(self.data_dir(node))
         return is_here or not self.reports_cluster_id(node)
 
@@ -173,7 +173,7 @@ class LocalBackend(Backend):
     def kill(self, node: Node) -> None:
         process = self._holder(node)
         if process is not None:
-            # The PROCESS file is left unchanged, so the node is shown as dead instead of stopped.
+            # Do not record a clean stop, so that `status` shows the node as dead instead of stopped.
             kill_all([process])
 
     def end_all(self) -> None:
@@ -197,9 +197,9 @@ class LocalBackend(Backend):
         return names
 
     def _running(self) -> tuple[dict[str, Process], list[str]]:
-        """Returns the processes that hold a data directory, by node name, and the errors from unreadable ones.
+        """Returns the running processes by node name, and an error text for each unreadable data directory.
 
-        A node of another topology is named like `combined/node1`.
+        The name of a node from another topology (set of nodes) includes that topology: `combined/node1`.
         """
         found, problems = {}, []
         for folder, name in self._data_dirs().items():
@@ -235,9 +235,9 @@ class LocalBackend(Backend):
         return holder(self.data_dir(node))
 
     def _note_stopped(self, node: Node) -> None:
-        """Records a clean stop for a node that could not record it, so that the node is not shown as dead."""
+        """Records a clean stop if the node exited without recording one, so that it is not shown as dead."""
         data_dir = self.data_dir(node)
-        # If the write fails or the node has been restarted, `status` shows the actual state.
+        # Ignore a failed write, or a node that was restarted in the meantime. `status` then shows its real state.
         with contextlib.suppress(OSError, DataDirectoryInUse):
             if probe_any_release(data_dir).is_left_behind:
                 lock = _reserved(data_dir)

@@ -46,7 +46,7 @@ class LogTail:
         assert self._file is not None
         lines = self._read_on(self._file)
         if self._was_replaced(self._file):
-            # Read again: lines may have been written between the first read and the rotation.
+            # The log was rotated. Read the old file again, because it may have grown since the read above.
             lines += [*self._read_on(self._file), *self.rest()]
             self.close()
             lines += self.new_lines()

@@ -37,8 +37,6 @@ _LEVEL_COLOURS = {
 
 @dataclass(frozen=True, slots=True)
 class LogLine:
-    """One line of a node's log."""
-
     node_id: str
     raw: str
     #: The parsed line, or None if it is not a JSON object.

@@ -1,7 +1,7 @@
 """Implements `member list`, `member add`, `member remove` and `scale`.
 
-A node that is added without an address is started on this host and then managed like the other nodes. The launcher
-also manages a node that was started manually on this host and then added.
+A "managed" node is one that the launcher's commands, such as `down`, control. A node that is added without an
+address is started on this host and becomes managed. So does a node that was started manually on this host.
 """
 
 import itertools
@@ -44,7 +44,7 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Endpoints:
-    """The addresses of equivalent nodes, in the order in which a request tries them."""
+    """The addresses of nodes that can handle a request, in the order in which they are tried."""
 
     addresses: tuple[tuple[str, int], ...]
     #: The `group` parameter of the request. None selects all groups of the nodes.
@@ -87,7 +87,7 @@ def add_member(context: LauncherContext, target: Target, node_id: str, address: 
 def remove_member(context: LauncherContext, target: Target, node_id: str) -> None:
     """Removes a server, and stops it if `add_member` started it."""
     _check_id(node_id)
-    # After an interrupted command, the node may still run although it is not a member.
+    # An interrupted command may have removed the member without stopping it. In that case, only stop it.
     if not target.address and _stop_added(context, node_id):
         return
     _change(context, target, node_id, "remove")
@@ -111,12 +111,12 @@ def scale(context: LauncherContext, group: str, count: int) -> None:
             f"The group {group} can have {least} to {NODES_MAX} nodes, not {count}. (`mufakat member remove` also "
             "removes one of the initial nodes.)"
         )
-    # If all nodes host the same groups, a new node joins all of these groups.
+    # If all nodes host the same groups, a new node joins all of them. Otherwise it joins only `group`.
     is_separated = len({node.groups for node in backend.topology.nodes}) > 1
     target = Target(group=group if is_separated else None)
     groups = [group] if is_separated else backend.topology.groups()
     for member in cluster_view_of(backend, group).nodes:
-        # Clean up after an interrupted command: an added node may be a member of no group, or of only some.
+        # Remove the added nodes that an interrupted command left in no group, or in only some of `groups`.
         if member.node.id not in backend.topology.added or _stop_added(context, member.node.id):
             continue
         if len({member.memberships.get(each, "none") != "none" for each in groups}) > 1:
@@ -154,7 +154,6 @@ def _check_id(node_id: str) -> None:
 
 
 def _managed(backend: Backend, node_id: str) -> Node | None:
-    """Returns the managed node with this id, or None."""
     return next((node for node in backend.topology.nodes if node.id == node_id), None)
 
 
@@ -167,7 +166,7 @@ def _check_hosts_group(context: LauncherContext, target: Target, node_id: str) -
 
 
 def _stop_added(context: LauncherContext, node_id: str) -> bool:
-    """Stops and forgets a node that `add_member` started and that is in no group. Returns True if it did so."""
+    """Stops and forgets the node if `add_member` started it and it is in no group. Returns True in that case."""
     home = context.home
     with home.exclusive():
         cluster = home.require_cluster()
@@ -276,7 +275,7 @@ def _all_endpoints(context: LauncherContext, target: Target, node_id: str = "") 
         hosts = [member for member in view.nodes if target.group in member.node.groups]
         yield _endpoints(calls, hosts, target.group, node_id)
         return
-    # Yield one entry per set of hosted groups. For a known member, yield only the entry of its own set.
+    # Yield one `Endpoints` per set of nodes that host the same groups. For a known node, yield only its set.
     kinds = dict.fromkeys(node.groups for node in backend.topology.nodes)
     own = [member.node.groups for member in view.nodes if member.node.id == node_id and member.node.groups in kinds]
     for groups in own or kinds:

@@ -65,7 +65,6 @@ def stop_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
 
 
 def kill_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
-    """Kills nodes with SIGKILL."""
     _end_nodes(context, node_ids, is_kill=True)
 
 

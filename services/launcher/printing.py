@@ -22,7 +22,7 @@ def program() -> str:
     """Returns the shell-quoted command that runs this program from the working directory."""
     called = sys.argv[0]
     if os.path.basename(called) != "mufakat" or os.sep != "/":
-        # A Windows shell would treat a quoted path as a string, not as a command.
+        # Use the plain name. On Windows, a shell would treat a quoted path as a string, not as a command.
         return "mufakat"
     return shlex.quote(min(called, os.path.relpath(called), key=len))
 
@@ -30,7 +30,7 @@ def program() -> str:
 def advice(text: str) -> str:
     """Replaces `mufakat` in suggested commands with the program's path, so that users can copy the commands."""
     called = "`mufakat "
-    # Check first: `program()` is slower than printing a line, and most texts suggest no command.
+    # Call `program()` only if the text suggests a command, because the call is slower than printing a line.
     return text.replace(called, f"`{program()} ") if called in text else text
 
 
@@ -69,7 +69,6 @@ class ProgressLine:
             self._printed_at = now
 
     def clear(self) -> None:
-        """Erases the progress bar."""
         if self._bar is not None:
             self._bar.stop()
             self._bar = None

@@ -28,7 +28,8 @@ class GroupReport(Struct, frozen=True):
     ready: bool = False
     voters: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
-    #: The group's log version, and the highest log version that this node supports. 0 if not reported.
+    #: The log version (rules for applying entries) that the group uses, and the highest version that this node
+    #: supports. 0 if not reported.
     version: int = 0
     known: int = 0
 
@@ -55,13 +56,13 @@ class NodeReport(Struct, frozen=True):
     groups: dict[str, GroupReport] = {}
     #: The reasons why the node is not ready, by group. Empty if the node is ready.
     not_ready: dict[str, str] = {}
-    #: A description of each damaged group's problem.
+    #: The groups whose data the node rejects as damaged, each with a description of the damage.
     refused: dict[str, str] = {}
     #: host:port of each member of the node's groups, by id, if the address is known.
     addresses: dict[str, str | None] = field(name="members", default_factory=dict)
 
 
-# Initialize the type at import: msgspec crashes if several threads do their first conversion to it at once.
+# Build the decoder at import, because msgspec crashes if several threads first use a type at the same time.
 Decoder(NodeReport)
 
 
@@ -76,7 +77,6 @@ def ask_health(host: str, port: int) -> tuple[str, str | None] | str:
 
 
 def of_cluster(id: str | None) -> str:
-    """Formats a cluster id for a message."""
     return f"the cluster {id}" if id else "a cluster without an id"
 
 

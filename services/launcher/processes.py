@@ -23,7 +23,7 @@ POLL_SECONDS = 0.01
 #: Time that a process may take to exit after SIGKILL.
 KILL_SECONDS_MAX = 10.0
 
-#: Time that a new process may take to write its id to the PROCESS file.
+#: Time that a new process may take to write its id to the PROCESS file, the lock file of its data directory.
 NAME_SECONDS_MAX = 15.0
 
 
@@ -57,7 +57,7 @@ class Process:
     def wait_end(self, timeout_seconds: float) -> bool:
         """Waits until the process has exited and released its data directory. Returns False on timeout."""
         until = time.monotonic() + timeout_seconds
-        # A multithreaded process can appear as a zombie before its last thread has closed the files.
+        # Check the lock too. A multithreaded process can appear as a zombie before it has closed its files.
         while self.is_alive() or (self.data_dir is not None and self._holds(self.data_dir)):
             if time.monotonic() > until:
                 return False
@@ -67,7 +67,7 @@ class Process:
 
     def _holds(self, data_dir: Path) -> bool:
         seen = probe_any_release(data_dir)
-        # If another process has taken the lock, the PROCESS file names that process, or will soon.
+        # Compare start times, because a new process may have taken the lock. It then puts its own time in the file.
         return seen.is_held and (seen.record is None or seen.record.started == self.started)
 
 
@@ -90,7 +90,7 @@ def holder(data_dir: Path) -> Process | None:
             process = Process(seen.record.pid, seen.record.started, data_dir)
             if process.is_alive():
                 return process
-            # Either the process has exited and the lock is about to be released, or the PROCESS file is stale.
+            # The recorded process has exited. Keep polling: the lock will be released, or the record is stale.
         if time.monotonic() > until - NAME_SECONDS_MAX / 2 and (found := _find_lock_holder(data_dir)):
             return found
         if time.monotonic() > until:
@@ -105,7 +105,7 @@ def holder(data_dir: Path) -> Process | None:
 def _find_lock_holder(data_dir: Path) -> Process | None:
     """Finds the holder of the lock through /proc (Linux only)."""
     path = data_dir / PROCESS_NAME
-    # Check twice, to skip commands that hold the lock only briefly to test it or pass it on.
+    # Check twice, to skip CLI commands that hold the lock briefly, to test it or to pass it to a child.
     found = _lock_holders(path)
     time.sleep(POLL_SECONDS)
     found &= _lock_holders(path)
@@ -145,7 +145,7 @@ def spawn(
             start_new_session=True,
             pass_fds=(lock.descriptor,),
         )
-    # Suppress Popen's warning about a child that is never waited for.
+    # Set a return code, so that Popen does not warn about a child that is never waited for.
     child.returncode = 0
 
 

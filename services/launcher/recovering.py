@@ -1,8 +1,8 @@
-"""Implements `mufakat recover`, which turns one surviving disk into a single-node group.
+"""Implements `mufakat recover`, which turns one surviving disk into a single-node Raft group.
 
-The command first reads all groups, shows what may be lost and asks for confirmation. It changes nothing before
-that, except that it completes an interrupted recovery that was already confirmed. This module is slow to import,
-because it loads the services.
+The command first reads all groups, shows what may be lost and asks for confirmation. The only change before the
+confirmation is to complete an earlier recovery that was confirmed and then interrupted. This module is slow to
+import, because it loads the services.
 """
 
 import contextlib
@@ -148,7 +148,6 @@ def _apply(found: list[GroupDisk]) -> None:
 
 
 def _print_next_steps(found: list[GroupDisk]) -> None:
-    """Prints the next steps for the operator."""
     echo(f"Next: start {found[0].node} alone and wait until it is ready. Then, for each other node: move away its")
     echo("folders of the recovered groups, start it, and add it:")
     for command in _commands(found) or ["mufakat member add ID HOST:PORT"]:

@@ -1,9 +1,9 @@
 """Assigns the Redis ports of a local cluster.
 
 Every node that hosts the cache has a Redis port. The first node uses the configured port, and the others keep the
-spacing of their client ports: 8200, 8201 and 8202 give 6380, 6381 and 6382. Membership changes therefore move no
-port. If one of the ports is in use, the cluster still starts, but with all Redis ports disabled. Otherwise a node
-could redirect a client to the program that owns the port.
+spacing of their client ports: 8200, 8201 and 8202 give 6380, 6381 and 6382. So a membership change does not alter
+any port. If another program uses one of the ports, the cluster starts with all Redis ports disabled. Otherwise a
+node could redirect a client to that program.
 """
 
 from collections.abc import Callable
@@ -32,7 +32,7 @@ def redis_port(cluster: Cluster, node: Node) -> int:
 
 
 def redis_site(cluster: Cluster, address_of: Callable[[Node, int], str]) -> str:
-    """Returns the value of `MUFAKAT_REDIS_SITE`. `address_of` gives the client address of a node and port."""
+    """Returns `MUFAKAT_REDIS_SITE`, the Redis address of each node. `address_of` formats a node and its port."""
     ports = [(node, redis_port(cluster, node)) for node in cluster.nodes().nodes]
     return ",".join(f"{node.id}={address_of(node, port)}" for node, port in ports if port)
 

@@ -26,8 +26,8 @@ from mufakat_server.services.launcher.waiting import (
 def repair_node(context: LauncherContext, node_id: str) -> None:
     """Repairs one node, and waits until it is a voter in each group again.
 
-    An interrupted repair can be repeated: the membership change comes first, so the node keeps reporting the damage
-    until only its restart remains.
+    An interrupted repair can be repeated. The damaged files are moved only after the membership change, so the node
+    still reports the damage until then. After the move, the node only needs a restart.
     """
     context.home.require_cluster()
     with context.home.exclusive():
@@ -84,7 +84,7 @@ def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember
 
 
 def _readd(calls: Calls, backend: Backend, node: Node, group: str, helper: ClusterMember) -> None:
-    """Removes the node and adds it again, so that the group accepts a new data directory for it."""
+    """Removes the node and adds it again, because a group accepts a new data directory only from a new member."""
     assert helper.report is not None
     reached_at = helper.report.addresses.get(node.id)
     calls.ask(helper.node, "/admin/members", {"remove": {"id": node.id, "group": group}})

@@ -1,6 +1,7 @@
 """Implements `mufakat restore` for a stopped local cluster or a single stopped node.
 
-This module is slow to import, because it loads the services.
+A restore gives the Raft group a new identity (`life`), which includes the time (`raft.group_identity`). This module
+is slow to import, because it loads the services.
 """
 
 import contextlib
@@ -45,7 +46,7 @@ def restore_cluster(home: Home, file: Path, topology_name: str = "") -> None:
     """Restores a backup on every node of its group in a stopped local cluster. Resumes an interrupted restore.
 
     Args:
-        topology_name: defaults to the topology of the last run, then the one with data, then the first one.
+        topology_name: defaults to the last topology that ran, else the only one with data, else `separated`.
     """
     with home.exclusive():
         _check_down(home)
@@ -119,8 +120,8 @@ def abandon_restore(home: Home) -> None:
                     f"acknowledged writes since. {pending}"
                 )
             for folder in map(real, published.values()):
-                # Rename first, so that a partly deleted folder is never used. Then create an empty folder, because
-                # a symbolic link may point to it.
+                # Rename the folder before deleting it, so that no node uses a partly deleted folder. Then create an
+                # empty folder in its place, because a symbolic link may point there.
                 temporary = folder.with_name(folder.name + RESTORING_SUFFIX)
                 publish(folder, temporary)
                 shutil.rmtree(temporary)
@@ -155,7 +156,8 @@ def _load_again(file: Path, pending: Restoring | None, published: Sequence[Path]
     with reading_under(file):
         has_begun = any(map(was_started, published))
     if not has_begun and wall_us() - made_us(pending.life) > LIFE_AGE_US_MAX:
-        # The counters start at the time in the group identity. A later restore may have used these values.
+        # Do not resume an old restore. Its counters (tokens, message ids) would start from the time at which it
+        # began, and a later restore may have issued these values already.
         raise Conflict(
             f"A restore of the group {pending.group} was interrupted, and that is more than a day ago: it has to "
             "start again. `mufakat restore --abandon` gives it up; then restore."

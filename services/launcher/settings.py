@@ -57,7 +57,7 @@ SHARED: dict[str, Setting] = {
     for setting in SETTINGS
     if setting.variable not in OWN_VARIABLES | {ID_VARIABLE, SECRET_VARIABLE}
 }
-# A standalone node has no Redis port by default, but the nodes of a local cluster do.
+# Override the default: a standalone node has no Redis port, but the nodes of a local cluster have one.
 SHARED[REDIS_VARIABLE] = replace(SHARED[REDIS_VARIABLE], default=REDIS_PORT)
 
 #: Shown instead of the value of a secret.
@@ -67,7 +67,7 @@ HIDDEN = "(set; not shown)"
 def settle(cluster: Cluster, environ: Mapping[str, str], path: Path) -> Cluster:
     """Returns the cluster with its effective settings. Raises Conflict if `environ` contradicts them.
 
-    `environ` can add settings only if the cluster has never run, or has run only under release fc3f489.
+    `environ` can add settings only if the cluster has never run, or has run only under the old release fc3f489.
 
     Args:
         path: the file with the saved settings, for the error message.

@@ -149,7 +149,7 @@ def _versions(view: ClusterView) -> dict[str, str]:
 
 
 def version_remarks(view: ClusterView) -> list[str]:
-    """Returns a note for each group that cannot raise its log version yet, with the members that block it."""
+    """Returns a note for each group whose log version cannot be upgraded yet. It names the members that block it."""
     remarks = []
     for group in dict.fromkeys(group for member in view.nodes for group in member.memberships):
         members = view.members(group)

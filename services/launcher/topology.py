@@ -18,15 +18,13 @@ REDIS_PORT = 6380
 
 @dataclass(frozen=True, slots=True)
 class Node:
-    """One process of a cluster."""
-
     id: str
     #: The groups that the node hosts: any of "lock", "queue" and "cache".
     groups: tuple[str, ...]
     client_port: int
-    #: Empty for a node on the backend's host.
+    #: Empty if the node is reached at the default host of the cluster (`Backend.host`).
     host: str = ""
-    #: Set only for a node that was started manually on this host. Other nodes use the home folder or are remote.
+    #: Set only for a node that was started manually on this host. The launcher chooses the folder of its own nodes.
     data_dir: str = ""
 
     @property
@@ -36,8 +34,6 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Topology:
-    """A named list of nodes."""
-
     name: str
     #: The initial nodes, followed by the added nodes.
     nodes: tuple[Node, ...]

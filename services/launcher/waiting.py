@@ -16,13 +16,13 @@ from mufakat_server.services.launcher.topology import Node
 
 Found = TypeVar("Found", bound=Sized)
 
-#: Timeout until all nodes of a cluster are ready.
+#: Maximum wait for all nodes of a cluster to become ready.
 READY_SECONDS_MAX = 90.0
 
-#: Timeout until a started node responds. Includes the time to read its log from disk.
+#: Maximum wait for a started node to respond. Includes the time to read its log from disk.
 LIVE_SECONDS_MAX = 60.0
 
-#: Timeout until a learner becomes a voter. Transferring a large state takes long.
+#: Maximum wait for a learner to become a voter. It is long, because the learner may need a large snapshot.
 VOTES_SECONDS_MAX = 600.0
 
 #: Timeout for an election, in commands that need a leader.
@@ -45,8 +45,8 @@ def poll(seconds_max: float, *, pause_seconds: float = POLL_SECONDS) -> Iterator
 def wait_for_shutdown(backend: Backend, nodes: Sequence[Node]) -> Sequence[Node]:
     """Waits for nodes that are shutting down, for example after an interrupted `stop`.
 
-    Such a node is running but does not respond. Returns the nodes that are still in this state after the grace
-    period: they hang, or are reading a long log.
+    Such a node is running but does not respond. Returns the nodes that are still in this state after
+    `STOP_GRACE_SECONDS`. These nodes hang, or are starting and reading a long log.
     """
     silent = nodes
     for _ in poll(STOP_GRACE_SECONDS):
@@ -152,7 +152,7 @@ def find_during_election(
     group: str,
     needed: Callable[[ClusterView], int] = lambda _: 1,
 ) -> tuple[Found, ClusterView]:
-    """Polls a group until `look` finds `needed` nodes. Returns these nodes and the view of the cluster.
+    """Polls a group until `look` returns at least `needed(view)` nodes. Returns these nodes and the last view.
 
     The result has fewer nodes if too few are running, or if an election takes longer than `ELECTION_SECONDS_MAX`.
     """

@@ -1,7 +1,7 @@
 """Deletes the data of a cluster's nodes, and reports everything that could not be deleted.
 
-An operator may move the folder of a topology, a node, its data or a group to another disk and leave a symbolic
-link. Such a link is kept, and the content of its target is deleted. Any other link is deleted and not followed.
+The folders are nested as TOPOLOGY/NODE/data/GROUP. An operator may move any of these four to another disk and leave
+a symbolic link. Such a link is kept, and the content of its target is deleted. Any other link is just deleted.
 """
 
 import os
@@ -14,7 +14,7 @@ from mufakat_server.services.launcher.errors import ClusterError, format_os_erro
 #: Maximum number of failures that the error message lists.
 NAMED_MAX = 3
 
-#: The names of the links to follow in a topology's folder, a node's folder and a data directory. None means all.
+#: The names of the links to follow inside TOPOLOGY, NODE and data, in this order. None means all links.
 _FOLLOWED: tuple[frozenset[str] | None, ...] = (None, frozenset({"data"}), frozenset(GROUPS))
 
 
@@ -34,7 +34,7 @@ def holds_anything(topology_folder: Path) -> bool:
 
 
 def _empty(folder: Path, depth: int, problems: list[str]) -> bool:
-    """Deletes a folder's content and appends failures to `problems`. Returns False if anything remains."""
+    """Deletes a folder's content and appends failures to `problems`. Returns True if it exists and is now empty."""
     try:
         entries = list(os.scandir(folder))
     except FileNotFoundError:

@@ -24,7 +24,7 @@ from mufakat_server.services.replicated.machine import ReplicatedMachine
 from mufakat_server.services.replicated.versions import UnknownCommand
 from mufakat_server.services.version0.detection import beginning_of
 
-#: Read limit for the PROCESS file, far above its real size.
+#: Read limit for the PROCESS file, in which a node records its id. The limit is far above the real size.
 _PROCESS_BYTES_MAX = 64 << 10
 #: Errors that a state machine may raise for corrupt data.
 _DECODE_ERRORS = (ValueError, TypeError, KeyError, IndexError, StopIteration, Unreadable)
@@ -50,7 +50,7 @@ class Disk:
 
 
 def load_disk(contents: Recovered, group: str) -> Disk:
-    """Loads the snapshot and applies all later entries. A state of log version 0 is migrated.
+    """Loads the snapshot and applies all later entries. Converts data of log version 0 (the oldest format).
 
     Raises:
         CorruptSnapshot, CorruptLog: the data is invalid.

@@ -5,11 +5,11 @@
     move the old one aside    lock.recovered-TIME, lock.recovering-TIME
     rename the new one        lock.recovered-TIME, lock
 
-The group gets a new identity (`raft.group_identity`), so the other old disks are rejected. Counters jump forward as
-in a restore (`services.offline.restore`), because other nodes may have issued values after this disk's last write.
+The group gets a new identity (`life`, see `raft.group_identity`), so it rejects the other old disks. Counters such as
+fencing tokens jump forward (`services.offline.restore`), because other nodes may have issued higher values.
 
 An interruption before the second step changes nothing. After that step, `finish_recovery` completes the recovery,
-and no node creates a directory at that path in the meantime (`raft.storage.side_directories`).
+and until then no node creates a new `lock` directory (`raft.storage.side_directories`).
 """
 
 import secrets
@@ -49,12 +49,12 @@ class Recovery:
 
 
 def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
-    """Builds the new state with `node` as the only voter. Modifies `disk.machine`, so do not use that again.
+    """Builds the new state with `node` as the only voter. Modifies `disk.machine`, so `disk` cannot be reused.
 
     Raises:
         RestoreRefused: the clock is wrong.
     """
-    # Use a random value instead of a backup's checksum, so that no restore can claim the same identity.
+    # A restore puts the backup's checksum into the identity. Use a random value, so that no backup matches it.
     life = restored_life(secrets.randbits(32))
     jump = CounterJump.since(disk.written_us, life)
     disk.machine.inner.skip_numbers(jump.skipped, jump.floor)
@@ -65,7 +65,7 @@ def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
 
 
 def carry_out(recovery: Recovery) -> Path:
-    """Replaces the group's directory, and returns the new path of the old one. The caller must hold its lock.
+    """Replaces the group's directory and returns the new path of the old one. The caller must have locked it.
 
     Raises:
         DiskFull, OSError: either nothing has changed, or `finish_recovery` can complete the recovery.

@@ -11,8 +11,8 @@ value that follows the wall clock, read when the group identity is created:
     next value = max(floor, value in the backup + NUMBERS_SKIPPED + microseconds since the backup was taken)
 
 A single-threaded state machine cannot sustain a million values per second, so a counter never overtakes the floor.
-A later restore thus starts above all earlier values, in any order of backups and restores, and needs no stored
-state. The second argument of `max` covers a backup with counters above the floor, which a wrong clock can cause.
+A later restore thus starts above all earlier values, whichever backup it uses, without a record of earlier restores.
+The second argument of `max` covers a backup with counters above the floor, which a wrong clock can cause.
 The floor reaches `NUMBERS_MAX` in the year 2305.
 """
 
@@ -38,13 +38,14 @@ from mufakat_server.services.operations.catalogue import SERVICES
 
 #: The epoch of the counters (2020-01-01), in microseconds since 1970.
 NUMBERS_SINCE_US = 1_577_836_800_000_000
-#: A margin for clock skew. It covers at least ten seconds of counter use, and minutes in practice.
+#: Added to each counter as a margin for clock skew. A counter needs at least ten seconds to advance this far.
 NUMBERS_SKIPPED = 10_000_000
 #: The upper limit of the counters. JavaScript represents integers exactly up to this value.
 NUMBERS_MAX = 2**53
 #: Maximum time by which this host's clock may be behind the timestamp of the backup.
 CLOCK_BEHIND_US_MAX = NUMBERS_SKIPPED // 2
-#: All nodes must be restored within a day. After that, an empty node is assumed to have run and lost its data.
+#: All nodes must be restored within one day. A later restore is rejected, because the empty node may have run in
+#: the meantime and lost its data.
 LIFE_AGE_US_MAX = 86_400_000_000
 
 
@@ -109,7 +110,7 @@ def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> Resto
 
     Args:
         life: the group identity, if another node was already restored. If empty, a new identity is created.
-        has_begun: other restored nodes have started, but this node certainly has not. Allows an old `life`.
+        has_begun: True if other restored nodes have started, but this node never has. Skips the age check of `life`.
 
     Raises:
         CorruptSnapshot: the backup is damaged or invalid.
@@ -156,7 +157,7 @@ def write_group(
     """Writes the data directories of the group's nodes, and returns the start of their log.
 
     All directories are written under temporary names and then renamed. An interruption between two renames leaves
-    some nodes empty. That is safe: a restored majority admits the empty nodes, and a restored minority waits.
+    some nodes empty. That is safe: if a majority is restored, the empty nodes join it. Otherwise the group waits.
 
     Args:
         before_publishing: called after all directories are written and before the first is renamed.
@@ -219,6 +220,6 @@ def was_started(directory: Path) -> bool:
         StorageError, OSError: the directory cannot be read.
     """
     found = read_directory(directory)
-    # A starting node first writes the incarnation file. Check the log too, in case that file was deleted.
+    # A starting node first writes the file INCARNATION. Check the log and term too, in case that file was deleted.
     beginning = found.snapshot is not None and found.hard_state == HardState(found.snapshot.term)
     return (directory / INCARNATION_NAME).exists() or bool(found.entries) or not beginning

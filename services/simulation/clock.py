@@ -46,5 +46,5 @@ class ComputerClock:
         self._local_us, self._true_us = self.monotonic_us(true_us) + by_us, true_us
 
     def suspend(self, by_us: int) -> None:
-        """Records a suspend of this length. The monotonic clock does not count it."""
+        """Adds the duration of a suspend to the boottime clock. The monotonic clock does not change."""
         self._suspended_us += by_us

@@ -1,4 +1,4 @@
-"""Implements `mufakat.testing.simulated_cluster` on top of the simulated world.
+"""Implements `mufakat.testing.simulated_cluster` on top of `World`, which runs real nodes on virtual time.
 
 The application under test is one simulated process on its own computer. It lives across calls of `run` and ends
 with the cluster.
@@ -44,8 +44,8 @@ NO_THREADS = (
 
 
 class _World(World):
-    """Uses the node names of `mufakat.testing.cluster`. The addresses are loopback addresses, so a connection from
-    outside the simulation cannot reach the real network."""
+    """A `World` with the node names of `mufakat.testing.cluster`. It uses loopback addresses, so that code outside
+    the simulation cannot reach a real host by connecting to them."""
 
     NAME = "node"
     NETWORK = "127.0.1."
@@ -130,7 +130,6 @@ class WorldCluster:
         return self.world.leader(group)
 
     def _node(self, name: str) -> Node:
-        """Returns the node with this name. Raises `ValueError` if it does not exist."""
         self._check_here()
         if name not in self.world.nodes:
             raise ValueError(f"There is no node `{name}`; there are: {', '.join(self.nodes)}.")
@@ -176,18 +175,21 @@ def _refuse(*_: object) -> NoReturn:
 
 
 def _failures_of(world: World) -> list[str]:
-    # A task reports an unretrieved exception when it is destroyed. Since Python 3.12, that may need a collection.
+    # Collect garbage first. A task reports an unretrieved exception only when it is destroyed, and since
+    # Python 3.12 that may need a collection.
     gc.collect()
     return world.failures
 
 
 @contextmanager
 def open_cluster(nodes: int, seed: int, now: datetime | None) -> Iterator[SimulatedCluster]:
-    """Starts a simulated cluster. Raises `ClusterFailed` inside an event loop, or on exit for unreported failures."""
+    """Starts a simulated cluster. Raises `ClusterFailed` in an event loop, and on exit if `World.failures` has any.
+    """
     if asyncio._get_running_loop() is not None:
         raise ClusterFailed(ELSEWHERE)
     with ExitStack() as stack:
-        # Consumers recheck each second only in case a snapshot replaced the queue. That would prevent skipping.
+        # Turn off the one-second poll of waiting consumers, because its timer would prevent skipping idle time.
+        # The poll is needed only after a snapshot has replaced the queue.
         stack.enter_context(replaced(consuming, RECHECK_S=RUN_SECONDS_MAX))
         stack.enter_context(replaced(mufakat.sync, Portal=_refuse))
         stack.enter_context(seeded_random(seed))

@@ -33,7 +33,7 @@ CAPACITY_BYTES = 1 << 30
 #: Interval at which a blocked operation checks whether the disk still hangs.
 HANG_STEP_SECONDS = 0.05
 
-#: The `generation` of a closed file or lock. The values of processes start at 0.
+#: The `generation` of a closed file or lock. It never equals `Disk.generation`, which starts at 0.
 CLOSED = -1
 #: Marks an exclusive lock in `Disk.locks`.
 EXCLUSIVE = -1
@@ -52,13 +52,13 @@ class Disk:
         """
         Args:
             pause: blocks the calling thread for a number of seconds. During that time, other threads may use the
-                disk, the process may die and the power may fail. Returns True if the caller cannot block and
-                continues immediately.
+                disk, the process may die and the power may fail. If the caller is an event loop, which cannot
+                block, `pause` returns True immediately.
             count: called with the name of each fault that took effect.
         """
         #: The file system of the current process. `process_died` and `power_lost` replace it.
         self.files: Files = DiskFiles(self, 0)
-        #: Minimum and maximum duration of a file or directory sync.
+        #: Minimum and maximum duration of a file or directory sync, in seconds.
         self.delay_s: tuple[float, float] = (0.0, 0.0)
         #: Sync throughput; 0 means unlimited.
         self.bytes_per_s = 0
@@ -66,7 +66,7 @@ class Disk:
         self.is_full = False
         #: Incremented when a process dies. Handles with an older value are invalid.
         self.generation = 0
-        #: True if the disk hangs or the next sync will fail. Operations then take the slow path.
+        #: True if the disk hangs or the next sync will fail. Operations then call `wait`, which applies the fault.
         self.is_troubled = False
         self.root = Directory()
         #: The locked files, each with `EXCLUSIVE` or its number of shared holders.
@@ -100,8 +100,8 @@ class Disk:
     def fail_next_sync(self) -> None:
         """Makes the next sync raise EIO.
 
-        After a failed file sync, the written data stays readable and counts as clean, but is not on the disk. After
-        a failed directory sync, the changes are still unsynced.
+        After a failed file sync, the written data stays readable, but no later sync writes it to the disk. After a
+        failed directory sync, the changes stay unsynced, and a later sync can write them.
         """
         self._sync_fails = self.is_troubled = True
 

@@ -5,8 +5,8 @@ between the two, in order. A sync applies these changes, so its cost does not de
 
 A power loss picks one of the outcomes that tests/storage/power_loss.py enumerates:
 
-- Each sector has its content from before or after any unsynced write to it, independently of other sectors.
-- One sector of a file may be torn. All earlier writes are then kept, and all later writes are lost.
+- Each sector keeps its first N unsynced writes and loses the rest. N is chosen separately for each sector.
+- Or one sector of a file is torn (partly written). All earlier writes are then kept, and all later writes are lost.
 - Each unsynced change of a file's size is kept or lost.
 - Each create, rename and remove since the last sync of the directory is kept or lost independently.
 """
@@ -73,7 +73,7 @@ class Inode:
         self.durable = durable if durable is not None else Content()
         #: The content that a process reads.
         self.cached = self.durable.copy()
-        #: The unsynced changes, in order. The first has the sequence number `passed`.
+        #: The unsynced changes, in order. Changes are numbered, and `passed` is the number of the first one here.
         self.changes: list[Change] = []
         self.passed = 0
         #: Bytes of reserved space. Writes below this offset succeed on a full disk.
@@ -95,7 +95,7 @@ class Inode:
             durable.apply(offset, data)
         self.passed += len(changes)
         changes.clear()
-        if durable.size != self.cached.size:  # a write that a failed sync dropped had extended the file
+        if durable.size != self.cached.size:  # the size differs if a failed sync dropped an appending write
             durable.apply(self.cached.size, None)
 
     def sync_until(self, number: int) -> None:
@@ -112,8 +112,8 @@ class Inode:
     def forget_until(self, number: int) -> None:
         """Models a failed sync of the changes before this sequence number.
 
-        The written data stays readable and counts as clean, but is not on the disk (Rebello et al., ATC'20). A size
-        change is in the file system's journal, so it stays pending.
+        The written data stays readable, but no later sync writes it to the disk (Rebello et al., ATC'20). A size
+        change is in the file system's journal, so a later sync still makes it durable.
         """
         count = max(0, number - self.passed)
         sizes = [change for change in self.changes[:count] if change[1] is None]
@@ -138,8 +138,8 @@ class Directory:
         self.namings.append(naming)
 
     def sync(self, count: int) -> None:
-        """Makes the first `count` changes durable. After a concurrent sync this may cover later changes, which is
-        safe."""
+        """Makes the first `count` changes durable. If a concurrent sync has already removed some of them from the
+        list, later changes become durable too, which is safe."""
         for naming in self.namings[:count]:
             _apply(naming, self.durable)
         del self.namings[:count]
@@ -215,8 +215,8 @@ class PowerLoss:
         return left
 
     def _draw(self, count: int) -> list[bool]:
-        """Chooses which of `count` changes are kept. Any combination is possible, with a bias to all, none or a
-        prefix."""
+        """Chooses which of `count` changes are kept. Any combination is possible, but keeping all, none or only the
+        first few is more likely."""
         if not count:
             return []
         way = self._random.random()

@@ -4,8 +4,9 @@
     Process     one operating system process, with its callbacks, timers and clock. It can be frozen and killed.
 
 A process runs its callbacks in rounds, like the iterations of a real loop. A little time passes between two rounds,
-so data from other processes can arrive. A callback belongs to the process in whose context it was created. A killed
-process never runs again, not even its `finally` blocks, so its objects are kept alive until the simulation ends.
+so data from other processes can arrive. A callback belongs to the process in whose context it was created. The
+objects of a killed process are kept alive until the simulation ends, so that their `finally` blocks do not run.
+"True time" is the time of the simulation. The clock of a process can drift from it.
 
 The loop is deterministic: the same calls in the same order give the same run. No order depends on a memory address
 or a hash.
@@ -79,14 +80,12 @@ class Timer(asyncio.TimerHandle):
         #: `creator` is the name of the coroutine function of the task that created this timer.
         task = asyncio.current_task(process.loop)
         self.creator: str = getattr(task.get_coro(), "__qualname__", "") if task is not None else ""
-        #: True once the timer has fired.
         self.has_fired = False
 
     def is_awaited(self) -> bool:
         return not self.has_fired and not self.cancelled()
 
     def postpone(self, seconds: float) -> None:
-        """Postpones the timer."""
         self._when += seconds  # type: ignore[attr-defined]  # private attribute of `TimerHandle`
 
 
@@ -118,7 +117,7 @@ class Process:
         return self.clock.monotonic_us(self.loop.now_us) / 1_000_000
 
     def now_ms(self) -> int:
-        """Returns the boottime clock (`common.clock.now_ms`) in milliseconds, excluding skipped time."""
+        """Returns the clock for elections and leases (`common.clock.now_ms`). It does not count skipped idle time."""
         return (self.clock.boottime_us(self.loop.now_us) - self.loop.skipped_us) // 1000
 
     def call_soon(self, callback: Callable[..., Any], *arguments: Any) -> asyncio.Handle:
@@ -139,7 +138,7 @@ class Process:
         self._schedule()
 
     def when_running(self, call: Callable[[], object]) -> None:
-        """Calls `call` now, or after the thaw if the process is frozen, or never if it is dead."""
+        """Calls `call` now if the process runs, after `thaw` if it is frozen, and never if it is dead."""
         if self.state is State.RUNS:
             call()
         elif self.state is State.FROZEN:
@@ -210,7 +209,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         self.random = random
         #: True time: microseconds since the start of the simulation.
         self.now_us = 0
-        #: The part of `now_us` that was skipped (`services.simulation.skipping`).
+        #: The part of `now_us` that was idle time and was skipped (`services.simulation.skipping`).
         self.skipped_us = 0
         #: The deadline of the current `run_while`.
         self.until_us: int | None = None
@@ -228,7 +227,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         #: Runs a call on a thread of a process: (process, call, future).
         self.run_on_thread: Callable[[Process, Callable[[], Any], asyncio.Future[Any]], None] | None = None
         self.after_round: Callable[[Process], None] = lambda process: None
-        #: The process for code outside the simulated computers, such as the test and its fault injector.
+        #: The process for code outside the simulated computers, such as the test and the code that injects faults.
         self.environment = Process(self, "outside", ComputerClock())
 
     @property
@@ -298,7 +297,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         amount."""
         self.now_us += by_us
         self.skipped_us += by_us
-        #: Keyed by id, because a timer is in the queue several times after a clock adjustment.
+        #: The timers to postpone, by id. A timer can be in the queue several times, but must be postponed once.
         late: dict[int, Timer] = {}
         for index, (at_us, number, call, arguments) in enumerate(self._queue):
             if call == self._on_due and arguments[0].is_awaited() and is_postponed(arguments[0]):
@@ -390,7 +389,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
     ) -> asyncio.Task[Result]:  # fmt: skip
         process = self.process if context is None else self._process_of(context)
         options = {} if context is None else {"context": context}
-        # Python's default names contain a counter, which depends on the tasks that ran before this simulation.
+        # Always set a name. Python's default names contain a global counter, which would make runs differ.
         name = name or getattr(work, "__qualname__", "a task")
         task: asyncio.Task[Result] = WorldTask(work, loop=self, name=name, **options)
         task._log_destroy_pending = False  # type: ignore[attr-defined]  # killed processes leave pending tasks

@@ -55,8 +55,6 @@ class Listening:
 
 
 class Host:
-    """One computer on the network."""
-
     def __init__(self, network: Network, name: str, address: str) -> None:
         self.network = network
         self.name = name
@@ -102,8 +100,6 @@ class Host:
 
 
 class Network:
-    """All hosts and links."""
-
     def __init__(self, loop: WorldLoop, random: Random) -> None:
         self.loop = loop
         self.random = random
@@ -236,7 +232,7 @@ class Network:
                 return
             theirs = Socket(to, listening.process, port=port)
             ours.join(theirs)
-            # The server is notified before the client, unless the server is frozen.
+            # Notify the server now and the client one delay later. A frozen server is notified when it resumes.
             listening.process.when_running(partial(listening.process.call_soon, listening.on_connection, theirs))
             self.loop.after(back_us, done)
 

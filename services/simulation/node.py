@@ -61,7 +61,7 @@ class Node:
         self.variables: dict[str, str] = {}
         #: The process of the node; None if the node is not running.
         self.process: Process | None = None
-        #: The context that the node's operations use; None until the node has created it.
+        #: The `NodeContext` of the running node, with its Raft groups. None until the node has created it.
         self.context: NodeContext | None = None
         #: True once the node accepts clients. Only the next start resets it.
         self.serves = False
@@ -70,7 +70,7 @@ class Node:
         self.deaths_us: list[int] = []
         self._stop: asyncio.Event | None = None
         self._suspended_us: int | None = None
-        #: The descriptor limit at the last start. A node keeps assuming this limit until it restarts.
+        #: The limit of file descriptors at the last start. A node assumes this limit until it restarts.
         self._descriptors = 0
         #: The speed of the clocks while the computer is not suspended.
         self._rate_permille = 1000
@@ -117,7 +117,7 @@ class Node:
         self._stop = stop = asyncio.Event()
         environment = Environment(
             clock_ms=process.now_ms,
-            # `float()` is always 0, because code that does not wait takes no simulated time.
+            # Use a stopwatch that always returns 0 (`float()`), because computation takes no simulated time.
             stopwatch_s=float,
             wall_us=lambda: self.wall_beginning_us + self.clock.boottime_us(loop.now_us),
             random=Random(f"{self._seed} {self.name} {self.lives}"),
@@ -195,7 +195,7 @@ class Node:
         """Removes all faults of power, disk, clock and limits, and starts the node if necessary."""
         self.host.descriptors_max = DESCRIPTORS_MAX
         if self._descriptors < DESCRIPTORS_MAX:
-            # A higher limit takes effect only after a restart.
+            # The node started with a low descriptor limit. Restart it, so that it uses the normal limit.
             self.kill()
         self.power_on()
         self.disk.heal()
@@ -211,7 +211,6 @@ class Node:
             self._set_clock(rate_permille)
 
     def clock_jumps(self, seconds: float) -> None:
-        """Moves the clock forward."""
         self.clock.jump(self._loop.now_us, round(seconds * 1_000_000))
         self._clock_changed()
 
@@ -235,7 +234,7 @@ class Node:
         self.serves = True
 
     def _on_end(self, process: Process, serving: asyncio.Task[BaseException | None]) -> None:
-        """Called when `serve` has finished. Ends the process after the callbacks that are ready have run."""
+        """Called when `serve` has finished. Ends the process 1 ms later, so that its remaining callbacks can run."""
         failure = serving.exception() or serving.result()
         process.loop.after(1_000, self._end, process, failure)
 

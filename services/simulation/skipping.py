@@ -1,12 +1,12 @@
-"""Skips idle time, so that an hour in which nodes would only exchange heartbeats is as cheap as a moment.
+"""Skips idle time, so that a simulated hour with nothing but heartbeats takes almost no real time.
 
     ...──requests──│╌╌╌╌╌╌╌╌ skipped ╌╌╌╌╌╌╌╌│──a short margin──│ the next event that is due ──...
 
-Skipped time counts for applications, for waits at the nodes, and for the cluster time of each group, which ends
-holds, delays and cache lines. Only the clock for elections and leases (`Environment.clock_ms`) stops, on all nodes
-at once, so that no node misses a heartbeat.
+Skipped time counts for applications, for waiting requests, and for the cluster time of each Raft group. Cluster
+time is the replicated clock by which locks, message delays and cached values expire. Only the clock for elections
+and leases (`Environment.clock_ms`) stops. It stops on all nodes at once, so that no node misses a heartbeat.
 
-Only the timers in `TASKS` and `CALLS` may be postponed. A skip ends before any other event.
+A skip postpones the timers in `TASKS` and `CALLS`. It ends before the first event of any other kind.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
 
 #: Interval between the checks for a possible skip.
 CHECK_US = 10_000
-#: A skip ends this long before a delay, hold or cache line expires, because the leader may check the clock this
-#: late.
+#: A skip ends this long before a lock, message delay or cached value expires, because the leader may notice the
+#: expiry this much later.
 BEFORE_END_US = 100_000
-#: The same margin before a schedule or a dated message is due. The leader checks the wall clock at about this
-#: interval.
+#: A skip ends this long before a schedule or a message with `not_before` is due, because the leader checks the wall
+#: clock at about this interval.
 BEFORE_DUE_US = 600_000
 #: No time is skipped for this long after a fault or an election, so that groups elect leaders and nodes catch up.
 SETTLE_US = 5_000_000
@@ -63,7 +63,7 @@ CALLS = {
 
 
 class Skipping:
-    """Skips the idle time of a world, starting when it is created."""
+    """Skips the idle time of a `World`. Creating the object starts the periodic checks."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -91,7 +91,7 @@ class Skipping:
         return nodes, [(state.term, state.leader) for state in states], tuple(self._world.cuts)
 
     def _is_settled(self) -> bool:
-        """Returns True if no request is pending, and all replicas that have a leader have applied the same log."""
+        """Returns True if no request is pending, and each replica that knows a leader has applied the whole log."""
         for group in self._world.groups:
             replicas = self._awake(group)
             if any(replica.proposals.count or replica.reads.count for replica in replicas):
@@ -116,7 +116,7 @@ class Skipping:
         return min(dues, default=now_us)
 
     def _background_due_us(self) -> Iterator[int]:
-        """Yields the times at which the queue leader has background work: moves, schedules and dated messages."""
+        """Yields the times of the queue leader's own work: moving messages, schedules and `not_before` dates."""
         for node in self._world.nodes.values():
             context = node.context
             if context is None or node.is_frozen or "queue" not in context.nodes:

@@ -23,7 +23,7 @@ RECEIVE_BUFFER_BYTES = 128 << 10
 SEGMENT_BYTES_MAX = 32 << 10
 #: The first and the maximum retransmission timeout. The timeout doubles with each try.
 RESEND_US_MIN, RESEND_US_MAX = 200_000, 120_000_000
-#: The TCP keepalive options. The first has another name on macOS.
+#: The socket options for the three values of `KEEPALIVE_S`. The first option has another name on macOS.
 PROBING: tuple[int, ...] = (
     getattr(socket, "TCP_KEEPIDLE", 0) or getattr(socket, "TCP_KEEPALIVE", 0),
     socket.TCP_KEEPINTVL,
@@ -87,12 +87,12 @@ class Socket:
         self._in_transit = 0
         self._latest_us = 0
         self._ends = False
-        #: Segments that are waiting for a cut link, in order, and the time at which the stall began.
+        #: Segments that wait until a cut link is repaired, in order, and the time at which the first one stalled.
         self._stalled: deque[bytes | None] = deque()
         self._stalled_since_us: int | None = None
         self._has_gap = False
         self.options: dict[tuple[int, int], int] = {}
-        #: Called with all data that the process writes, until the peer is known to have closed the connection.
+        #: Called with the data of each write by the process, until this socket learns that the peer has closed.
         self.on_written: Callable[[bytes], None] | None = None
         host.sockets[self] = None
 
@@ -161,7 +161,7 @@ class Socket:
         """Drops the socket without notifying the peer or the owner."""
         self.is_open = False
         self._unsent.clear()
-        # Stalled segments will not be retransmitted, so later segments must not arrive either.
+        # Mark a gap if stalled segments are dropped. They will never arrive, so later segments must not either.
         self._has_gap = self._has_gap or bool(self._stalled)
         self._stalled.clear()
         self.unsent_bytes = self._in_transit = 0
@@ -217,7 +217,7 @@ class Socket:
         self._loop.at(at_us, self._arrive, segment)
 
     def _arrive(self, segment: bytes | None) -> None:
-        """Delivers a segment, or FIN for None, to the peer. Stalls it if the link is cut."""
+        """Delivers a segment to the peer; None stands for FIN. If the link is cut, the segment waits."""
         peer = self.peer
         assert peer is not None
         if self._has_gap:
@@ -236,7 +236,7 @@ class Socket:
         else:
             self._in_transit -= len(segment)
             if not peer.is_open:
-                # The peer's process has closed the socket and will not read this data.
+                # The peer's process has closed the socket and will not read this data, so its kernel sends a reset.
                 peer.forget()
                 self._send_control(self, lambda: self.fail(os_error(errno.ECONNRESET)))
                 return

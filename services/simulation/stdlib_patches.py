@@ -1,8 +1,8 @@
 """Patches the standard library's clocks, thread pools and `random` for code that runs in a simulation.
 
-Code outside the simulated event loop still gets the real clocks and threads. The functions of `time` can be
-replaced in their module. The methods of `datetime` cannot, because it is a C type, so a test must patch the
-substitute class into each module that uses it.
+Code outside the simulated event loop still gets the real clocks and threads. The functions of `time` are replaced
+in place. That is impossible for the methods of `datetime`, which is a C type. `clocks_of` therefore yields a
+substitute class, and a test must patch it into each module that uses `datetime`.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def clocks_of(world: World, now_s: float) -> Iterator[type[datetime]]:
 
 @contextmanager
 def threads_of(world: World) -> Iterator[None]:
-    """Makes thread pools use simulated threads inside the simulation, because virtual time ignores real threads."""
+    """Makes thread pools use simulated threads in the simulation. Virtual time would not wait for a real thread."""
     def submit_there(_: object, call: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:
         future: Future[Any] = Future()
 

@@ -49,8 +49,8 @@ class SimulatedThreads:
     def pause(self, seconds: float) -> bool:
         """Blocks the calling thread for `seconds` and returns False.
 
-        An event loop cannot block inside a call. In that case, returns True immediately and stalls the loop
-        afterwards.
+        If the caller is an event loop, which cannot block inside a call, returns True immediately. The next
+        iteration of that loop is delayed by `seconds` instead.
         """
         thread = getcurrent()
         if isinstance(thread, Thread):
@@ -75,7 +75,7 @@ class SimulatedThreads:
         return woken
 
     def wake(self, thread: Thread, waits: int) -> None:
-        """Wakes a thread from its wait with the number `waits`."""
+        """Wakes a thread, unless it has already left the wait that has the number `waits`."""
         self._resume_after(thread, waits, self._loop.random.randint(*SWITCH_US))
 
     def _resume_after(self, thread: Thread, waits: int, delay_us: int, woken: bool = True) -> None:

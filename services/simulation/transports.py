@@ -40,8 +40,7 @@ class Sockets:
         return [(socket.AF_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP, "", (address, int(port or 0)))]
 
     async def connect_for(self, real: socket.socket, process: Process, address: tuple[str, int]) -> None:
-        """Connects a simulated socket in place of `real`. The real socket is never connected and serves as the key.
-        """
+        """Connects a simulated socket in place of `real`. `real` is never connected; it is only a lookup key."""
         ours = self._connected[real] = await self._connect(process, *address[:2])
         if real.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE):
             ours.options[socket.SOL_SOCKET, socket.SO_KEEPALIVE] = 1
@@ -265,7 +264,7 @@ class Transport(asyncio.Transport):
         self.kernel.close(reset=error is not None or bool(self.kernel.unread_bytes))
         if self._real is not None:
             self._real.close()
-        # Look up the protocol late, because `set_protocol` may replace it before the call.
+        # Use a lambda, because `set_protocol` may replace the protocol before the callback runs.
         self._process.call_soon(lambda: self._protocol.connection_lost(error))
 
     # asyncio.Transport

@@ -159,7 +159,7 @@ class World:
 
     @property
     def failures(self) -> list[str]:
-        """The failures that no call has raised: nodes that crashed, and unhandled errors."""
+        """The failures that were not raised to the test: nodes that crashed, and unhandled errors in tasks."""
         unhandled = [
             f"{name}: unhandled error: {context.get('message')}: {context.get('exception')!r}"
             for name, context in self.loop.unhandled
@@ -221,7 +221,7 @@ class World:
         for node in self.nodes.values():
             node.heal()
 
-    # Interface for the fault campaign
+    # Interface for the randomized fault injection tests
 
     def new_client(self, name: str = "") -> Process:
         """Returns a new process on its own computer, with an accurate clock."""
@@ -275,7 +275,7 @@ class World:
 
     def settings_of(self, name: str) -> Settings:
         """Returns the settings with which a node starts."""
-        # As in a real deployment, a joining node is listed only in its own settings.
+        # List the initial nodes and this node. As in a real deployment, other nodes do not list a joining node.
         named = dict.fromkeys((*self._founders, name))
         return load_settings(
             {
