@@ -44,7 +44,7 @@ Failed = TypeVar("Failed")
 
 
 def to_answer(result: dict[str, Any], done: type[Done], failed: type[Failed]) -> Done | Failed | NotKept:
-    """Converts a state machine result to `done` or `failed`. Raises `ApiError` if the result is an error."""
+    """Converts a state machine result to the struct `done` or `failed`. Raises `ApiError` for an error result."""
     if result["ok"]:
         return done_of(result, done)
     check(result)
@@ -64,7 +64,7 @@ def done_of(result: dict[str, Any], done: type[Done]) -> Done | NotKept:
 
 
 def check(result: dict[str, Any]) -> None:
-    """Raises `ApiError` if the `reason` of a state machine result is in `REFUSALS`."""
+    """Raises `ApiError` if a state machine result is an error, which means that its `reason` is in `REFUSALS`."""
     reason = result.get("reason")
     if reason in REFUSALS:
         facts = {name: value for name, value in result.items() if name not in ("ok", "reason", "detail")}

@@ -8,7 +8,7 @@ cancelled. The effect depends on what the operation is doing:
 
     replicate      the command continues without the client
     linearizable   the read ends and leaves nothing behind
-    a wait         the service cancels the wait, and retries until that is confirmed (`services/*/local/`)
+    a wait         the service proposes a cancellation until it is confirmed (`services/*/local/`)
     a cache hit    cannot be cancelled, because it never awaits
 """
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
     from mufakat_server.services.node.context import NodeContext
 
-#: Maximum credit: the number of events that a client allows the node to send ahead.
+#: Maximum credit. Credit is the number of further events that a client allows the node to send.
 CREDIT_MAX = 1_000_000
 
 _KEY = re.compile(r"[\x20-\x7e]{1,128}")
@@ -43,9 +43,9 @@ class Call(ABC):
         self.context = context
         #: The Raft group of the operation. Empty for an operation that every node serves.
         self.group = group
-        #: An optional callback that runs if the response cannot be delivered.
+        #: An operation sets this callback to undo its effect if the response cannot be delivered.
         self.undo: Callable[[], None] | None = None
-        #: Receives the result of a command without an idempotency key if it arrives after this call was cancelled.
+        #: Receives a command's result that arrives after the call was cancelled. Unused with an idempotency key.
         self.on_undelivered: Callable[[dict[str, Any]], None] | None = None
 
     @property
@@ -130,13 +130,13 @@ class Call(ABC):
         self, node: "RaftNode", command: Command, asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, dict[str, Any]]:
         """Like `replicate`, but uses the given replica. If `command` is a modified form of the client's request
-        (for example with less wait time), pass the original as `asked`. The fingerprint is computed from the
-        original."""
+        (for example with less wait time), pass the original as `asked`. Retries with the same idempotency key are
+        compared with the original."""
         if self.given_key is None:
             return propose(node, command, on_undelivered=self.on_undelivered)
         key = self.idempotency_key
         if step:
-            # This cannot collide with a client's key, which has only printable characters.
+            # Append the step after a NUL. A client's key is printable, so it cannot collide with this key.
             key = f"{key}\0{step}"
         return propose(node, command, key=key, fingerprint=fingerprint(asked or command))
 

@@ -1,9 +1,8 @@
 """Maps the `reason` of each error response to its HTTP status and a message for the client.
 
 A reason that is not in `REFUSALS`, such as `locked` or `empty`, is a normal outcome and has status 200. A Raft
-error that means "not applied" becomes 503 or 429, and the client may retry. An unknown outcome becomes 504 and is
-never reported as a failure. "Facts" are the additional fields of an error response; each row declares the possible
-ones.
+error that means "not applied" usually becomes 503 or 429, and the client may retry. An unknown outcome becomes 504
+and is never reported as a failure. "Facts" are the additional fields of an error response (`ErrorSpec.facts`).
 """
 
 from dataclasses import dataclass
@@ -26,7 +25,7 @@ class CycleStep(Struct):
 
 class Cycle(Struct):
     cycle: list[CycleStep]
-    #: Absent in log version 0.
+    #: The number of steps in the whole cycle. Absent in log version 0.
     cycle_length: int | UnsetType = UNSET
 
 
@@ -206,12 +205,12 @@ ALWAYS = (
 READ = ("no_leader", "no_quorum", "storage_failed", "stopping", "outcome_unknown")
 #: Additional errors of a replicated command.
 WRITE = (*READ, "idempotency_key_reused", "quota")
-#: Additional errors of a command that needs a newer log version (`SINCE`, `FIELDS_SINCE`).
+#: Additional errors of a command that all nodes must be upgraded for (`SINCE` or `FIELDS_SINCE` of the command).
 LATER = ("not_ready",)
 
 _REPLAYED = Annotated[bool, Meta(description="True if this repeats a stored rejection.")] | UnsetType
 
-#: The messages of these errors are more specific than the default messages, so clients receive them instead.
+#: For these errors, clients receive the exception's own message, because it is more specific than the default.
 _WITH_OWN_MESSAGE = (errors.NotKnownToAll, errors.StillLoading)
 _REASON_BY_RAFT_ERROR: dict[type[errors.RaftError], str] = {
     errors.NoLeader: "no_leader",
@@ -259,7 +258,7 @@ def from_raft(error: Exception) -> ApiError | None:
         reason = _REASON_BY_RAFT_ERROR.get(kind)
         if reason is not None:
             return refused(reason, sentence_of(error) if isinstance(error, _WITH_OWN_MESSAGE) else None)
-    # An unlisted Raft error gives no guarantee, so report an unknown outcome.
+    # Any other Raft error does not guarantee that the command was not applied, so report an unknown outcome.
     return refused("outcome_unknown") if isinstance(error, errors.RaftError) else None
 
 

@@ -1,4 +1,4 @@
-"""Defines `Operation`, the single description from which routes, roles, hints, metric labels and docs are derived.
+"""Defines `Operation`, the description of one API operation and the source of its routes, role, metrics and docs.
 
     lock = Operations("lock")
 
@@ -47,7 +47,7 @@ class Path(NamedTuple):
     path: str
     #: Alternative paths of the same operation.
     aliases: tuple[str, ...] = ()
-    #: Paths that other systems use for this operation. They are not served; they only improve the hint in a 404.
+    #: Paths that other systems use for this operation. A request to one gets a 404 that suggests `path`.
     elsewhere: tuple[str, ...] = ()
 
 
@@ -65,7 +65,6 @@ BY_STREAM = Path("", "")
 
 
 def default_role(method: str) -> Right:
-    """Returns the default role for an HTTP method."""
     return "reader" if method in ("GET", "HEAD") else "client"
 
 
@@ -94,9 +93,7 @@ class Text(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Operation:
-    """The description of one operation."""
-
-    #: `group.verb`. The name is the same in all protocols.
+    #: For example `lock.acquire`. The name is the same in all protocols.
     name: str
     #: The Raft group that serves the operation. Empty if every node serves it.
     group: str
@@ -202,6 +199,6 @@ class Operations:
 
 
 def _members(annotation: Any) -> tuple[type, ...]:
-    """Returns the structs of a union, without `Raw`, which is only a pre-encoded form of the other structs."""
+    """Returns the structs of a union. Omits `Raw`, which stands for one of those structs in encoded form."""
     members = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
     return tuple(member for member in members if member is not Raw)

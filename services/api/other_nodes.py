@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def site_of(settings: Settings) -> Mapping[str, tuple[str, ...]]:
-    """Returns the client addresses of each group. For this node's own groups, the default is the configured nodes."""
+    """Returns the addresses at which clients reach each group. The setting `site` overrides `cluster`."""
     members = tuple(settings.address_of(node) for node in settings.cluster)
     return {**dict.fromkeys(settings.groups, members), **settings.site}
 
@@ -44,7 +44,8 @@ def nodes_of(context: NodeContext) -> Mapping[str, str]:
 
 
 def elsewhere(context: NodeContext, operation: Operation, beginning: str) -> ApiError:
-    """Returns the 404 error for an operation of a group that this node does not host, with addresses if known."""
+    """Returns the 404 error for an operation of a group that this node does not host. Its message starts with
+    `beginning`, and names the addresses of that group if they are known."""
     hosted = ", ".join(f"`{group}`" for group in context.settings.groups)
     addresses = context.settings.site.get(operation.group, ())
     where = f"use {', '.join(addresses)}" if addresses else f"use a node of `{operation.group}`"

@@ -1,8 +1,8 @@
 """Paginates lists that are sorted by a changing count, such as the number of waiters.
 
 Each page scans all items in small batches, and other tasks run between the batches. An item is therefore ranked by
-its count at the time it was read. A page starts after the cursor of the previous page, even if that item has
-changed. Only items that cross the cursor between two pages can be missed or listed twice.
+its count at the time it was read. The cursor is the sort key that the last item of the previous page had. An item
+is missed or listed twice only if a change of its count moves it past the cursor between two pages.
 """
 
 import re

@@ -7,7 +7,7 @@ from functools import lru_cache
 from mufakat_server.services.api.errors import REFUSALS
 from mufakat_server.services.api.operation import Operation, Right
 
-#: Size of the cache of hints for mistyped paths. Computing one hint takes milliseconds.
+#: Maximum number of cached suggestions for mistyped paths. Computing one suggestion takes milliseconds.
 HINTS_MAX = 256
 
 
@@ -43,7 +43,7 @@ class Table:
         return next((each for each in self._rows if path in each.paths), None)
 
     def _find_nearest(self, path: str, groups: tuple[str, ...]) -> tuple[str, Operation]:
-        """Returns the most similar path and its operation. On a tie, prefers an operation of one of `groups`."""
+        """Returns the known path that is most similar to `path`, and its operation. On a tie, prefers `groups`."""
         matcher = difflib.SequenceMatcher(b=path)
         best, found = (-1.0, False, False), ("", self._rows[0])
         for each in self._rows:

@@ -31,10 +31,10 @@ _RANKS = {"reader": 1, "client": 2, "admin": 3}
 #: Maximum number of valid `Host` values to cache.
 _HOSTS_KEPT_MAX = 256
 
-#: Names for the local host, also from inside a container. A foreign page cannot own a name under .internal.
+#: Names for the local host, also from inside a container. They are safe, because `.internal` is not public DNS.
 _LOOPBACK_NAMES = frozenset({"localhost", "host.docker.internal", "host.containers.internal"})
 
-#: `Sec-Fetch-Site` values of requests from a non-browser client, this node's own page, or the user directly.
+#: The `Sec-Fetch-Site` values of a non-browser client (no header), this node's own page, and a user's own action.
 _OWN_SITES = frozenset({None, "same-origin", "none"})
 
 _SEC_FETCH_SITE = istr("Sec-Fetch-Site")
@@ -181,7 +181,7 @@ def _token_of(headers: CIMultiDictProxy[str]) -> str:
     scheme, _, token = headers.get(_AUTHORIZATION, "").partition(" ")
     if scheme.lower() == "bearer":
         return token.strip()
-    # Other `Authorization` schemes are meant for a proxy. The subprotocol list may span several headers.
+    # Try the subprotocols, which may span several headers. Other `Authorization` schemes are for a proxy.
     for offered in ",".join(headers.getall(_SUBPROTOCOLS, ())).split(","):
         name = offered.strip()
         if name.startswith(TOKEN_SUBPROTOCOL):

@@ -22,7 +22,7 @@ logger = get_logger("services.http.listeners")
 
 
 def connection_quotas(settings: Settings, open_files_max: int) -> descriptors.ConnectionQuotas:
-    """Returns the connection quotas. Logs a warning if they allow fewer clients than `connections_max`."""
+    """Divides the limit of open files among connections. Warns if fewer than `connections_max` clients fit."""
     quotas = descriptors.divide_limit(open_files_max, settings.connections_max, ports=2 if settings.redis_port else 1)
     if quotas.clients < settings.connections_max:
         logger.warning(
@@ -36,8 +36,6 @@ def connection_quotas(settings: Settings, open_files_max: int) -> descriptors.Co
 
 
 class OpenPort(Protocol):
-    """A listening port."""
-
     @property
     def sockets(self) -> Iterable[Any]: ...
 
@@ -74,7 +72,7 @@ def client_runner(
 def peer_runner(
     app: web.Application, peers_app: web.Application, quotas: descriptors.ConnectionQuotas, **options: Any
 ) -> ListenerRunner:
-    """Returns the runner for the peer port. There is no lower per-address limit, as all peers may share a host."""
+    """Returns the runner for the peer port. One address may use all connections, as all peers may share a host."""
     limits = Limits(connections_max=quotas.peers, connections_per_address_max=quotas.peers)
     return _runner(app, peers_app, "peers", limits, **options)
 
@@ -88,7 +86,7 @@ async def listen(
     tls: Tls | None = None,
     is_plain_served: bool = False,
 ) -> None:
-    """Starts accepting connections. Uses TLS if `tls` is set, and `is_plain_served` then also allows plaintext.
+    """Starts accepting connections. Uses TLS if `tls` is set. With `is_plain_served`, also accepts plaintext.
 
     Raises:
         CannotListen: the address cannot be bound.
@@ -102,7 +100,7 @@ async def listen(
         await site.start()
     except OSError as error:
         raise _cannot_listen(host, port, error) from error
-    # The server classes of uvloop and asyncio have no common base class with `sockets`.
+    # Typed as `Any`, because the servers of uvloop and asyncio have no common base class with `sockets`.
     server: Any = site._server
     _probe_silence(server)
 
@@ -135,7 +133,7 @@ async def listen_to(
 
 
 def _cannot_listen(host: str, port: int, error: OSError) -> CannotListen:
-    # The original message omits the address if the host is unknown, and would otherwise repeat it.
+    # Build a new message that names the address once. The original message has it only for some errors.
     number = None if isinstance(error, socket.gaierror) else error.errno
     why = os.strerror(number) if number else error.strerror or str(error)
     return CannotListen(error.errno, f"cannot listen on {join_address(host, port)}: {why}")

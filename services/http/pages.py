@@ -45,7 +45,6 @@ HEADERS = {
 
 
 def routes(settings: Settings) -> Iterator[web.RouteDef]:
-    """Yields the routes of all pages and files."""
     headers = {**HEADERS, "Content-Security-Policy": POLICY.format(others=_stream_origins(settings))}
     files = {
         str(path.relative_to(FOLDER).as_posix()): path
@@ -68,7 +67,8 @@ def routes(settings: Settings) -> Iterator[web.RouteDef]:
 
 
 def _stream_origins(settings: Settings) -> str:
-    """Returns the WebSocket origins of all nodes, so that a page can fail over. CSP cannot list IPv6 addresses."""
+    """Returns the WebSocket origins of all nodes, so that the policy lets a page fail over to another node. Omits
+    IPv6 addresses, because a Content Security Policy cannot list them."""
     addresses = {address for group in site_of(settings).values() for address in group if "[" not in address}
     scheme = "wss" if settings.tls_cert else "ws"
     return "".join(f" {scheme}://{address}" for address in sorted(addresses))

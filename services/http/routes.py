@@ -50,7 +50,7 @@ from mufakat_server.services.http.guard import Guard, check_own_page, role_of
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import Command
 
-#: A file download is aborted if the client reads nothing for this long, because its source data uses memory.
+#: A file download is aborted if the client reads nothing for this long, to free the memory that it holds.
 FILE_STALL_SECONDS_MAX = 30.0
 
 #: The node that an application serves.
@@ -62,15 +62,13 @@ FAST_PATH: "web.AppKey[FastPath]" = web.AppKey("fast path")
 _IDEMPOTENCY_KEY = istr("Idempotency-Key")
 _STATUS = {status.value: f"{status.value} {status.phrase}" for status in HTTPStatus}
 
-#: The single identity that all HTTP clients share in `raft.flow_control`.
+#: Flow control (`raft.flow_control`) treats all HTTP clients as one client, which this object identifies.
 HTTP = object()
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 class HttpCall(Call):
-    """The `Call` for an HTTP request."""
-
     __slots__ = ("_connection", "_headers", "_method")
 
     def __init__(
@@ -158,7 +156,7 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
     response = encoded_response(content)
     if call.undo is not None:
         await deliver(call, partial(write, request, response))
-    # Count last, with no await before the middleware records the latency. Scrapes combine the two metrics.
+    # Count last, with no await until the middleware counts the request: a scrape subtracts the two counts.
     count_declined(operation, call.context, answer)
     return response
 
@@ -179,13 +177,13 @@ async def execute(operation: Operation, call: HttpCall, body: Any) -> tuple[Any,
 async def deliver(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
     """Sends the response with `write`, and runs the undo hook if the response did not reach the client."""
     is_delivered = False
-    # Check before writing, because a client may disconnect as soon as it has the response.
+    # Check the connection before writing, because a client may disconnect as soon as it has the response.
     was_connected = not call.is_disconnected()
     try:
         await write()
         is_delivered = was_connected and call.is_connected
     except ConnectionError:
-        # aiohttp gets the same error when it finishes the response, and treats it as a normal disconnect.
+        # Ignore the error. aiohttp gets it again when it finishes the response, and treats it as a disconnect.
         pass
     finally:
         if not is_delivered and call.undo is not None:
@@ -193,7 +191,6 @@ async def deliver(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
 
 
 async def write(request: web.Request, response: web.Response) -> None:
-    """Sends the complete response."""
     await response.prepare(request)
     await response.write_eof()
 
@@ -245,7 +242,7 @@ class FastPath:
         }
 
     def __call__(self, message: RawRequestMessage, body_bytes: int) -> Answer | None:
-        # A POST with a query matches no path here, so the normal path rejects it.
+        # Strip the query only from a GET. A POST with a query then goes to aiohttp's router, which rejects it.
         path = message.path.partition("?")[0] if message.method == GET else message.path
         found = self._operations.get((message.method, path))
         if found is None or body_bytes > self._body_bytes_max or "#" in message.path:

@@ -1,4 +1,8 @@
-"""Defines the responses of the lock operations. Times are in seconds from now; a time in the past is 0."""
+"""Defines the responses of the lock operations. Times are in seconds from now; a time in the past is 0.
+
+A hold is one grant of a lock to one owner. A lock with slots is a semaphore. A period is a label, such as a date,
+for work that must run only once.
+"""
 
 from typing import Any, Literal
 
@@ -15,7 +19,7 @@ class Holder(Struct):
     #: The node that received the owner's request.
     node: str
     token: int
-    #: The remaining time. A lock without a ttl has None.
+    #: The time until the hold expires. None if the lock has no ttl.
     expires_in_s: float | None
     #: Only for a lock with slots: the total number of slots, and the number that this holder has.
     slots: int | UnsetType = UNSET
@@ -121,7 +125,7 @@ class Waiter(Struct):
     mode: ModeName
     node: str
     deadline_in_s: float
-    #: See `Holder`.
+    #: The same meaning as in `Holder`.
     slots: int | UnsetType = UNSET
     take: int | UnsetType = UNSET
 
@@ -183,7 +187,7 @@ class Edge(Struct):
     #: Only for the relation `waits`: the position in the wait list, starting at 1.
     place: int | UnsetType = UNSET
     deadline_in_s: float | UnsetType = UNSET
-    #: See `Holder`.
+    #: The same meaning as in `Holder`.
     slots: int | UnsetType = UNSET
     take: int | UnsetType = UNSET
 

@@ -19,8 +19,7 @@ WAIT_S_MAX = 3600
 SLOTS_MAX = 1000
 #: Maximum number of locks in one page of a list.
 LIST_MAX = 1000
-#: Maximum `limit` of edges in one page of the wait-for graph. The edges of the page's last lock may exceed the
-#: limit.
+#: Maximum `limit` of edges per page of the wait-for graph. A page ends with a whole lock, so it can have more.
 EDGES_MAX = 1000
 
 Ttl = Annotated[float, Meta(gt=0, le=TTL_S_MAX)]
@@ -144,7 +143,7 @@ def acquire_of(body: AcquireBody, context: NodeContext) -> Acquire:
 
 
 def acquire_many_of(body: AcquireManyBody, context: NodeContext) -> Acquire | AcquireMany:
-    """Returns a plain `Acquire` if the request has only one lock."""
+    """Builds the command for several locks. Returns a plain `Acquire` if the request has only one lock."""
     wait_ms = milliseconds(body.wait)
     locks = tuple((key_of(each, context, is_new=True), is_exclusive(each.mode)) for each in body.locks)
     for (key, _), each in zip(locks, body.locks, strict=True):
@@ -170,7 +169,7 @@ def slots_of(body: AcquireBody) -> int:
 
 
 def period_of(body: AcquireBody, context: NodeContext) -> str:
-    """Returns the validated period, or "" if the request has no period."""
+    """Returns the validated `period` (a label for work that must run only once), or "" if there is none."""
     if body.period is None:
         return ""
     check_spelling(body.period, "period")
@@ -178,7 +177,7 @@ def period_of(body: AcquireBody, context: NodeContext) -> str:
 
 
 def force_release_of(body: ForceReleaseBody, context: NodeContext) -> ForceRelease:
-    """If the body names no owner, the command removes all holders of the lock."""
+    """Builds a `ForceRelease`. If the body names no owner, the command removes all holders of the lock."""
     key = key_of(body, context)
     if body.owner is None and body.client_id is None:
         return ForceRelease(key)

@@ -16,7 +16,7 @@ from mufakat_server.services.lock.answers import Listed, ListedLock, Totals, in_
 from mufakat_server.services.lock.bodies import ListQuery
 from mufakat_server.services.lock.replicated.machine import LockMachine
 
-#: Number of keys that are read in one batch, and at most for one page of a search.
+#: The number of keys that one batch reads, and the maximum number of keys that one page of a search reads.
 SLICE_SIZE = 500
 LOOKED_AT_MAX = 100_000
 

@@ -72,7 +72,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     context.history.watch(("lock.held", "lock.waiting"), held_and_waiting)
 
 
-# Writes
+# Operations that write
 
 
 @lock.answers(
@@ -154,8 +154,8 @@ async def renew(call: Call, body: bodies.RenewBody) -> Granted | NotHeld | NotKe
 async def _change_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
     """Replicates a release or a renewal, and returns its result.
 
-    In log version 0, these commands have no token, so this node checks the token before it proposes the command.
-    The remaining race is small: only a new hold of the same owner could be mistaken for the checked one.
+    In log version 0, these commands have no token, so this node checks the token before it proposes the command. A
+    small race remains: if the same owner acquires the lock again after the check, the command affects the new hold.
     """
     node = call.node()
     machine = machine_of(node)
@@ -189,7 +189,7 @@ async def force_release(call: Call, body: bodies.ForceReleaseBody) -> ForceRelea
     return to_answer(in_seconds(result, _now_ms(call)), ForceReleased, Free)
 
 
-# Reads
+# Operations that read
 
 
 @lock.answers(

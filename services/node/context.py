@@ -25,11 +25,9 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class NodeContext:
-    """The state of one node that its operations use."""
-
     settings: Settings
     metrics: Metrics
-    #: Identifies this run of the node's process.
+    #: The boot id: a random id of this run of the node's process.
     boot: str
     #: The replicas on this node, by group.
     nodes: Mapping[str, "RaftNode"]
@@ -52,7 +50,7 @@ class NodeContext:
     node_id: str = field(init=False)
     #: Samples of this node's metrics from the last minutes.
     history: History = field(init=False)
-    #: The state that all client quotas of this node have in common.
+    #: The state that the flow control quotas of all clients have in common (`raft.flow_control`).
     sharing: NodeQuotas = field(init=False)
     #: Tasks that outlive the request that started them.
     background: Background = field(default_factory=Background)
@@ -71,11 +69,11 @@ class NodeContext:
 
     @property
     def waiter_prefix(self) -> str:
-        """The prefix of all waiter ids that this run of the node creates. No other run uses it."""
+        """The prefix of the ids that this run of the node gives to waiting requests. No other run uses it."""
         return f"{self.settings.node_id}:{self.boot}:"
 
     async def wait_started(self, group: str) -> None:
-        """Waits until this node may start an operation of the group. Hot paths check `starting` first.
+        """Waits until the group's replica has caught up after startup. Hot paths check `starting` before they call.
 
         Raises:
             RaftError: see `StartGate.wait`.

@@ -1,8 +1,8 @@
-"""Describes a group that this node does not serve because its stored data is damaged.
+"""Describes a Raft group that this node does not serve because its stored data is damaged.
 
-A power failure cannot cause such damage, so the node may have lost acknowledged entries or a vote. It must not
-vote, lead or serve in that group until an operator runs `mufakat repair`. The process keeps serving its other
-groups, and `/readyz` reports the damaged file with advice.
+This damage is worse than the torn last write of a power failure: the node may have lost acknowledged entries or a
+vote. It must not vote, lead or serve in that group until an operator runs `mufakat repair`. The process keeps
+serving its other groups, and `/readyz` reports the damaged file with advice.
 """
 
 from dataclasses import dataclass
@@ -17,7 +17,6 @@ DAMAGE_ERRORS = (CorruptStorage, UnknownFormat)
 @dataclass(frozen=True, slots=True)
 class DamagedGroup:
     group: str
-    #: The group's data directory.
     directory: Path
     #: Describes the damage and names the file.
     problem: str

@@ -32,9 +32,9 @@ def log_recovery(
 
 
 async def watch_data(context: NodeContext) -> None:
-    """Background task that tracks the free disk space, and fails all groups if a data directory is deleted.
+    """Background task that tracks the free disk space, and stops all groups if a data directory is deleted.
 
-    Writes that were acknowledged after the deletion would be lost at the next start.
+    Otherwise the node would continue to acknowledge writes that are lost at its next start.
     """
 
     def on_space(space: DiskSpace | None) -> None:

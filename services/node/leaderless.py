@@ -1,8 +1,8 @@
 """Fails waiting requests (for a message, a lock or a change) when the node has had no leader for some time.
 
-Clients may still reach a node that is partitioned from its peers, and would miss events there. An election takes
-less than `LEADERLESS_SECONDS`. After that time, waiters get the same error as new requests and can try another
-node.
+A node that is partitioned from its peers may still have clients, and their requests would wait there in vain. An
+election takes less than `LEADERLESS_SECONDS`. After that time, waiting requests get the same error as new requests,
+so their clients can try another node.
 """
 
 import asyncio
@@ -10,7 +10,7 @@ import asyncio
 from mufakat_server.raft.core.types import NO_NODE
 from mufakat_server.raft.node import RaftNode
 
-#: Announced, with the error for the waiters, after every `LEADERLESS_SECONDS` without a leader.
+#: Topic of the event that is sent after every `LEADERLESS_SECONDS` without a leader. Its body is the error.
 LEADERLESS_TOPIC = "node.leaderless"
 LEADERLESS_SECONDS = 3.0
 #: Interval between checks for a leader.

@@ -14,7 +14,7 @@ logger = get_logger("services.node.entries")
 def time_entries(node: RaftNode, stopwatch_s: Callable[[], float], observe: Callable[[float], object]) -> None:
     """Passes each entry's apply time in seconds to `observe`, and logs slow entries.
 
-    Nothing is logged during log replay: the node serves no clients then, and every large entry would add a line.
+    Nothing is logged during replay at startup: no client is delayed then, and large entries would flood the output.
     """
 
     def on_slow(entry: Entry, seconds: float) -> None:

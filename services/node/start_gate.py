@@ -1,7 +1,7 @@
-"""Holds the requests for a group until this node has caught up after its start (`raft.startup_read`).
+"""Delays the requests for a Raft group until this node has caught up after its start (`raft.startup_read`).
 
-Operations read the local state machine to choose a command: the log version, or the attributes of a queue. Every
-protocol therefore passes the gate before it starts an operation.
+Operations read local state to choose a command, for example the log version or the attributes of a queue. That
+state may be stale after a start, so every protocol waits at this gate before it starts an operation.
 """
 
 import asyncio
@@ -16,10 +16,10 @@ from mufakat_server.raft.startup_read import CURRENT_TOPIC
 
 
 class StartGate:
-    """Releases requests in order of arrival, because a stream promises the order of its changes.
+    """Releases requests in order of arrival, because the writes of one WebSocket stream must keep their order.
 
     Args:
-        on_open: called when the node is current and no request is left. Later requests need not call `wait`.
+        on_open: called when the node has caught up and no request waits. Later requests need not call `wait`.
     """
 
     def __init__(self, node: RaftNode, on_open: Callable[[], object]) -> None:
@@ -32,7 +32,7 @@ class StartGate:
         node.subscribe(CLOSED_TOPIC, self._fail_all)
 
     async def wait(self) -> None:
-        """Return when the request may start. Waits as long as a request waits for a leader.
+        """Returns when the request may start. Fails if the node has not caught up within `leader_wait_ms`.
 
         Raises:
             NoLeader, NoQuorum, Overloaded, Stopping, StorageFailed: the request was not started.
@@ -52,9 +52,9 @@ class StartGate:
             self._waiting.pop(future, None)
 
     async def run_when_open(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run a background task that reads the state machine."""
+        """Runs `work` after the gate has opened. Use it for background tasks that read the state machine."""
         await self._opened.wait()
-        # A task of its own, because `services.simulation.skipping` recognizes periodic work by the task's function.
+        # Use a separate task, because `services.simulation.skipping` recognizes periodic work by a task's function.
         await asyncio.create_task(work())
 
     def _release(self, _: object = None) -> None:

@@ -1,8 +1,8 @@
 """Connects the Raft layer to the log versions of the state machine, and raises the version after an upgrade.
 
-The leader raises a group's log version automatically once all members support a higher one. An operator only has to
-restart every node with the new release. See `raft.versions` for the protocol and `services.replicated.versions` for
-the list of versions.
+A group's log version decides which commands its log may contain. The leader raises it automatically once all
+members support a higher one, so an operator only has to restart every node with the new release. See
+`raft.versions` for the protocol and `services.replicated.versions` for the list of versions.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from mufakat_server.services.replicated.versions import AFTER_VERSION_0, RaiseVe
 
 #: Interval at which a leader checks whether all members support a higher version.
 POLL_S = 0.5
-#: The shorter interval while the log version is below this node's, because starting nodes wait for the upgrade.
+#: The interval while this node supports a higher version than the log. It is short, because starting nodes wait.
 UPGRADE_POLL_S = 0.05
 
 logger = get_logger("services.node.versions")
@@ -68,13 +68,13 @@ def maybe_raise(node: RaftNode) -> bool:
     try:
         node.versions.raise_to(version, encode_command(RaiseVersion(version)))
     except ProposalRefused:
-        # The next check tries again.
+        # Ignore the rejection, because the next check tries again.
         return False
     return True
 
 
 def _let_agree(node: RaftNode) -> None:
-    """Blocks configurations that release `fc3f489` cannot read, as long as the log has version 0."""
+    """Allows `lease_ms` in Raft configurations only after log version 0, as release `fc3f489` cannot read it."""
     node.core.may_agree = machine_of(node).version > VERSION_0
 
 

@@ -1,6 +1,6 @@
 """Builds the OpenAPI description of each operation: its request, responses, errors and links.
 
-The operation table provides all details. Only `NEXT` refers to specific operations.
+All details come from the operation table (`services.api.table`), except the links, which `NEXT` lists.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -69,7 +69,7 @@ def _about(operation: Operation) -> dict[str, Any]:
     found = {
         "operationId": operation.name,
         "tags": [operation.name.partition(".")[0]],
-        # Unlike descriptions, summaries are not rendered as Markdown.
+        # Remove backticks, because summaries are not rendered as Markdown.
         "summary": operation.sentence.replace("`", ""),
         "description": plain(operation.text),
         "security": [] if operation.right == "public" else [{TOKEN: []}],
@@ -93,7 +93,7 @@ def _request(operation: Operation, schemas: Schemas) -> dict[str, Any]:
 
 
 def _query(operation: Operation, schemas: Schemas) -> Iterator[dict[str, Any]]:
-    """Yields the query parameters. A schema cannot relate parameters to each other, so the descriptions do."""
+    """Yields the query parameters. OpenAPI cannot express rules between them, so their descriptions state these."""
     kind = operation.body
     aliases = {word: alias for alias, word in aliases_in(kind).items()}
     fields = {field.encode_name: field for field in msgspec.structs.fields(kind)}
@@ -126,7 +126,7 @@ def _headers(operation: Operation) -> Iterator[dict[str, Any]]:
         text = "A unique string for this request. A retry with the same key is not executed again."
         yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": text, "schema": _IDEMPOTENCY_KEY}
     elif "idempotency_key_reused" in operation.refuses:
-        # Only some requests of this operation use the key, so its format is not always checked.
+        # Omit the pattern: only some requests of this operation use the key, and the others do not check it.
         text = "Works as for a write, but only if the request takes a fill lease."
         yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": text, "schema": {"type": "string"}}
     if operation.kind is Kind.EVENTS:
@@ -153,7 +153,7 @@ def _responses(operation: Operation, schemas: Schemas, table: Table) -> dict[str
         done |= {"description": "A file.", "content": _bytes(operation.media_types)}
     else:
         refs = [ref_to(kind) for kind in operation.answers if kind is not Text]
-        # Not `oneOf`: schemas allow extra fields, so a response may match several of them.
+        # Use `anyOf` and not `oneOf`. The schemas allow extra fields, so a response may match several of them.
         done["content"] = {"application/json": {"schema": refs[0] if len(refs) == 1 else {"anyOf": refs}}}
         done["content"] |= _bytes(operation.media_types)
     refused = {str(status): _ref_to_response(reasons) for status, reasons in refusals_of(operation).items()}
@@ -195,7 +195,7 @@ def refusals_of(operation: Operation) -> dict[int, list[str]]:
 
 
 def shared_responses(table: Table) -> dict[str, Any]:
-    """Returns the reusable error responses by name. Operations with the same reasons for a status share one."""
+    """Returns the reusable error responses by name. There is one for each list of reasons that a status can have."""
     shared = {tuple(reasons) for each in table for reasons in refusals_of(each).values()}
     return {_response_name(reasons): _response(reasons) for reasons in sorted(shared)}
 

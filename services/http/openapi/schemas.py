@@ -1,7 +1,8 @@
 """Generates the JSON schemas of requests and responses, and adds the rules that msgspec cannot express.
 
-The schemas must match the actual behavior. They include the checks that handlers make themselves (`choices_in`,
-`NOT_BOTH`). A response field that is always sent is required. Responses allow extra fields, for future releases.
+The schemas must match the actual behavior, so they include the rules that handlers check, such as fields that
+exclude each other. A response field that is always sent is required. Responses allow extra fields, so that future
+releases can add some.
 """
 
 import re
@@ -22,8 +23,8 @@ _INTEGER_FORMAT = "int64"
 #: Matches Markdown links. They are removed, because they point to docs that a node does not serve.
 _LINK = re.compile(r"\[([^]]+)\]\([^)]+\)")
 
-#: Descriptions of request fields, keyed by `field` or `service.field`. A struct's own description of a field is
-#: appended, and contains only the details that are specific to the struct.
+#: Descriptions of request fields, keyed by `field` or `service.field`. If a struct has its own description of a
+#: field, that text is appended, so it should add only details that are specific to the struct.
 _FIELD_DOCS = {
     "add": "The server to add as a member",
     "address": "The client address of the server, as `host:port`",
@@ -150,7 +151,7 @@ def _normalized(schema: Any, names: Mapping[str, str]) -> Any:
     if isinstance(copy.get("enum"), list):
         copy["type"] = "string"
     if "default" in copy and copy["default"] is None:
-        # Null means that the field is omitted. Code generators treat a field with a default as always present.
+        # Drop a null default. It only means "omitted", but code generators would treat the field as always present.
         del copy["default"]
     for each in copy.get("anyOf", ()):
         # Move the description of a nullable field's non-null type to the field itself.
@@ -215,7 +216,7 @@ def _response_schema(kind: type[Struct], schema: Schema) -> Schema:
         schema["required"].append(field.encode_name)
         default = shown.pop("default", NODEFAULT)
         if isinstance(default, bool):
-            # Such a flag (`ok`, `hit`) distinguishes the response types.
+            # Make the flag (`ok`, `hit`) a constant, so that clients can tell the response types apart.
             shown["const"] = default
     return schema
 
@@ -257,7 +258,7 @@ def choices_in(kind: type[Struct]) -> tuple[tuple[str, ...], ...]:
 
 
 def is_ignored(kind: type[Struct], field: Any) -> bool:
-    """Returns whether the field is accepted but ignored. Such a field is optional raw JSON and is in no choice."""
+    """Returns True if the field is accepted but ignored: it is optional raw JSON and is not in `choices_in`."""
     is_anything = field.type is Raw and not field.required
     return is_anything and not any(field.encode_name in choice for choice in choices_in(kind))
 

@@ -1,7 +1,8 @@
-"""Encodes and decodes stream frames. A client frame is a list of requests, and a node frame a list of responses.
+"""Encodes and decodes the frames of the WebSocket stream. A client sends lists of `[id, operation, body, options]`,
+and the node sends lists of `[id, status, body]`.
 
-    -> [[1, "lock.acquire", {"key": "A", "client_id": "c"}], [2, "queue.enq", {"value": 1}, {"idempotency_key":
-        "k"}]]
+    -> [[1, "lock.acquire", {"key": "A", "client_id": "c"}],
+        [2, "queue.enq", {"value": 1}, {"idempotency_key": "k"}]]
     <- [[2, 200, {"ok": true, "msg_id": "17"}], [1, 200, {"ok": true, "token": 9}]]
 
 This module knows no specific operations. A request body stays raw JSON until its operation is known.
@@ -18,9 +19,9 @@ from mufakat_server.common.json import encode
 from mufakat_server.common.parse_errors import describe_decode_error
 from mufakat_server.services.api.call import CREDIT_MAX
 
-#: The id of responses that belong to no request: the greeting, and errors about a whole frame.
+#: The id of responses that belong to no request: the node's first message, and errors about a whole frame.
 SOCKET_ID = 0
-#: The largest integer that is safe in languages that have only floats (JavaScript).
+#: The largest request id. Larger integers are not exact in languages that have only floats (JavaScript).
 ID_MAX = 2**53 - 1
 
 #: The status of an event from a streaming operation. More responses with the same id follow.
@@ -55,7 +56,7 @@ def requests_in(frame: bytes) -> list[StreamRequest]:
     """
     try:
         if not frame.isascii():
-            # msgspec does not validate UTF-8 in the parts that it skips or returns as Raw.
+            # Validate UTF-8 here, because msgspec does not check the parts that it skips or returns as `Raw`.
             frame.decode()
         return _decode(frame)
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
@@ -64,7 +65,6 @@ def requests_in(frame: bytes) -> list[StreamRequest]:
 
 
 def encode_response(id: int, status: int, body: Any) -> bytes:
-    """Encodes one response."""
     return encode((id, status, body))
 
 

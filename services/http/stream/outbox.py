@@ -1,8 +1,8 @@
-"""Buffers the responses for one stream client, and implements credit-based flow control for events.
+"""Buffers the responses for one WebSocket client, and implements credit-based flow control for events.
 
 Responses from the same iteration of the event loop are sent in one frame, or in several frames if they are large.
-Adding a response never blocks, so a client is disconnected if more than `UNREAD_BYTES_MAX` is buffered for it. If a
-response cannot be written to a connected client, its undo hook runs.
+Adding a response never blocks, so a client is disconnected if more than `UNREAD_BYTES_MAX` is buffered for it. A
+response may have an undo hook, which reverts its operation. The hook runs if the response cannot be delivered.
 """
 
 import asyncio
@@ -95,7 +95,6 @@ class Outbox:
             self._writing = None
 
     async def _write_one(self) -> None:
-        """Writes one frame."""
         answers: list[bytes] = []
         size = 0
         for answer, _ in self._answers:
@@ -106,7 +105,7 @@ class Outbox:
         undos = [undo for _, undo in self._answers[: len(answers)] if undo is not None]
         del self._answers[: len(answers)]
         is_delivered = False
-        # Check before writing, because a client may disconnect as soon as it has the responses.
+        # Check the connection before writing, because a client may disconnect as soon as it has the responses.
         was_connected = not undos or not self._has_gone()
         try:
             await self._socket.send_frame(frame_of(answers), WSMsgType.TEXT)

@@ -1,12 +1,12 @@
-"""Relays a client's stream to another node, as in `GET /stream?node=queue1`.
+"""Relays a client's WebSocket stream to another node, as in `GET /stream?node=queue1`.
 
 A client such as the web page can therefore reach all nodes through one port. Frames, pings and the end of the
 stream are forwarded in both directions, with backpressure and without inspection. Both nodes check the token. The
 relay passes the client's address to the target node for its logs, signed with the cluster secret.
 
 The relay accepts the client's WebSocket before it connects to the target, and reports a failure in a frame such as
-`[[0, 503, {...}]]`. Browsers open WebSockets one at a time, and hide the reason for a failed handshake from the
-page.
+`[[0, 503, {...}]]`. There are two reasons: a slow handshake delays a browser's other WebSockets, and a browser does
+not show a page why a handshake failed.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ CONNECT_SECONDS_MAX = 2.0
 #: Header with the client's address and its signature.
 CLIENT_HEADER = "Mufakat-Asked-From"
 
-#: Maps the statuses with which the target node may reject the client to error reasons.
+#: The error reason for each HTTP status with which the target node may reject the handshake.
 _REFUSALS = {401: "unauthenticated", 403: "forbidden", 429: "overloaded"}
 _FORWARDED = frozenset({WSMsgType.TEXT, WSMsgType.BINARY, WSMsgType.PING, WSMsgType.PONG})
 
@@ -38,7 +38,7 @@ class Relays:
     """Manages the streams that one node relays, up to `count_max` at a time."""
 
     def __init__(self, count_max: int, secret: str, tls: Tls | None = None, *, is_tls_optional: bool = False) -> None:
-        """`tls` is the TLS configuration of the client ports, if any. `is_tls_optional` allows plaintext nodes."""
+        """`tls` is the TLS configuration of the client ports. `is_tls_optional` allows a fallback to plaintext."""
         self._tls = tls
         #: The URL schemes to try, in order.
         self._schemes = ("ws",) if tls is None else ("wss", "ws") if is_tls_optional else ("wss",)

@@ -1,7 +1,7 @@
-"""Handles `GET /stream`, which opens a WebSocket (RFC 6455) on the client port.
+"""Handles `GET /stream`, which opens a stream: a WebSocket (RFC 6455) that carries many requests.
 
-With `?node=`, the stream is relayed to another node (`services.http.stream.relay`). The guard has already checked
-the `Host`, `Origin` and token of the handshake. The role is checked separately for each request on the stream.
+With `?node=`, the stream is relayed to another node (`services.http.stream.relay`). `services.http.guard` has
+already checked the `Host`, `Origin` and token of the handshake. The token's role is checked for each request.
 """
 
 import asyncio
@@ -57,13 +57,11 @@ class Greeting(Struct):
 
 
 class Streams:
-    """Manages the streams of one node."""
-
     def __init__(self, context: NodeContext, table: Table, relays_max: int) -> None:
         self._context = context
         self._table = table
         self._hosted = {each.name: each for each in table.served_by(context.settings.groups)}
-        #: A dict keeps the insertion order, which makes the shutdown deterministic.
+        #: The open streams. A dict is used as an ordered set, which makes the shutdown deterministic.
         self._streams: dict[Stream, None] = {}
         settings = context.settings
         self._relays = Relays(
@@ -103,10 +101,10 @@ class Streams:
 
     def _socket(self, request: web.Request, *, autoping: bool = True) -> web.WebSocketResponse:
         """Returns an unprepared WebSocket. Raises `ApiError` if the request is not a valid handshake."""
-        # aiohttp reads only the first header with this name.
+        # Read only the first header with this name, as aiohttp does.
         offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL)
         if offered is not None and SUBPROTOCOL not in (each.strip() for each in offered.split(",")):
-            # Reject it here, because aiohttp would log the offered subprotocols, including the token.
+            # Reject the handshake here. Otherwise aiohttp would log the offered subprotocols, including the token.
             raise bad_request(f"Offer the subprotocol `{SUBPROTOCOL}`, or offer no subprotocols at all.")
         socket = web.WebSocketResponse(
             timeout=CLOSE_SECONDS_MAX,
@@ -114,7 +112,7 @@ class Streams:
             autoping=autoping,
             compress=False,
             decode_text=False,
-            # aiohttp rejects a message of exactly `max_msg_size` bytes.
+            # Add 1, because aiohttp rejects a message of exactly `max_msg_size` bytes.
             max_msg_size=self._limits.frame_bytes + 1,
         )
         if not socket.can_prepare(request):
@@ -129,7 +127,8 @@ class Streams:
         await asyncio.gather(*(each.leave() for each in self._streams))
 
     def _find(self, name: str, role: str | None) -> Operation:
-        """Returns the named operation. Raises `ApiError` if the role may not use it on this node's streams."""
+        """Returns the named operation. Raises `ApiError` if this node does not serve it, if `role` may not use it,
+        or if it returns a file."""
         operation = self._hosted.get(name)
         if operation is None:
             raise self._not_hosted(name)

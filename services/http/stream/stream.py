@@ -1,13 +1,13 @@
-"""Runs the requests of one stream, each in its own task.
+"""Runs the requests of one stream (a client's WebSocket), each in its own task.
 
 A request ends in one of these ways:
 
     normal operation      one response, with the same status and body as over HTTP
-    streaming operation   events with status 100 while the client grants credit, then a final response
+    streaming operation   events with status 100, then a final response
     `$cancel`             a response with status 499
     disconnect            the request is cancelled, as when an HTTP client disconnects
 
-This module knows no specific operations. It uses only the operation table, and adds little overhead per request.
+Each event uses one unit of credit, which the client grants with `$credit`. The module knows no specific operations.
 """
 
 import asyncio
@@ -53,10 +53,10 @@ LEAVE_SECONDS_MAX = 2.0
 #: with thousands of pending responses needs about a second.
 CLOSE_SECONDS_MAX = 2.0
 
-#: Interval between pings. Proxies close a connection that is idle for a minute.
+#: Interval between pings. They keep the connection open through proxies that close it after an idle minute.
 PING_SECONDS = 20.0
-#: TCP_USER_TIMEOUT, which detects a dead client host. Pongs are not required, because a busy client may delay them
-#: indefinitely while its kernel still acknowledges data.
+#: TCP_USER_TIMEOUT: the kernel closes the connection if sent data stays unacknowledged for this long. This detects
+#: a dead client host. Pongs cannot do that, because a busy client may delay them indefinitely.
 SILENCE_MS = 60_000
 
 #: Control operations, which the stream handles itself.
@@ -74,7 +74,7 @@ class CancelBody(Struct, forbid_unknown_fields=True):
 
 
 class CreditBody(CancelBody, forbid_unknown_fields=True):
-    """The body of `$credit`."""
+    """The body of `$credit`, which allows the request `of` to send `count` more events."""
 
     count: Annotated[int, Meta(ge=1, le=CREDIT_MAX)]
 
@@ -92,7 +92,7 @@ class StreamCall(Call):
         self._asked = asked
         #: Set only for a streaming operation.
         self.credit: Credit | None = None
-        #: The request has failed or was cancelled.
+        #: True if the request has failed or was cancelled.
         self.is_over = False
 
     @property
@@ -146,7 +146,7 @@ class StreamCall(Call):
             await quota.wait_for_slot(memoryview(self._asked.body).nbytes)
         try:
             if self.is_over:
-                # Some operations continue after a cancellation, but this command was not proposed yet, so drop it.
+                # Do not propose the command: the request was cancelled while its operation was still running.
                 raise refused("cancelled")
             return await propose()
         except (NoLeader, NoQuorum) as error:
@@ -245,7 +245,7 @@ class Stream:
         """Makes `run` send the last responses and close the stream. Called at shutdown, after Raft has stopped."""
         for credit in self._credits.values():
             credit.end()
-        # Skip the disconnect callbacks. The client is still alive and can finish its work on another node.
+        # Skip the disconnect callbacks, because the client is still alive and can finish its work on another node.
         self._on_disconnect.clear()
         if self._tasks:
             await asyncio.wait(tuple(self._tasks.values()), timeout=LEAVE_SECONDS_MAX)
@@ -311,7 +311,7 @@ class Stream:
         """Handles `$cancel` and `$credit`. Raises `ApiError` for an invalid request."""
         if asked.operation == CANCEL:
             of = decode_body(bytes(asked.body), CancelBody).of
-            # Defer the cancellation. A task created in this loop iteration must start first, or it sends no 499.
+            # Cancel in the next loop iteration. A task that is cancelled before it starts would send no 499.
             asyncio.get_running_loop().call_soon(self._cancel, of)
             exists = of in self._tasks
         elif asked.operation == CREDIT:
@@ -344,7 +344,7 @@ class Stream:
                 self.context.metrics.declined[operation.name] += 1
         except (Exception, asyncio.CancelledError) as error:
             call.is_over = True
-            # The command may have been applied, but the client receives an error, so undo the command.
+            # Undo the operation's effect, if it had one, because the client receives an error.
             if call.undo is not None:
                 call.undo()
                 call.undo = None
@@ -382,7 +382,6 @@ class Stream:
             del self._credits[asked.id]
 
     def _to_api_error(self, error: BaseException, operation: Operation) -> ApiError:
-        """Converts an exception to the error response for the client."""
         if isinstance(error, ApiError):
             return error
         if isinstance(error, asyncio.CancelledError):

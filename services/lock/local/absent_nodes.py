@@ -1,9 +1,9 @@
-"""Removes the waiting requests of nodes that have stopped or are unreachable.
+"""Removes the waiting lock requests of nodes that have stopped or are unreachable.
 
 The clients of a stopped node have lost their connections, so their requests must not get a lock. When a node
-starts, it removes the requests of its own earlier boots. While a node is down, the leader removes its requests
-after `waiter_gone_ms` without contact. If the node was only partitioned, it proposes the requests again
-(`services.lock.local.waiting`), so its clients lose only their positions in the wait lists.
+starts, it removes the requests of its own earlier boots (runs of its process). While a node is down, the leader
+removes that node's requests after `waiter_gone_ms` without contact. If the node was only partitioned, it proposes
+the requests again (`services.lock.local.waiting`), so its clients lose only their positions in the wait lists.
 """
 
 import asyncio
@@ -27,14 +27,14 @@ async def drop_absent_waiters(context: NodeContext, node: RaftNode) -> None:
     while True:
         await asyncio.sleep(LOOK_S)
         for absent in absent_nodes(node, context.settings.waiter_gone_ms):
-            # After a failure, check again before retrying: the node may be back by then.
+            # Ignore a failure. The next check tries again, unless the node is reachable by then.
             with suppress(RaftError):
                 await _drop(node, DropWaiters(absent))
 
 
 def absent_nodes(node: RaftNode, gone_ms: int) -> list[str]:
-    """Returns the nodes that have waiting requests, and that are not members or have been silent for `gone_ms`.
-    Only the leader knows this; other nodes return an empty list."""
+    """Returns the other nodes that have waiting requests and are absent. A node is absent if it is not a member or
+    has been silent for `gone_ms`. Only the leader knows this, so other nodes return an empty list."""
     if not node.leads:
         return []
     waited_at = sorted({name for name, _ in node.machine.inner.boots} - {node.id})
@@ -43,7 +43,7 @@ def absent_nodes(node: RaftNode, gone_ms: int) -> list[str]:
 
 
 async def _drop_own(node: RaftNode, command: DropWaiters) -> None:
-    """Retries the command until it succeeds. A duplicate is harmless, because earlier boots never come back."""
+    """Retries the command until it succeeds. A duplicate is harmless, because earlier boots add no requests."""
     while True:
         try:
             return await _drop(node, command)

@@ -1,6 +1,6 @@
 """Remembers recent deadlocks for the response of `lock.graph`.
 
-The list is not replicated. A node loses it on restart, and misses deadlocks in entries that a snapshot replaced.
+The list is not replicated, and a restart clears it. A node that catches up from a snapshot misses some deadlocks.
 """
 
 from collections import deque

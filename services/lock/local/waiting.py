@@ -1,15 +1,14 @@
 """Tracks the requests that wait for a lock at this node.
 
 A request that cannot be granted at once joins the lock's wait list. Then one of these things happens:
-
-- An entry decides the request. When this node applies the entry, an event with the request's id delivers the
-  result.
+- A log entry grants or rejects the request. When this node applies the entry, an event with the request's id
+  delivers the result.
 - The request is dropped from the wait list, or its outcome is unknown (for example after a snapshot). If there is
   time left, the node proposes the request again. This is safe, because the state machine recognizes the id.
 - The client disconnects, no decision arrives in time, or the node stops. The node cancels the request, and retries
   until the cancellation is confirmed (`services.replicated.cancellations`).
 
-If a lock is granted to a request that no longer waits at this node, the node releases the lock again.
+If a request gets a hold (one grant of one key) but no longer waits at this node, the node releases that hold.
 """
 
 import asyncio
@@ -36,14 +35,15 @@ from mufakat_server.services.replicated.machine import machine_of
 
 #: Pause before the node retries a request after an unknown outcome.
 RETRY_S = 0.1
-#: The state machine times out a wait. If it has not done so this long after the deadline, the outcome is unknown.
+#: The state machine normally reports a timeout. If no result arrives this long after the deadline, the node treats
+#: the outcome as unknown.
 WAIT_GRACE_S = 2.0
 
 CANCELLED_ANSWER = {"ok": False, "reason": CANCELLED}
 
 
 class CancelledRequest(NamedTuple):
-    """A request to cancel. All its keys go into one entry, so a retry never finds only some of its holds."""
+    """A request to cancel. One log entry cancels it for all its keys, so a retry never finds it half cancelled."""
 
     keys: tuple[str, ...]
     owner: str
@@ -51,7 +51,8 @@ class CancelledRequest(NamedTuple):
 
 
 def _cancel_all(requests: tuple[CancelledRequest, ...]) -> CancelWaits:
-    """Lists every key: one hold may have ended already, and before log version 8 only the listed holds end."""
+    """Builds one command that cancels the requests. It lists every key of a request, because the hold on one key
+    may have ended already, and before log version 8 a cancellation ends only the holds on the listed keys."""
     return CancelWaits(tuple((key, each.owner, each.waiter) for each in requests for key in each.keys))
 
 
@@ -61,7 +62,7 @@ def _cancel_one(request: CancelledRequest) -> CancelWait:
 
 
 class Wait:
-    """One waiting request. The object exists until the client gets a response, also between two attempts."""
+    """One waiting request. The object lasts through all attempts to propose it, until the client has a response."""
 
     __slots__ = ("command", "outcome")
 
@@ -93,8 +94,7 @@ class Wait:
 
     @property
     def grant_or_cancelled(self) -> dict[str, Any]:
-        """Returns the grant if its event arrived although the proposal failed. Otherwise returns
-        `CANCELLED_ANSWER`."""
+        """The grant, if an event delivered one although the proposal failed. Otherwise `CANCELLED_ANSWER`."""
         outcome = self.outcome
         if outcome.done() and not outcome.cancelled() and not outcome.exception() and outcome.result()["ok"]:
             return outcome.result()
@@ -105,7 +105,7 @@ class LockWaits:
     """All requests that wait for locks at one node.
 
     Args:
-        prefix: the prefix of the ids of the requests that this node receives during this boot.
+        prefix: the prefix of all request ids that this node creates until it restarts.
         background: runs the tasks that outlive a request.
     """
 
@@ -130,7 +130,6 @@ class LockWaits:
 
     @property
     def waiting(self) -> int:
-        """The number of requests that wait for a response."""
         return len(self._waits)
 
     @property
@@ -173,7 +172,8 @@ class LockWaits:
             except NotDone:
                 if unknown is None:
                     raise
-                # This attempt was not applied, but an earlier one may have been, or may be during the pause.
+                # This attempt was not applied, but an earlier attempt may still get the lock. Check for its grant
+                # before and after the pause.
                 if not wait.grant_or_cancelled["ok"]:
                     if self._node.closed is not None:
                         raise unknown from None
@@ -199,15 +199,14 @@ class LockWaits:
             answer = await propose(self._node, wait.command)
         if answer.get("waiting"):
             return await self._decision(wait)
-        # If this node has closed in the meantime, it is cancelling the request and any grant. Do not report
-        # success.
+        # Raise if this node has closed in the meantime, because it is then cancelling the request and its grant.
         wait.check_not_failed()
         answer.pop("waiter", None)
         return answer
 
     def _was_cancelled(self, command: Acquire | AcquireMany, answer: dict[str, Any]) -> bool:
-        """Returns True if a replayed result reports a grant that has ended. Log version 0 replays a grant even
-        after an earlier attempt was cancelled and released the lock."""
+        """Returns True if a stored result reports a grant that has ended. Log version 0 returns the stored grant to
+        a retry, even if the cancellation of an earlier attempt has released the lock."""
         if machine_of(self._node).version > VERSION_0 or "token" not in answer:
             return False
         return not self.machine.validate(command.key, answer["token"])["ok"]
@@ -227,14 +226,13 @@ class LockWaits:
         if wait is not None:
             wait.resolve(event.answer)
         elif event.answer["ok"] and event.waiter.startswith(self._prefix):
-            # The client disconnected before its request joined the wait list or was granted at once. Undo the
-            # grant.
+            # Undo the grant. The request came from this node, but its client no longer waits for the result.
             keys = tuple(each["key"] for each in event.answer.get("locks", ())) or (event.key,)
             self._cancellations.add(event.waiter, CancelledRequest(keys, event.owner, event.waiter))
 
     def _on_restored(self, _: Any) -> None:
-        """Fails the requests that a snapshot removed from the wait lists. The snapshot replaces the entries that
-        decided them, so no event will arrive. The outcome is unknown: such a request may have been granted."""
+        """Fails the requests that are no longer in the wait lists after a snapshot was installed. This node skipped
+        the entries that decided them, so no event will arrive. Such a request may have been granted."""
         machine = self.machine
         for wait in self._waits.values():
             command = wait.command

@@ -1,7 +1,8 @@
-"""Defines the commands of the lock state machine.
+"""Defines the commands of the lock state machine. A hold is one grant of a key to an owner.
 
 `OP` and the order of the fields are stored on disk. Never rename or reuse an `OP`, and add new fields at the end,
 with a default. Durations are whole milliseconds of cluster time. The operations have already validated all names.
+`SINCE` and `FIELDS_SINCE` give the log version that added a command or a field; `ADDED` has the fields' defaults.
 """
 
 from typing import Any, ClassVar
@@ -26,10 +27,11 @@ class Acquire(Struct, frozen=True):
     wait_ms: int = 0
     #: Unique request id, used in the event that reports the outcome. "" if `wait_ms` is 0.
     waiter: str = ""
-    #: The node that received the request, and that node's boot id.
+    #: The node that received the request, and its boot id, which changes with each restart.
     node: str = ""
     boot: str = ""
-    #: Optional label such as a date. The lock is not granted if the work of this period is already done.
+    #: Optional label, such as a date, for work that runs only once. If a `Release` has marked this period as done,
+    #: the lock is not granted.
     period: str = ""
     #: Makes the lock a semaphore with this many slots. 0: a normal lock. Never combined with `exclusive`.
     slots: int = 0
@@ -108,8 +110,9 @@ class ForceRelease(Struct, frozen=True):
 
 
 class CancelWait(Struct, frozen=True):
-    """Cancels a waiting request after its client has disconnected. If the request was granted in the meantime and
-    no other request knows of the hold, the hold ends. For an `AcquireMany`, `key` is any of its keys."""
+    """Cancels the request with the id `waiter` after its client has disconnected. If the request was granted in the
+    meantime, its hold ends, unless another request also got that hold. For an `AcquireMany`, `key` is any of its
+    keys."""
 
     OP: ClassVar[str] = "cancel_wait"
 

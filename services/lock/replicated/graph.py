@@ -1,10 +1,10 @@
 """Detects deadlocks by searching the wait-for graph for cycles.
 
-The nodes of the graph are owners. A waiter has an edge to each holder and each earlier waiter that it conflicts
-with. Grants, releases and cancellations only remove edges, so only a new waiter can close a cycle. One check at
-that moment therefore keeps the graph acyclic. A request that would close a cycle either overtakes other waiters
-(`reordering`) or is rejected. An owner represents one thread of work, and all its requests for a key use one
-waiter. So no request can skip the check by relying on another request that may be cancelled first.
+The nodes of the graph are owners. A waiter is an owner's entry in the wait list of a key. It has an edge to each
+holder and each earlier waiter that it conflicts with. Grants, releases and cancellations only remove edges, so only
+a new waiter can close a cycle. One check for each new waiter therefore keeps the graph acyclic. A request that
+would close a cycle either overtakes other waiters (`reordering`) or is rejected. An owner represents one thread of
+work. All its requests for a key use the same waiter, so cancelling one of them cannot add an edge.
 
 On a lock with slots (a semaphore), any holder can free a slot. A cycle through such a lock is not always a
 deadlock, so the search also checks whether the owner would really wait forever.
@@ -20,15 +20,15 @@ from mufakat_server.common.large_dict import TextDict
 from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Maximum number of holders and waiters that one search visits: twice the default capacity of one lock.
+#: Maximum number of holders and waiters that one search visits. This is twice the default limits of one lock.
 STEPS_MAX = 40_000
 #: Maximum number of holds and waiters that `may_be_waited_for` visits.
 LOOKED_BACK_MAX = 1_000
 #: Maximum number of steps of a cycle that a result lists.
 CYCLE_SHOWN_MAX = 16
 
-#: Records how far a search has scanned each wait list. Maps `(key, _conflicts_with_all(waiter))` to the
-#: `arrived_index` of the waiter for which the list was scanned.
+#: Records how far a search has scanned each wait list. The dict key is `(lock key, _conflicts_with_all(waiter))`.
+#: The value is that waiter's `arrived_index` (its order of arrival); the waiters ahead of it were scanned.
 Looked = dict[tuple[str, bool], int]
 
 
@@ -61,10 +61,10 @@ class Search:
     def __init__(self, locks: TextDict[Lock], waits: Mapping[str, Mapping[str, Waiter]], now_ms: int) -> None:
         self._locks = locks
         self._waits = waits
-        #: The search ignores holds and requests that have expired by this time, even if they are not swept yet.
+        #: The search ignores holds and requests that have expired by this time but are not removed yet.
         self._now_ms = now_ms
         self._looked: Looked = {}
-        #: True if the search has met a waiter for slots, which any one of several holders can unblock.
+        #: True if the search has met a waiter for slots. A cycle is then not proof of a deadlock.
         self._has_choice = False
         #: The number of visited holders and waiters.
         self.steps = 0
@@ -99,7 +99,7 @@ class Search:
                 reached[owner] = waiter
                 for other in waits.get(owner, {}).values():
                     if blocks_all and other.key == key and other.arrived_index < waiter.arrived_index:
-                        # The current scan already covers this waiter's blockers. This is common in long lists.
+                        # Skip this waiter, because the current scan also yields its blockers. Common in long lists.
                         continue
                     live = other if other.deadline_ms > now_ms else other.at(now_ms)
                     if live is not None:
@@ -107,8 +107,8 @@ class Search:
         return None
 
     def _blockers(self, lock: Lock, waiter: Waiter) -> Iterator[Hold | Waiter]:
-        """Yields the holders and waiters that block `waiter`, unless an earlier scan of this list has yielded them.
-        Hot path: `spend` is inlined, because a search can have thousands of steps."""
+        """Yields the holders and waiters that block `waiter`. Skips the part of the wait list that was scanned
+        before. The code of `spend` is inlined for speed, because a search can have thousands of steps."""
         blocks_all, arrived_index = _conflicts_with_all(waiter), waiter.arrived_index
         looked, now_ms, steps_max = self._looked, self._now_ms, self.steps_max
         seen = max(looked.get((waiter.key, True), 0), looked.get((waiter.key, blocks_all), 0))
@@ -137,7 +137,7 @@ class Search:
 
     def _waits_forever(self, request: Waiter) -> bool:
         """Returns True if the requester would never get its lock, even if each owner released as soon as it could.
-        Each round removes the owners that no remaining owner blocks, until nothing changes."""
+        All waiting owners start as blocked. Each round unblocks those that no blocked owner holds up."""
         wait_lists = self._wait_lists(request)
         remaining = {waiter.owner for wait_list in wait_lists.values() for waiter in wait_list}
         while True:
@@ -189,15 +189,15 @@ class Search:
 
 
 def _conflicts_with_all(waiter: Waiter) -> bool:
-    """Returns True if the waiter is exclusive or wants slots. The search assumes that it conflicts with everyone."""
+    """Returns True if the waiter is exclusive or wants slots. The search treats both as conflicting with all."""
     return waiter.exclusive or waiter.slots > 0
 
 
 def may_be_waited_for(tables: LockTables, request: Waiter) -> bool:
     """Returns True if an owner that blocks `request` may itself wait for the requester, directly or indirectly.
 
-    This cheap check follows the edges backward from the requester. That path is usually short, even if the
-    requester joins a long wait list. Also returns True if the check needs more than `LOOKED_BACK_MAX` steps.
+    This check follows the edges backward from the requester. It is cheap, because usually few owners wait for the
+    requester, even if the request joins a long wait list. Also returns True after `LOOKED_BACK_MAX` steps.
     """
     keys, reached, pending, steps = set(request.keys), {request.owner}, [request.owner], 0
     while pending:

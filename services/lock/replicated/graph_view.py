@@ -1,10 +1,10 @@
 """Builds the wait-for graph that `lock.graph` shows to users.
 
-Edges connect owners with locks, so there is one edge per hold or waiter. Edges between owners would need one edge
-per pair of a waiter and a holder.
+Each edge connects an owner with a lock that it holds or waits for. This keeps the graph small: edges between owners
+would need one edge per pair of a waiter and a holder.
 
-The cost of one query is bounded, regardless of the number of locks. `left_out` in the result reports that the bound
-omitted something. As in `queries`, the functions are read-only and return times as cluster time.
+The cost of one query is bounded, regardless of the number of locks. `left_out` in the result is true if something
+was omitted for this reason. The functions are read-only and return times as cluster time.
 """
 
 from collections import deque
@@ -16,7 +16,8 @@ from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import MODES, Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Maximum number of holders, and of waiters, shown per lock. The owner that led to the lock is shown in addition.
+#: Maximum number of holders, and of waiters, shown per lock. If the query reached the lock through an owner, that
+#: owner is always shown, too.
 SHOWN_PER_LOCK_MAX = 16
 #: Maximum number of holds and waiters that one query visits, shown or not. This takes a few milliseconds.
 VISITED_MAX = 20_000
@@ -57,7 +58,7 @@ class GraphBuilder:
         self._tables = tables
         self._edges_max = edges_max
         self._locks: dict[str, Answer] = {}
-        #: In order of discovery.
+        #: The owner nodes by name, in the order in which they were found.
         self._owners: dict[str, Answer] = {}
         self._edges: list[Answer] = []
         self._visited = 0
@@ -119,7 +120,7 @@ class GraphBuilder:
         return list(found)
 
     def _positions(self, lock: Lock, key: str, reached_by: str) -> Iterator[tuple[int, Waiter]]:
-        """Yields `(position, waiter)` for the first waiters, and for the owner `reached_by` at any position."""
+        """Yields `(position, waiter)` for the first waiters, and for the waiter of `reached_by` wherever it is."""
         wait_list: Mapping[str, Waiter] = lock.queue or {}
         yield from islice(enumerate(wait_list.values(), 1), SHOWN_PER_LOCK_MAX)
         own = self._tables.waiter_of(key, reached_by)

@@ -1,7 +1,8 @@
 """Defines the limits of the lock state machine.
 
-A number that affects results must be equal on all nodes of the group. The values in `LIMITS` are replicated and can
-be changed at run time (see `services.replicated.limits`). The constants must never change.
+A hold is one grant of a key to an owner. A waiter is an owner's entry in the wait list of a key. Every number here
+affects results, so it must be equal on all nodes of the group. The values in `LIMITS` are replicated and can be
+changed at run time (see `services.replicated.limits`). The constants must never change.
 """
 
 from mufakat_server.services.lock.replicated.records import Hold, Waiter
@@ -9,7 +10,7 @@ from mufakat_server.services.replicated.limits import Limit, text_bytes
 
 #: Measured memory use of a hold with a ttl, without its strings: the record, lock, expiry and index entries.
 HOLD_OVERHEAD_BYTES = 512
-#: The same overhead for a waiter, and for each request that a waiter or a hold records.
+#: Measured memory use of a waiter, and of each request that a waiter or a hold records.
 WAITER_OVERHEAD_BYTES = 640
 LISTENER_OVERHEAD_BYTES = 240
 
@@ -42,13 +43,12 @@ LIMITS = (
 )  # fmt: skip
 #: Maximum number of locks in one `AcquireMany`.
 LOCKS_MAX = 32
-#: The fraction of `bytes_max` that done periods may use, so that keys that are used only once cannot crowd out
-#: locks. Above this quota, a request with a period is rejected unless its key already has a done period.
+#: The fraction of `bytes_max` that records of finished work (`periods`) may use, so that space remains for locks.
+#: Above this quota, a request with a `period` is rejected, unless its key already has such a record.
 PERIODS_QUOTA = 1 / 4
 
 
 def hold_bytes(hold: Hold) -> int:
-    """Returns the bytes that a hold counts against `bytes_max`."""
     key, owner = hold.key, hold.owner
     if key.isascii() and owner.isascii():
         size = HOLD_OVERHEAD_BYTES + len(key) + len(owner)
@@ -62,7 +62,6 @@ def hold_bytes(hold: Hold) -> int:
 
 
 def waiter_bytes(waiter: Waiter) -> int:
-    """Returns the bytes that a waiter counts against `bytes_max`."""
     size = WAITER_OVERHEAD_BYTES + text_bytes(waiter.key) + text_bytes(waiter.owner) + text_bytes(waiter.period)
     if waiter.also:
         size += sum(WAITER_OVERHEAD_BYTES + text_bytes(key) for key, _ in waiter.also)

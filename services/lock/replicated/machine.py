@@ -1,13 +1,14 @@
 """Implements the lock state machine, which decides which owners hold each key and which owners wait.
 
 The state (`LockTables`) is a pure function of the log. A hold is one grant of a key to an owner. A waiter is an
-owner's entry in the wait list of a key. Each of these rules has its own test:
+owner's entry in the wait list of a key. A lock with slots is a semaphore. A period is a label, such as a date, for
+work that must run only once; a release can mark it as done. Each of these rules has its own test:
 
 - A request waits behind every earlier request that it conflicts with. While a key has waiters, even a shared
-  request cannot skip the wait list. The only exception resolves a cycle (`reordering`).
+  request cannot skip the wait list. A request overtakes others only to resolve a cycle (`reordering`).
 - An owner has at most one waiter per key. Its further requests join that waiter, and all are granted together. A
   cancelled request leaves the waiter. If the waiter was already granted, cancelling its last request ends the hold.
-  A hold that a client certainly knows about is never undone.
+  This no longer applies once the owner has shown that it knows of the hold, for example by renewing it.
 - If a holder requests what its hold already covers, it gets the same token, and a given ttl starts again. An
   exclusive hold covers both modes. A shared hold does not cover an exclusive request: that request conflicts with
   the owner's own hold, so the result is `locked`, or `deadlock` if the request would wait.
@@ -22,8 +23,8 @@ owner's entry in the wait list of a key. Each of these rules has its own test:
 - All times are cluster time. A hold has ended from `expires_ms` on. A waiter is not granted from `deadline_ms` on,
   even if the same entry finds that the blocking hold expired earlier.
 - A ttl starts at the grant, not at the request.
-- The work per entry is bounded. If more has expired than one entry may sweep, later entries continue. Until then,
-  expired items have no effect, because each command first cleans up its own key (`_lock`).
+- One log entry removes only a bounded number of expired holds and requests, and later entries remove the rest.
+  Expired items never affect a result, because each command first removes them from its own key (`_lock`).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -65,8 +66,8 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 DROPPED_PER_ENTRY_MAX = 1_000
 #: From this log version on, cancelling a request by one of its keys ends its holds on all keys.
 CANCELLED_TOGETHER_SINCE = 8
-#: Maximum wait list length for which a command may be batched. Even eight times this many waiters take only a small
-#: part of a turn of the Raft driver.
+#: A command is batched with others in one log entry only if its key has at most this many waiters. Even eight times
+#: this many waiters would delay the Raft driver only briefly.
 SHORT_WAIT_LIST = 100
 DONE_WITHOUT_PERIOD = "The field `done` needs a lock that was acquired with a `period`; release this one without it."
 
@@ -104,34 +105,34 @@ class LockMachine(MultiLock):
     def apply(self, context: ApplyContext, command: Any) -> Answer:
         """Applies one command and returns its result.
 
-        Expiry times in results are cluster time (`expires_ms`). An acquire that must wait returns `{"waiting":
-        True}`, and an event reports its outcome later. If a request joins the waiter or the grant of an earlier
-        request, the field `waiter` of the result has the id of that earlier request.
+        Expiry times in results are cluster time (`expires_ms`). An acquire that must wait returns the result
+        `{"waiting": True}`, and an event reports its outcome later. If a request joins the waiter or the grant of
+        an earlier request, the field `waiter` of the result has the id of that earlier request.
         """
         if not context.part:
             self.advance(context, command)
         return self._handlers[type(command)](context, command)
 
     def can_batch(self, command: Any) -> bool:
-        """Allows batching if the command cannot advance a long wait list. A request that may wait needs its own
-        entry, because `graph` distinguishes waiters by their log index."""
+        """Returns True if the command may share a log entry: it must not be able to advance a long wait list. A
+        request that may wait needs its own entry, because `graph` distinguishes waiters by their log index."""
         if type(command) not in (Acquire, Release, Renew) or (type(command) is Acquire and command.wait_ms):
             return False
         lock = self._tables.locks.get(command.key)
         return lock is None or lock.queue is None or len(lock.queue) <= SHORT_WAIT_LIST
 
     def to_store(self, answer: Answer) -> Answer:
-        """Returns the result without the field `waiter`."""
+        """Returns the result to store for an idempotency key, which omits the field `waiter`."""
         return {name: value for name, value in answer.items() if name != "waiter"}
 
     def repeat(self, context: ApplyContext, command: Any, stored: Answer) -> Answer | None:
-        """Returns the current result for a retried request. See `services.replicated.machine.ServiceMachine`."""
+        """Returns the updated result for a retry with the same idempotency key, or None to apply it as new."""
         if isinstance(command, AcquireMany):
             return self._repeat_many(context, command, stored)
         if stored.get("waiting"):
             waiter = self._live_waiter(context, command.key, command.owner)
-            # The waiter may be shared now because its exclusive requests have left. Do not make it exclusive again
-            # here: the waiters behind it would get new edges without a check for cycles.
+            # Apply the retry as a new command if the waiter was removed, or if it has only shared requests left.
+            # Joining it would make it exclusive, which could close a cycle without a deadlock check.
             if waiter is None or (command.exclusive and not waiter.exclusive):
                 return None
             return self._join(context, command, waiter)
@@ -143,7 +144,7 @@ class LockMachine(MultiLock):
         if hold is None or self._tables.has_expired(hold):
             return {**_not_held(), "token": stored.get("token", 0)}
         if isinstance(command, Acquire) and command.exclusive and not hold.exclusive:
-            # The lock was granted to the waiter's remaining shared requests, but this request is exclusive.
+            # Apply the retry as a new command: it is exclusive, but only the owner's shared requests were granted.
             return None
         if isinstance(command, Acquire) and hold.unheard and command.waiter not in hold.unheard:
             unheard = self._unheard_with(hold, command.waiter)
@@ -160,7 +161,7 @@ class LockMachine(MultiLock):
         self._tables.restore(records)
 
     def take_over(self, tables: LockTables) -> LockTables:
-        """Adopts the contents of `tables`. Returns the tables that this state machine uses from now on."""
+        """Adopts the contents of `tables` in the upgrade from log version 0. Returns the tables now in use."""
         self._tables = LockTables.of(tables)
         return self._tables
 
@@ -206,8 +207,7 @@ class LockMachine(MultiLock):
         hold = lock.hold_of(command.owner)
         is_other = waiter is not None and (waiter.also or _period_and_slots(waiter) != _period_and_slots(command))
         if is_other or (hold and _differs_from_hold(hold, command)):
-            # The owner conflicts with itself. The search would miss this for shared requests with different
-            # periods.
+            # Reject here: the owner conflicts with itself, and `graph` misses this if only the periods differ.
             return refuse_deadlock(context, [new_waiter(context, command)])
         if waiter is not None and (waiter.exclusive or not command.exclusive):
             return self._join(context, command, waiter)
@@ -227,7 +227,7 @@ class LockMachine(MultiLock):
         return {"ok": True}
 
     def _end_period(self, context: ApplyContext, hold: Hold, lock: Lock) -> None:
-        """Marks the hold's period as done. Waiters for that period are removed before the wait list advances."""
+        """Marks the hold's period as done, rejects the waiters for that period, and then advances the wait list."""
         tables = self._tables
         tables.bytes += tables.periods.add(hold.key, hold.period, context.time_ms)
         if context.version >= BOUNDED_SINCE:
@@ -300,8 +300,8 @@ class LockMachine(MultiLock):
         return "granted"
 
     def _granted_with(self, hold: Hold, waiter: str) -> list[Hold]:
-        """Returns the holds of one grant that the request `waiter` can still undo. One grant has consecutive
-        tokens, so the cost does not depend on how many locks the owner holds."""
+        """Returns the holds that were granted together with `hold` and that the request `waiter` can still undo.
+        They have consecutive tokens, so the cost does not depend on how many locks the owner holds."""
         tables = self._tables
         held = tables.held_by(hold.owner)
         near = range(hold.token - LOCKS_MAX + 1, hold.token + LOCKS_MAX)
@@ -309,8 +309,8 @@ class LockMachine(MultiLock):
         return [each for each in holds if each.waiter == hold.waiter and waiter in each.unheard]
 
     def _undo(self, hold: Hold, waiter: str) -> bool:
-        """Removes a request from a hold. Returns True if it was the last request: then the hold has ended, and the
-        caller must call `_serve` for the lock."""
+        """Removes a request from `hold.unheard`, the requests that keep an unconfirmed hold alive. Returns True if
+        none is left. The hold has then ended, and the caller must call `_serve` for the lock."""
         unheard = tuple(id for id in hold.unheard if id != waiter)
         if unheard:
             self._tables.change_hold(hold, expires_ms=hold.expires_ms, unheard=unheard)
@@ -326,7 +326,7 @@ class LockMachine(MultiLock):
         steps_max = STEPS_PER_ENTRY_MAX if context.version >= BOUNDED_SINCE else maxsize
         for waiter in self._tables.waiters.values() if old_boots else ():
             listeners = waiter.listeners
-            # This loop may visit every waiter, so skip the common case without allocating.
+            # Skip the common case (one request, from another node) cheaply: this loop may visit every waiter.
             if len(listeners) == 1 and listeners[0].node != node:
                 continue
             removed = tuple(each for each in listeners if each.node == node and each.boot != boot_kept)
@@ -340,7 +340,7 @@ class LockMachine(MultiLock):
         for waiter, removed in dropped:
             self._leave(waiter, removed)
         for key in dict.fromkeys(waiter.key for waiter, _ in dropped):
-            # The lock no longer exists if serving an earlier key removed a waiter that needed both locks.
+            # Skip a lock that is gone. Advancing an earlier key may have removed a waiter that needed both locks.
             if (lock := self._tables.locks.get(key)) is not None:
                 self._serve(context, key, lock)
         for waiter, removed in dropped:
@@ -359,8 +359,8 @@ class LockMachine(MultiLock):
         return {"holds_max": tables.hold_count, "waiters_max": len(tables.waiters), "bytes_max": tables.bytes}
 
     def page(self, prefix: str, after: str, count: int) -> list[str]:
-        """Returns the first `count` keys that begin with `prefix` and sort after `after`. The list may include keys
-        without a holder: the holds have expired but are not swept yet, or the key is reserved for a waiter."""
+        """Returns the first `count` keys that begin with `prefix` and sort after `after`. A key may have no holder:
+        its holds have expired but are not removed yet, or it is reserved for a waiter that needs several locks."""
         return self._tables.page(prefix, after, count)
 
     def wait_list_lengths(self, prefix: str, after: str, count: int) -> list[tuple[str, int]]:
@@ -376,7 +376,7 @@ class LockMachine(MultiLock):
 
     @property
     def boots(self) -> Iterable[tuple[str, str]]:
-        """The `(node, boot)` pairs that have waiting requests."""
+        """The `(node id, boot id)` pairs that have waiting requests. A boot id identifies one run of a node."""
         return self._tables.boots.keys()
 
     def status(self, key: str) -> Answer:
@@ -391,11 +391,9 @@ class LockMachine(MultiLock):
         return [queries.summary(key, lock) for key, lock in locks if lock is not None and lock.first is not None]
 
     def waited_for(self, after: str, edges_max: int) -> Answer:
-        """Returns a page of the wait-for graph. See `graph_view.page`."""
         return graph_view.page(self._tables, after, edges_max)
 
     def around(self, key: str, owner: str, edges_max: int) -> Answer:
-        """Returns the wait-for graph around a lock or an owner. See `graph_view.around`."""
         return graph_view.around(self._tables, key, owner, edges_max)
 
     def validate(self, key: str, token: int) -> Answer:
@@ -407,7 +405,7 @@ class LockMachine(MultiLock):
 
 
 def with_later_fields(stored: Answer) -> Answer:
-    """Adds the fields that release `fc3f489` did not store to a stored result."""
+    """Completes a stored result from release `fc3f489` with the fields that were added later."""
     if "cycle" in stored:
         stored.setdefault("cycle_length", len(stored["cycle"]))
     if "dropped" in stored:
@@ -425,7 +423,8 @@ def _period_and_slots(asked: Acquire | Waiter) -> tuple[str, int, int]:
 
 
 def _differs_from_hold(hold: Hold, command: Acquire) -> bool:
-    """Returns True if the command has a different period or slot total than the hold, or takes more slots."""
+    """Returns True if the command names another period than the hold, or wants other slots than a shared hold has.
+    Taking fewer of the same slots is no difference."""
     if command.period not in ("", hold.period):
         return True
     return not hold.exclusive and (command.slots != hold.slots or command.take > hold.take)

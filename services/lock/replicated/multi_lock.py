@@ -2,8 +2,8 @@
 
 A request that must wait joins the wait lists of all its locks in one log entry. All wait lists therefore have the
 same order, and two such requests never wait for each other. A later request overtakes only to resolve a cycle
-(`reordering`). The request is granted when it is first in every list and conflicts with no holder. After that, each
-hold is renewed and released separately. If the request is cancelled, all its holds end in one entry.
+(`reordering`). The request is granted when it is first in every list and conflicts with no holder. It then has one
+hold (grant) per key, each renewed and released separately. Cancelling the request ends all its holds in one entry.
 """
 
 from mufakat_server.raft.state_machine import ApplyContext
@@ -23,7 +23,7 @@ class MultiLock(Waiters):
         tables, asked = self._tables, new_waiter(context, command)
         waiters = asked.per_key()
         for each in waiters:
-            # Clean up all keys before reading any: advancing one wait list may grant another of the locks.
+            # Remove expired items from all keys before reading any. Doing so for one key may grant another key.
             self._lock(context, each.key)
         locks = [tables.locks.get(each.key) for each in waiters]
         held = [self._hold_in(lock, asked.owner) for lock in locks if lock is not None]
@@ -51,8 +51,8 @@ class MultiLock(Waiters):
         return answer
 
     def _wait_for_all(self, context: ApplyContext, command: AcquireMany, asked: Waiter, holds: list[Hold]) -> Answer:
-        """Adds the request to all its wait lists. It is a deadlock if the owner holds one of the locks, or already
-        waits for one of them with a different set of locks."""
+        """Adds the request to all its wait lists. Rejects it as a deadlock if the owner holds one of the locks, or
+        already waits for one of them with a different set of locks."""
         for each in asked.per_key():
             waiter = self._live_waiter(context, each.key, each.owner)
             if waiter is not None and self._is_same(waiter, asked):
@@ -67,8 +67,7 @@ class MultiLock(Waiters):
         return {**answer, "waiter": answers[0]["waiter"]} if "waiter" in answers[0] else answer
 
     def _repeat_many(self, context: ApplyContext, command: AcquireMany, stored: Answer) -> Answer | None:
-        """Implements `LockMachine.repeat` for `AcquireMany`. The result is `not_held` if any of the holds has
-        ended."""
+        """Implements `LockMachine.repeat` for `AcquireMany`. Reports `not_held` if any granted lock has ended."""
         asked = new_waiter(context, command)
         if stored.get("waiting"):
             waiter = self._live_waiter(context, command.key, command.owner)

@@ -13,7 +13,7 @@ from mufakat_server.services.replicated.limits import text_bytes
 
 #: How long a done period is remembered unless a newer one replaces it. Over a year, to support yearly jobs.
 KEPT_MS = 400 * 24 * 3600 * 1000
-#: Maximum number of expired records that one entry removes. This is more than an entry can add.
+#: Maximum number of expired records that one log entry removes. This is more than an entry can add.
 FORGOTTEN_PER_ENTRY_MAX = 8
 #: Measured memory use of one record, without its strings.
 OVERHEAD_BYTES = 320
@@ -38,11 +38,11 @@ class DonePeriods:
         #: The keys by increasing sequence number.
         self._keys: NumberDict[str] = NumberDict()
         self._last = 0
-        #: The bytes that the records count against `bytes_max`.
+        #: The size of all records, which counts against the limit `bytes_max`.
         self.bytes = 0
 
     def __contains__(self, key: str) -> bool:
-        """Returns True if the key has a record, even an old one."""
+        """Returns True if the key has a record, even an expired one."""
         return key in self._by_key
 
     def last(self, key: str, time_ms: int) -> str:
@@ -69,7 +69,6 @@ class DonePeriods:
         return before - self.bytes
 
     def has_old(self, time_ms: int) -> bool:
-        """Returns True if any record is older than `KEPT_MS`."""
         oldest = next(self._keys.values(), None)
         return oldest is not None and _is_old(self._by_key[oldest][1], time_ms)
 

@@ -1,7 +1,7 @@
 """Builds the results that describe a lock: rejections, status, list rows and token checks.
 
-The functions are read-only. Expiry times and deadlines are cluster time (`expires_ms`, `deadline_ms`), which the
-operations convert to seconds from now.
+The functions are read-only. A hold is one grant of a key to an owner. Expiry times and deadlines are cluster time
+(`expires_ms`, `deadline_ms`), which the operations convert to seconds from now.
 """
 
 from itertools import islice
@@ -31,7 +31,7 @@ def holder(hold: Hold) -> Answer:
 
 
 def slots_of(each: Hold | Waiter) -> Answer:
-    """Returns the fields `slots` and `take`, or no fields for a lock without slots."""
+    """Returns the fields `slots` and `take` for a semaphore, and no fields for any other lock."""
     return {"slots": each.slots, "take": each.take} if each.slots else {}
 
 
@@ -44,8 +44,9 @@ def _shown(first: Hold, more: dict[str, Hold] | None, count: int, time_ms: int =
 
 
 def refusal(reason: str, lock: Lock | None, time_ms: int, detail: str = "") -> Answer:
-    """Returns the result of an acquire that was not granted. `current` is the holder with the lowest token, or None
-    if there is no holder. A hold that has expired by `time_ms` but is not swept yet is counted but not listed."""
+    """Returns the result of an acquire that was not granted. `current` is the holder with the lowest token, or
+    None. Other holds that have expired by `time_ms` but are not removed yet count in `holder_count`, but are not
+    listed."""
     if lock is None or (first := lock.first) is None:
         return {
             "ok": False,
@@ -104,7 +105,6 @@ def _waiter(waiter: Waiter) -> Answer:
 
 
 def summary(key: str, lock: Lock) -> Answer:
-    """Returns one row of the lock list."""
     first = lock.first
     assert first is not None, "only held keys are listed"
     return {

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from mufakat_server.services.lock.replicated.commands import Acquire
 
-#: Maps the flag `exclusive` to the name of the mode.
 MODES = {True: "exclusive", False: "shared"}
 
 
@@ -31,13 +30,14 @@ class Hold(Struct, frozen=True, gc=False):
     node: str
     #: The cluster time at which the hold expires. None: the lock is held until it is released.
     expires_ms: int | None
-    #: The id of the waiter that was granted, as long as cancelling its requests can undo the grant. Otherwise "".
+    #: The id of the `Waiter` that got this hold, as long as `unheard` is not empty. Otherwise "".
     waiter: str = ""
-    #: The ids of those requests. Their responses may be undelivered. Cancelling the last one ends the hold.
+    #: The ids of the granted requests whose responses may not have reached the client. If all of them are
+    #: cancelled, the hold ends. Empty if no cancellation can undo the grant.
     unheard: tuple[str, ...] = ()
-    #: The period of the work, such as a date. "" if the request had no period.
+    #: A label, such as a date, for work that must run only once. "" if the request had no period.
     period: str = ""
-    #: The total number of slots, and the number that this hold uses. 0 and 1 for a lock without slots.
+    #: For a semaphore: the total number of slots, and the number that this hold uses. Otherwise 0 and 1.
     slots: int = 0
     take: int = 1
 
@@ -53,7 +53,7 @@ class Listener(NamedTuple):
     exclusive: bool
     #: From this cluster time on, the request must not be granted.
     deadline_ms: int
-    #: The node at which the request waits, and that node's boot id.
+    #: The node at which the request waits, and its boot id, which changes with each restart.
     node: str
     boot: str
 
@@ -67,19 +67,19 @@ class Waiter(Struct, frozen=True, gc=False):
     owner: str
     #: True if any of the requests is exclusive. All of them are then granted the exclusive mode.
     exclusive: bool
-    #: The ttl starts at the grant, not at the request.
+    #: The lifetime of the hold, counted from the grant and not from the request.
     ttl_ms: int | None
     #: The earliest deadline of the requests, in cluster time.
     deadline_ms: int
     #: The node and boot id of the newest request.
     node: str
     boot: str
-    #: Increases along every wait list and along `LockTables.waiters`. It is the log index of the first request, or
-    #: a higher number after waiters were reordered (`reordering`).
+    #: The sort key of all wait lists and of `LockTables.waiters`. It is the log index of the first request, or a
+    #: higher number after waiters were reordered (`reordering`).
     arrived_index: int
     #: The requests in order of arrival. Never empty.
     listeners: tuple[Listener, ...] = ()
-    #: These fields are equal in all the requests. See `Hold`.
+    #: These three fields have the same meaning as in `Hold`. All requests of a waiter have the same values.
     period: str = ""
     slots: int = 0
     take: int = 1
@@ -119,8 +119,8 @@ class Waiter(Struct, frozen=True, gc=False):
 
 
 class Lock(Struct, eq=False):
-    """The holders and the wait list of one key. Between commands, `first` is None if the key is reserved for its
-    first waiter, which still waits for other locks."""
+    """The holders and the wait list of one key. A lock can have waiters but no holder: the key is then reserved for
+    its first waiter, which still waits for other locks."""
 
     #: The holder with the lowest token.
     first: Hold | None = None
@@ -133,8 +133,8 @@ class Lock(Struct, eq=False):
     taken: int = 0
 
     def admits(self, asked: Acquire | Waiter) -> bool:
-        """Returns True if no holder blocks the request. All current holders use the lock in the same way:
-        exclusive, shared, or with the same total number of slots."""
+        """Returns True if no holder blocks the request. Checking the first holder is enough, because all holders
+        use the lock in the same way: exclusive, shared, or with the same total number of slots."""
         first = self.first
         if first is None:
             return True

@@ -4,10 +4,9 @@ Example: ann holds `a`, ben waits for `a` and `b` together, and ann requests `b`
 overtake ben. PostgreSQL treats its "soft edges" in the same way.
 
 A request that closes a cycle divides the waiting owners into three sets:
-
 1. Owners that do not wait for the requester, directly or indirectly. They keep their positions.
-2. Holders that must release a lock before the requester can continue, in the order in which they can continue
-   themselves, and then the requester. They overtake the third set.
+2. The requester, and the holders that must release a lock before it can continue. They overtake the third set. The
+   holders come first, in the order in which they can get their own locks.
 3. All other owners that wait for the requester. They keep their relative order.
 
 In this order, every owner can continue once the owners before it have released their locks, so no cycle is left.
@@ -41,10 +40,10 @@ class Reordering:
         self._tables = tables
         self._request = request
         self._spend = search.spend
-        #: The waiters of the requester, and of the holders that block it directly or through other holders, by
-        #: owner.
+        #: The wait list entries by owner, for the requester and the holders that block it directly or indirectly.
         self._waiters: dict[str, list[Waiter]] = {}
-        #: The holds of these owners, by key and by owner. Holders that wait for nothing cannot cause a deadlock.
+        #: The holds of those owners, by key and by owner. A holder that waits for nothing is left out, because it
+        #: cannot be part of a deadlock.
         self._blocking: dict[str, Lock] = {}
         self._holds: dict[str, list[Hold]] = {}
         #: The waiting owners that a holder blocks, by key.
@@ -54,8 +53,8 @@ class Reordering:
         self._follow_holders()
 
     def new_order(self) -> list[Waiter] | None:
-        """Returns the waiters of the second and third set in their new order, including the request. Returns None
-        if the request is a deadlock in every order."""
+        """Returns the waiters of sets 2 and 3 (see the module docstring) in their new order, including the request.
+        Returns None if the request is a deadlock in every order."""
         ranks = self._ranks()
         if ranks is None:
             return None
@@ -104,8 +103,8 @@ class Reordering:
         return self._waiters[owner]
 
     def _ranks(self) -> dict[str, int] | None:
-        """Returns the round in which each owner of the second set can continue, or None if the requester never can.
-        This assumes that only holders block, and that an owner releases all its locks once it can continue."""
+        """Simulates rounds in which each unblocked owner gets its locks and then releases all of them. Only holders
+        block. Returns the round of each owner of set 2, or None if the requester is never unblocked."""
         ranks: dict[str, int] = {}
         candidates, rank = list(self._waiters), 0
         while candidates:

@@ -1,5 +1,8 @@
 """Stores the state of the lock state machine: the replicated tables and the indexes over them.
 
+A hold is one grant of a key to an owner. A waiter is an owner's entry in the wait list of a key. To advance a wait
+list means to grant the lock to its first waiters. One log entry may do only a limited number of such steps.
+
 A snapshot is a shallow copy of the attributes that are marked as replicated. All other attributes are rebuilt from
 them on restore, and every method keeps them consistent. This module does not decide which owner gets a lock.
 """
@@ -34,8 +37,6 @@ NEVER_MS = 1 << 62
 
 
 class LockTables:
-    """The holds and waiters of all locks, with their indexes."""
-
     __slots__ = (
         "_deadlines",
         "_expiries",
@@ -64,29 +65,27 @@ class LockTables:
         self.hold_count = 0
         #: All waiters by id. Every wait list has this same order. Replicated.
         self.waiters: dict[str, Waiter] = {}
-        #: The last done period of each lock. Replicated.
+        #: The last done period of each lock. A period is a label for work that runs only once. Replicated.
         self.periods = DonePeriods()
-        #: Ordered set of keys. A later entry must advance their wait lists, because of the step limit. Replicated.
+        #: The keys (an ordered set) whose wait lists the step limit left for a later entry to advance. Replicated.
         self.unmoved: dict[str, None] = {}
-        #: By key: the done periods that still have waiters to notify. Replicated.
+        #: By key: the done periods whose waiters are not all rejected yet. Replicated.
         self.done: dict[str, tuple[str, ...]] = {}
         #: The highest token ever issued. Replicated.
         self._last_token = 0
         #: The bytes that holds, waiters and periods count against `bytes_max`.
         self.bytes = 0
-        #: The cluster time of the last entry. 0 after restoring a snapshot in which nothing had expired.
-        #: Replicated.
+        #: The cluster time of the last entry. Replicated, but a snapshot omits it (0) if nothing has expired.
         self.time_ms = 0
-        #: Between commands, this has exactly the keys with holds or waiters. The holds may be expired but not
-        #: swept.
+        #: The lock of each key that has holds or waiters, including expired ones that are not removed yet.
         self.locks: TextDict[Lock] = TextDict()
         #: The keys of `locks`, sorted.
         self._keys: SortedSet[str] = SortedSet()
         #: The waiters by owner and then by key. Owners that do not wait are absent.
         self.waits: dict[str, dict[str, Waiter]] = {}
-        #: The number of waiting requests by `(node, boot)`. Zero counts are removed.
+        #: The number of waiting requests by `(node id, boot id)`. Zero counts are removed.
         self.boots: dict[tuple[str, str], int] = {}
-        #: The current command must still advance the wait lists of these keys, e.g. after a multi-lock waiter left.
+        #: The keys whose wait lists the current command must still advance, e.g. after a multi-lock waiter left.
         self.to_advance: list[str] = []
         #: The keys that have waiters, sorted.
         self.contended: SortedSet[str] = SortedSet()
@@ -100,8 +99,7 @@ class LockTables:
 
     @classmethod
     def of(cls, tables: "LockTables") -> "LockTables":
-        """Returns an instance of this class that takes over the contents of `tables`. Do not use `tables`
-        afterwards."""
+        """Returns a new instance that takes over the contents of `tables`. Do not use `tables` afterwards."""
         same = cls()
         for name in LockTables.__slots__:
             setattr(same, name, getattr(tables, name))
@@ -114,9 +112,9 @@ class LockTables:
     def may_close_a_cycle(self, asked: Waiter) -> bool:
         """Returns True if a new waiter needs a search for cycles.
 
-        That is the case if another owner waits for a lock that the requester holds, or waits behind the requester,
-        or if the requester may block itself. Returns True without checking if the requester has many holds and
-        waiters.
+        A search is needed if another owner waits for a lock that the requester holds, or waits behind the
+        requester, or if the requester may block itself. Also returns True if the requester has too many locks to
+        check.
         """
         held, waiters, keys = self.held_by(asked.owner), self.waits.get(asked.owner, {}), asked.keys
         if len(held) + len(waiters) > LOOKED_AT_MAX:
@@ -132,7 +130,6 @@ class LockTables:
         return (held,) if isinstance(held, int) else held or ()
 
     def waiter_of(self, key: str, owner: str) -> Waiter | None:
-        """Returns the owner's waiter in the wait list of `key`, or None."""
         waiters = self.waits.get(owner)
         return None if waiters is None else waiters.get(key)
 
@@ -177,7 +174,7 @@ class LockTables:
             self._schedule_expiry(hold.expires_ms, token)
 
     def change_hold(self, hold: Hold, *, expires_ms: int | None, unheard: tuple[str, ...]) -> Hold:
-        """Replaces the expiry and the `unheard` requests of a hold. Returns the new record."""
+        """Replaces the fields `expires_ms` and `unheard` of a hold (see `Hold`). Returns the new record."""
         waiter = hold.waiter if unheard else ""
         changed = replace(hold, expires_ms=expires_ms, waiter=waiter, unheard=unheard)
         self.holds[hold.token] = changed
@@ -270,7 +267,7 @@ class LockTables:
         self._count_boots(changed, 1)
 
     def remove_waiter(self, waiter: Waiter) -> Lock:
-        """Removes a waiter from all its wait lists. Returns the lock of `waiter.key`, which the caller must serve."""
+        """Removes a waiter from all its wait lists. Returns the lock of `waiter.key`, for the caller to advance."""
         by_key = self.waits[waiter.owner]
         for key in waiter.keys if waiter.also else (waiter.key,):
             lock = self.locks[key]
@@ -308,7 +305,7 @@ class LockTables:
             self.quiet_until_ms = waiter.deadline_ms
 
     def name_of(self, waiter: Waiter) -> str:
-        """Returns the key of a waiter within `waits[owner]`. Log version 0 overrides this method."""
+        """Returns the dict key of a waiter in `waits[owner]`. The subclass for log version 0 uses the waiter's id."""
         return waiter.key
 
     def _count_boots(self, waiter: Waiter, by: int) -> None:
@@ -362,7 +359,7 @@ class LockTables:
     # Reads
 
     def seen(self, lock: Lock | None) -> Lock | None:
-        """Returns a view of the lock without expired holds and requests, or None if nothing else is left."""
+        """Returns the lock as a query sees it, without expired holds and requests. Returns None if all expired."""
         if lock is None or not self.has_unswept:
             return lock
         shown = Lock()
@@ -382,13 +379,14 @@ class LockTables:
     # Snapshots
 
     def skip_numbers(self, count: int, floor: int) -> None:
-        """Skips the next `count` tokens and all below `floor`. After a restore, clients may still have them."""
+        """Skips the next `count` tokens and all below `floor`. Clients may have tokens newer than a backup."""
         self._last_token = max(self._last_token + count, floor)
 
     def snapshot(self) -> Iterator[list[Any]]:
-        """Returns these records, in this order:
+        """Returns the snapshot records, in this order:
 
-        - `["lock", version, last token]`. If something has expired but is not swept yet, the cluster time follows.
+        - `["lock", version, last token]`. If an expired item is not removed yet, the cluster time is a fourth
+          field.
         - `["hold", ...]` in token order, then `["waiter", ...]` in wait list order. They have the fields of `Hold`
           and `Waiter`, without trailing defaults (`_without_defaults`).
         - The records of `DonePeriods`.
@@ -423,8 +421,8 @@ class LockTables:
                 raise ValueError(f"not a record of lock snapshot version {SNAPSHOT_VERSION}: {table!r}")
 
     def restore_waiter(self, waiter: Waiter) -> None:
-        """Adds a restored waiter. Snapshot version 1 had one waiter per request; these merge into the owner's
-        first."""
+        """Adds a restored waiter, or merges it into the owner's existing waiter for the key. Merging is needed for
+        snapshot version 1, which has one waiter per request."""
         existing = self.waiter_of(waiter.key, waiter.owner)
         if existing is None:
             self.add_waiter(waiter)
@@ -453,7 +451,7 @@ def _without_defaults(record: tuple[Any, ...], later: tuple[Any, ...]) -> tuple[
 
 
 def _decode_hold(fields: list[Any]) -> Hold:
-    """Decodes a snapshot record. In version 1, only the request in the field `waiter` could undo the hold."""
+    """Decodes a hold from a snapshot. Version 1 has no `unheard`; its only such request is in the field `waiter`."""
     hold = Hold(*fields)
     unheard = tuple(hold.unheard) or ((hold.waiter,) if hold.waiter else ())
     return replace(hold, node=intern(hold.node), unheard=unheard)

@@ -1,7 +1,8 @@
 """Advances the wait lists: removes expired holds and requests, grants locks, and reports the outcomes as events.
 
-One log entry sweeps only a bounded number of expired items, but an expired item must never affect a result.
-Commands therefore read a key through `_lock`, `_hold_of` and `_live_waiter`, which first remove the expired items.
+A hold is one grant of a key to an owner. A waiter is an owner's entry in a wait list, with one or more requests.
+Each log entry sweeps (removes) only a bounded number of expired items, but an expired item must never affect a
+result. Commands therefore read a key through `_lock`, `_hold_of` and `_live_waiter`, which first sweep that key.
 """
 
 from itertools import takewhile
@@ -18,14 +19,14 @@ from mufakat_server.services.lock.replicated.records import MODES, Hold, Listene
 from mufakat_server.services.lock.replicated.tables import NEVER_MS, LockTables
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: Maximum number of expiries and resulting grants in one sweep. The sweep still finishes its last wait list.
+#: Maximum number of expiries and resulting grants in one sweep. The last wait list of a sweep may exceed it.
 SWEPT_PER_ENTRY_MAX = 1000
-#: The same maximum for an entry that has a command. It is more than one command can add, but small enough that
-#: clients get their responses in time while a million holds expire.
+#: The same maximum for an entry that has a command. It is more than one command can add, so the sweep keeps up. It
+#: is small, so that clients get their responses in time even while a million holds expire.
 SWEPT_PER_COMMAND_MAX = 32
 
-#: Maximum number of waiters that one entry grants or removes, from log version `BOUNDED_SINCE` on. A waiter for
-#: several locks counts once per lock. Later entries do the rest. This number affects results and must not change.
+#: The step limit: the maximum number of waiters that one entry grants or removes, from log version `BOUNDED_SINCE`
+#: on. A waiter for several locks counts once per lock. This number affects results and must not change.
 STEPS_PER_ENTRY_MAX = 500
 
 #: The number of scanned waiters that count as one unit of work (`ApplyContext.spend`).
@@ -33,7 +34,7 @@ WAITERS_PER_WORK = 100
 #: The number of holds that count as one unit of work when they are removed from one lock together.
 HOLDS_PER_WORK = 8
 
-#: Topic of the `WaitOutcome` events. A request with an id gets one when its wait ends or it is granted a new hold.
+#: Topic of the `WaitOutcome` events. A request with an id gets an event when its wait ends or it gets a new hold.
 OUTCOME_TOPIC = "lock.told"
 
 #: A waiter as it was before a timeout, and its requests that timed out.
@@ -58,7 +59,7 @@ class WaitLists:
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
         """Sweeps a bounded number of the holds and requests that have expired by `context.time_ms`, and advances
-        their wait lists. The bound is lower if the entry has a `command`. Any remaining work is due immediately."""
+        their wait lists. The bound is lower if the entry has a `command`. The next entry continues the work."""
         tables = self._tables
         tables.time_ms = context.time_ms
         if tables.periods.bytes:
@@ -102,7 +103,7 @@ class WaitLists:
         if lock is None or not tables.has_unswept:
             return lock
         if lock.first is not None and lock.first.slots:
-            # An expired hold occupies slots at any position, so check all holds.
+            # In a semaphore, any expired hold occupies slots, so check all holds and not only the first ones.
             ended = [hold for hold in lock.holds() if hold.has_ended(tables.time_ms)]
             tables.remove_holds(lock, ended)
             context.spend(len(ended) // HOLDS_PER_WORK)
@@ -110,9 +111,11 @@ class WaitLists:
         return tables.locks.get(key)
 
     def _is_waited_for(self, context: ApplyContext, lock: Lock, asked: Acquire | Waiter) -> bool:
-        """Returns True if a waiter has priority over the request. If advancing the wait list was deferred, this
-        ignores waiters that only await their result: they timed out, their period is done, or both sides are
-        shared."""
+        """Returns True if a waiter has priority over the request. Normally any waiter has.
+
+        If the step limit has delayed this wait list, it can contain waiters that do not count: those that timed
+        out, those whose `period` is done, and shared waiters if the request is shared, too.
+        """
         if not lock.queue or asked.key not in self._tables.unmoved:
             return bool(lock.queue)
         done, conflicts_with_all = self._tables.done.get(asked.key, ()), asked.exclusive or asked.slots > 0
@@ -128,8 +131,8 @@ class WaitLists:
         return None if hold is None or token not in (None, hold.token) else hold
 
     def _hold_in(self, lock: Lock, owner: str) -> Hold | None:
-        """Returns the owner's hold, or None. Removes the hold if it has expired. That cannot unblock a waiter,
-        because a lock from `_lock` then has another holder."""
+        """Returns the owner's hold, or None. Removes the hold if it has expired. The wait list need not advance
+        then, because `_lock` has made sure that the first holder has not expired."""
         hold = lock.hold_of(owner)
         if hold is None or not self._tables.has_expired(hold):
             return hold
@@ -149,8 +152,8 @@ class WaitLists:
     def _refresh(self, context: ApplyContext, hold: Hold, ttl_ms: int | None, unheard: tuple[str, ...] = ()) -> Hold:
         """Updates a hold that its owner has renewed or requested again. A given ttl starts again.
 
-        The owner now knows about the hold, so a late `CancelWait` must not end it. The exception is a non-empty
-        `unheard`: only those requests know about the hold, and cancelling all of them still ends it.
+        `unheard` lists the requests whose responses may be undelivered; cancelling all of them ends the hold. By
+        default it is empty, because the owner now knows about the hold and a late `CancelWait` must not end it.
         """
         if ttl_ms is None and not hold.unheard:
             return hold
@@ -158,8 +161,7 @@ class WaitLists:
         return self._tables.change_hold(hold, expires_ms=expires_ms, unheard=unheard)
 
     def _leave(self, waiter: Waiter, removed: tuple[Listener, ...]) -> Lock:
-        """Removes requests from a waiter, and the waiter itself if none remain. The caller serves the returned
-        lock."""
+        """Removes requests from a waiter, and the waiter if it is empty. Returns the lock, to pass to `_serve`."""
         tables = self._tables
         remaining = tuple(listener for listener in waiter.listeners if listener not in removed)
         if remaining:
@@ -175,8 +177,7 @@ class WaitLists:
         self._leave(waiter, removed)
         context.steps += len(wanted)
         context.spend(len(wanted))
-        # Find the blocking key now. When the wait lists advance, other owners get the locks reserved for this
-        # waiter.
+        # Find the blocking key for the result now, before other owners get the locks reserved for this waiter.
         return replace(waiter, key=self._blocking_key(wanted)) if waiter.also else waiter, removed
 
     def _serve(self, context: ApplyContext, key: str, lock: Lock) -> None:
@@ -187,9 +188,8 @@ class WaitLists:
     def _advance_wait_list(self, context: ApplyContext, key: str, lock: Lock) -> list[TimedOut]:
         """Grants the lock to the first waiters until one conflicts with a holder. Removes the lock if it is unused.
 
-        Expired holds and requests at the front are removed, and the removed requests are returned. The method then
-        does the same for the keys in `tables.to_advance`. If the entry reaches its step limit, later entries
-        continue.
+        Also removes expired holds and timed-out requests at the front, and returns those requests. Then repeats all
+        this for the keys in `tables.to_advance`. If the entry reaches its step limit, later entries continue.
         """
         tables = self._tables
         timeouts: list[TimedOut] = []
@@ -227,8 +227,7 @@ class WaitLists:
             lock = tables.locks[key]
 
     def _grant_all(self, context: ApplyContext, head: Waiter) -> bool:
-        """Grants all locks of a waiter if it is first in each wait list and no holder blocks it. Returns True if
-        so."""
+        """Grants all locks of a waiter and returns True, if it is first in each list and no holder blocks it."""
         waiter = self._tables.waiters[head.id]
         context.spend(1)
         context.steps += 1
@@ -256,8 +255,8 @@ class WaitLists:
         return hold
 
     def _drop_done(self, context: ApplyContext, key: str, lock: Lock) -> None:
-        """Removes and notifies the waiters for a done period, up to the step limit of the entry. The lock is not
-        granted to other waiters until all of these are notified."""
+        """Rejects the waiters whose `period` (a label for work that runs only once) is done, up to the step limit.
+        The lock is not granted to other waiters until all of these are rejected."""
         tables = self._tables
         periods = tables.done[key]
         obsolete = [waiter for waiter in (lock.queue or {}).values() if waiter.period in periods]
@@ -289,7 +288,7 @@ class WaitLists:
 
     def _blocking_key(self, wanted: tuple[tuple[str, bool], ...]) -> str:
         """Returns the first key with a conflicting holder, or else the first key with waiters. A holder is the more
-        useful cause to report, because waiters are blocked by other owners themselves."""
+        useful cause to report, because a waiter is itself only waiting for another owner."""
         first_contended = ""
         for key, exclusive in wanted:
             lock = self._tables.locks.get(key)

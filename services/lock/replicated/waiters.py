@@ -1,6 +1,7 @@
 """Adds requests to the wait lists, either as a new waiter or to the owner's existing waiter.
 
-A request is rejected if it would wait forever (`graph`) or exceed a limit (`limits`).
+A waiter is an owner's entry in the wait list of a key. A hold is one grant of a key to an owner. A request is
+rejected if it would wait forever (`graph`) or exceed a limit (`limits`).
 """
 
 from sys import intern
@@ -27,8 +28,8 @@ from mufakat_server.services.lock.replicated.wait_lists import WaitLists, grante
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: From this log version on, the search for cycles is skipped if no cycle is possible. In earlier versions, such a
-#: search could reach its step limit and reject the request.
+#: From this log version on, the search for deadlock cycles is skipped if no cycle is possible. Earlier versions
+#: always search, and reject the request if the search reaches its step limit.
 FEWER_SEARCHES_SINCE = 7
 #: From this log version on, a request overtakes other waiters if that resolves a cycle (`reordering`).
 REORDERING_SINCE = 8
@@ -112,8 +113,11 @@ class Waiters(WaitLists):
         return {"waiting": True} if waiter.id == command.waiter else {"waiting": True, "waiter": waiter.id}
 
     def _ask_again(self, context: ApplyContext, hold: Hold, command: Acquire | AcquireMany) -> Answer:
-        """Grants a request that the owner's hold already covers. If cancellations can still undo the hold, this
-        request joins `hold.unheard`, and the field `waiter` ties its stored response to that of the first request."""
+        """Grants a request that the owner's hold already covers.
+
+        `hold.unheard` lists the requests that undo the hold if all are cancelled. If it is not empty, a request
+        with an id is added. The result then has the field `waiter`, so an undo also updates its stored response.
+        """
         if command.waiter and command.waiter in hold.unheard:
             # This is a duplicate of the request that acquired the hold.
             return granted(hold)
@@ -123,7 +127,8 @@ class Waiters(WaitLists):
 
     def _unheard_with(self, hold: Hold, waiter: str) -> tuple[str, ...]:
         """Returns `hold.unheard` plus one request, so that the hold survives if only the other requests are
-        cancelled. At `listeners_max`, returns an empty tuple, so no cancellation can undo the hold."""
+        cancelled. If the list is full (`listeners_max`), returns an empty tuple: the hold can then no longer be
+        undone."""
         return (*hold.unheard, waiter) if len(hold.unheard) < self._limit["listeners_max"] else ()
 
     def _full(self, reason: str, limit: str) -> Answer:
@@ -136,7 +141,6 @@ def listener_of(context: ApplyContext, command: Acquire | AcquireMany) -> Listen
 
 
 def new_waiter(context: ApplyContext, command: Acquire | AcquireMany) -> Waiter:
-    """Returns a new waiter that has only this request."""
     listener = listener_of(context, command)
     waiter = Waiter(
         command.waiter,
