@@ -89,7 +89,7 @@ def test_commands_that_need_streams_report_that_old_nodes_lack_them(surroundings
     told = subprocess.run((program, "doctor"), env=environ, capture_output=True, text=True, check=False)
 
     assert (4, "") == (told.returncode, told.stdout)
-    assert "No node can be asked" in told.stderr and "it is of an earlier release that has no streams" in told.stderr
+    assert "No node can be queried" in told.stderr and "an older release without WebSocket support" in told.stderr
 
 
 def test_down_stops_the_old_cluster_and_up_resumes_it(surroundings, offset, capsys):

@@ -65,7 +65,7 @@ SESSIONS = {
     "two scripts of one user exclude each other": r"""
         lock acquire K              -> \d+
         lock acquire K              -> 3! ^`K` is held by .+@.+:[0-9a-f]+\.$
-        lock graph K                -> (?s)Nobody waits.*
+        lock graph K                -> (?s)No client is waiting.*
         lock list --prefix K        -> (?s).*K .*
         lock list --contains K --sort waiting -> ^KEY .*WAITING$
     """,
@@ -83,13 +83,13 @@ SESSIONS = {
         queue send K x              -> \d+
         queue receive K --visibility 0.001 --wait 5 -> (?P<first>\S+) x
         queue receive K --wait 5    -> (?!{first} )\S+ x
-        queue ack {first}           -> 3! delivered again
+        queue ack {first}           -> 3! was redelivered
     """,
     "dead letters are listed and redriven": r"""
         queue send K letter         -> \d+
         queue receive K             -> (?P<message>\S+) letter
         queue peek K                -> ID +AGE +DELIVERIES +PRIORITY +VALUE
-        queue peek K --state in_flight -> ID.* WITH .*\n.*127\.0\.0\.1 via node\d +letter
+        queue peek K --state in_flight -> ID.* CONSUMER .*\n.*127\.0\.0\.1 via node\d +letter
         queue nack {message} --dead ->
         queue peek K --state dead   -> (?s).*letter
         queue redrive K             -> 1
@@ -97,7 +97,7 @@ SESSIONS = {
     """,
     "a delayed message is cancelled": r"""
         queue send K a --at 08:00   -> (?P<later>\d+)
-        queue peek K --state delayed -> ID.* COMES IN +VALUE\n{later} .* (h|min|s) +a
+        queue peek K --state delayed -> ID.* DUE IN +VALUE\n{later} .* (h|min|s) +a
         queue send K b --at 2026-12-21T08:00:00+01:00 --delay 5 -> 2! cannot be combined
         queue send K b              -> (?P<ready>\d+)
         queue receive K             -> {ready}:\S+ b
@@ -119,7 +119,7 @@ SESSIONS = {
         queue move K K-2            -> (?P<move>\d+)
         queue receive K-2 --wait 5  -> \S+ x
         queue moves K               -> ID +TO .*\n{move} +K-2 +20.* 1 +1 +completed
-        queue cancel-move {move}    -> 5! The move {move} does not run
+        queue cancel-move {move}    -> 5! The move {move} is not running
     """,
     "deleting a queue with in-flight messages needs --force": r"""
         queue send K a              -> \d+
@@ -260,7 +260,7 @@ def test_wait_for_graph_is_shown_as_a_tree():
     told = re.findall(r"^[ │├└─]*(.*?) *$", captured.get().strip(), re.MULTILINE)
 
     first = ["ada holds A", "1. ben waits for it", "ben holds B", "1. kim waits for it", "2. eve waits for it"]
-    assert [*first, "somebody holds C", "1. eve waits for it"] == told
+    assert [*first, "another owner holds C", "1. eve waits for it"] == told
 
 
 def test_message_is_not_acknowledged_if_it_cannot_be_printed(node, run, key):
@@ -290,7 +290,7 @@ def test_ctrl_c_at_a_confirmation_prompt_exits_with_130(node, run, key):
     command = (MUFAKAT, "queue", "purge", "--node", node, key)
     with subprocess.Popen(command, stdin=terminal, stderr=subprocess.PIPE) as process:
         asked = b""
-        while not asked.endswith(b"Go on? [y/N]:"):
+        while not asked.endswith(b"Continue? [y/N]:"):
             more = process.stderr.read(1)
             assert more, asked
             asked += more
@@ -520,7 +520,7 @@ def test_unreachable_member_is_listed_in_the_status():
     told: dict[str, dict[str, Any] | NoResponse] = {
         "a": {"groups": {"lock": group("follower", 2, "b")}, "refused": {}, "not_ready": {"lock": "5 behind"}},
         "b": {"groups": {"lock": group("leader", 2, "b")}, "refused": {"cache": "damaged"}, "not_ready": {}},
-        "c": NoResponse("does not answer"),
+        "c": NoResponse("does not respond"),
         "d": {"groups": {"lock": group("follower", 1, "c")}, "refused": {}, "not_ready": {}},
     }
 

@@ -49,7 +49,7 @@ def test_healthy_cluster_has_no_findings():
     assert "" == findings()
 
 
-AWAY = NoResponse("does not answer")
+AWAY = NoResponse("does not respond")
 LEADERLESS = status(leader=None, not_ready={"lock": "no leader is known"})
 WIPED = copy.deepcopy(LEADERLESS)
 WIPED["groups"]["lock"]["last_index"] = 0
@@ -59,22 +59,22 @@ DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"
 @pytest.mark.parametrize(
     ("site", "what"),
     [
-        ({"c": AWAY}, "c does not answer."),
-        ({"a": LEADERLESS, "b": AWAY, "c": AWAY}, "`lock` refuses all requests: 1 of 3 nodes run"),
-        ({"a": LEADERLESS, "b": WIPED, "c": DAMAGED}, "`lock` refuses all requests: b, c lost what was stored"),
-        ({"a": LEADERLESS, "b": WIPED, "c": AWAY}, "`lock` refuses all requests: b lost what was stored"),
-        ({"groups": ("lock", "queue")}, "`queue` refuses all requests: none of its nodes answers."),
+        ({"c": AWAY}, "c does not respond."),
+        ({"a": LEADERLESS, "b": AWAY, "c": AWAY}, "`lock` rejects all requests: 1 of 3 nodes are running"),
+        ({"a": LEADERLESS, "b": WIPED, "c": DAMAGED}, "`lock` rejects all requests: b, c lost the stored data"),
+        ({"a": LEADERLESS, "b": WIPED, "c": AWAY}, "`lock` rejects all requests: b lost the stored data"),
+        ({"groups": ("lock", "queue")}, "`queue` rejects all requests: none of its nodes responds."),
         ({"default": LEADERLESS}, "`lock` has no leader"),
         # The node is waiting to join, and knows no members yet.
         ({"default": status(None, (), not_ready={"lock": "no leader is known"})}, "`lock` has no leader"),
         ({"b": status(not_ready={"lock": "5000 entries behind"})}, "b is not ready for `lock`: 5000 entries behind."),
         ({"b": status(disk={"free_bytes": 1 << 20, "total_bytes": 100 << 30})}, "The disk of b is nearly full"),
-        ({"b": status(certificates={"peers": 90_000.0})}, "The certificate that b shows to peers ends in 1 d 1 h."),
-        ({"default": status(voters=("a",))}, "a alone has `lock`"),
-        ({"addresses": ("http://10.0.0.7:8000",)}, "Anyone who can reach http://10.0.0.7:8000 may do anything"),
+        ({"b": status(certificates={"peers": 90_000.0})}, "certificate that b presents to peers expires in 1 d 1 h."),
+        ({"default": status(voters=("a",))}, "a is the only voter of `lock`"),
+        ({"addresses": ("http://10.0.0.7:8000",)}, "Anyone who can reach http://10.0.0.7:8000 has full access"),
         ({"b": status(version="1.1")}, "different releases: 1.0 on a, c; 1.1 on b."),
         ({"elected": {"a": elections(count=ELECTIONS_MANY)}}, f"`lock` had {ELECTIONS_MANY} elections"),
-        ({"elected": {"a": elections(), "b": elections(1_060.0)}}, "The clock of b is 1 min ahead of that of a."),
+        ({"elected": {"a": elections(), "b": elections(1_060.0)}}, "clock of b is 1 min ahead of the clock of a."),
         ({"dead": DEAD_LETTERS_MANY}, f"The queue `jobs` has {DEAD_LETTERS_MANY} dead letters"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
@@ -85,14 +85,14 @@ def test_each_problem_is_reported(site, what):
 
 def test_one_ready_node_proves_that_its_group_works():
     """The other nodes may be running an older release without the WebSocket API."""
-    assert "b does not answer.\nc does not answer." == findings(b=AWAY, c=AWAY)
+    assert "b does not respond.\nc does not respond." == findings(b=AWAY, c=AWAY)
 
 
 @pytest.mark.parametrize(
     ("d", "what"),
     [
-        (NoResponse("is not at its address: x answers there"), "d is not at its address: x answers there."),
-        (status(), "d answers, but not to the leader of `lock`."),
+        (NoResponse("is not at its address: x responds there"), "d is not at its address: x responds there."),
+        (status(), "d is not connected to the leader of `lock`."),
     ],
 )
 def test_member_that_never_joined_gets_advice_on_removal(d, what):
@@ -126,7 +126,7 @@ async def test_other_node_at_a_members_address_is_detected():
         async with Site(ConnectionInfo((node.address,), None)) as site:
             (answers,) = await site.ask_all("node.status")
 
-    assert answers["d"] == NoResponse("is not at its address: n answers there")
+    assert answers["d"] == NoResponse("is not at its address: n responds there")
     assert isinstance(answers["n"], dict)
 
 
@@ -135,7 +135,7 @@ def test_doctor_exits_with_1_if_it_finds_a_problem(node):
 
     assert 1 == done.exit_code
     found = [each["what"] for each in json.loads(done.stdout)["findings"]]
-    assert "node1 alone has `lock`, `queue`, `cache`: if its disk is lost, all is lost." in found
+    assert "node1 is the only voter of `lock`, `queue`, `cache`: if its disk fails, all data is lost." in found
 
 
 def test_doctor_checks_a_data_directory(tmp_path):

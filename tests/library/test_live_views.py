@@ -32,7 +32,7 @@ def remembered(now: float, began_at: float, silence_ms: int, *steps: tuple[str, 
 
 #: The clock of `c` is an hour ahead.
 TOLD = {
-    "a": NoResponse("does not answer"),
+    "a": NoResponse("does not respond"),
     "b": remembered(100.0, 90.0, 50, ("leader_lost", 0, "a"), ("vote", 10, "b"), ("elected", 20, "b"),
                     ("committed", 50, "b")),
     "c": remembered(3700.0, 3690.005, 60, ("leader_lost", 0, "a"), ("vote", 10, "b"), ("elected", 25, "b")),
@@ -61,7 +61,7 @@ def test_an_election_is_drawn_with_a_lane_for_each_node():
     assert "a  █" == a
     assert ["─", "·", "▒", "█"] == list(dict.fromkeys(b[3:])) and ["─", "·"] == list(dict.fromkeys(c[3:]))
     assert axis.split()[0] == "0"
-    assert ["+   55 ms  b no longer hears a", "+  105 ms  b takes writes"] == steps
+    assert ["+   55 ms  b loses contact with a", "+  105 ms  b accepts writes"] == steps
 
 
 def test_lane_of_a_restarted_node_shows_its_downtime():
@@ -81,7 +81,7 @@ def test_rates_are_summed_and_latency_is_the_maximum_over_nodes():
     first = {"columns": {"lock.requests_per_s": [1.0, 2.0], "lock.write_p99_ms": [9.0, 5.0], "lock.held": [3, 3]}}
     second = {"columns": {"lock.requests_per_s": [4.0], "lock.write_p99_ms": [None], "lock.held": [3], "lag": [1.0]}}
 
-    found = figures_of({"a": first, "b": second, "c": NoResponse("does not answer")})
+    found = figures_of({"a": first, "b": second, "c": NoResponse("does not respond")})
 
     assert {"lock": {"requests_per_s": 6.0, "write_p99_ms": 5.0, "held": 3}} == found
 

@@ -112,7 +112,7 @@ def test_waiting_for_a_lock_prints_a_hint_on_a_terminal(environ, node):
     ask(int(node.rpartition(":")[2]), "/lock/acquire", {"key": "taken", "client_id": "somebody"})
 
     with running("--wait", "3", "taken", "--", "true", env=environ, program=AT_A_TERMINAL) as process:
-        assert "Waiting for `taken`: `mufakat lock status taken` shows who has it." == line(process)
+        assert "Waiting for `taken`: `mufakat lock status taken` shows the holder." == line(process)
 
 
 @pytest.mark.parametrize(("command", "code"), [("exit 0", 0), ("exit 7", 7), ("kill -KILL $$", 137)])
@@ -142,7 +142,7 @@ def test_lost_lock_ends_the_command_and_its_children(node, environ):
         force_release(node, "d")
         code, _, err = ended(process)
 
-    assert (123, "The lock `d` ended before the command did; somebody else may have it.\n") == (code, err)
+    assert (123, "The lock `d` was lost before the command finished; another owner may hold it.\n") == (code, err)
     wait_until(lambda: is_gone(step))
 
 
@@ -242,7 +242,8 @@ def test_script_can_mark_a_period_as_done(environ):
     assert 0 == lock("release", "l", token, "--done").returncode
 
     refused = lock("acquire", "l", "--period", "release 42")
-    assert (3, "", "`l` was done for release 42 already.\n") == (refused.returncode, refused.stdout, refused.stderr)
+    assert (3, "") == (refused.returncode, refused.stdout)
+    assert "`l` is already marked as done for release 42.\n" == refused.stderr
     assert "free, and done for release 42\n" == lock("status", "l").stdout
 
 

@@ -29,8 +29,8 @@ def test_a_command_is_run_for_each_message(node, key):
         )  # fmt: skip
 
         assert (1, 'good 1\n{"bad": 1.10} 1\n') == (done.returncode, done.stdout)
-        assert "failed with exit code 1. It comes again in " in done.stderr
-        assert done.stderr.endswith("\nMessages that failed here, and were not done later: 1.\n")
+        assert "failed with exit code 1. It will be redelivered in " in done.stderr
+        assert done.stderr.endswith("\nMessages that failed and did not succeed on a retry here: 1.\n")
         stats = queue.stats()
         assert (1, 1) == (stats["acknowledged_total"], stats["delayed"] + stats["ready"])
 

@@ -63,13 +63,13 @@ async def test_event_loop_keeps_running_during_kill_leader():
 def test_impossible_requests_fail_without_waiting():
     with mufakat.testing.cluster(nodes=1) as nodes, mufakat.sync.connect(nodes.addresses) as mk:
         mk.queue("mail").send("hello")
-        with pytest.raises(ValueError, match="there are: lock, queue, cache"):
+        with pytest.raises(ValueError, match="The groups are: lock, queue, cache"):
             nodes.kill_leader("mail")
         for do in (nodes.kill, nodes.stop, nodes.start, nodes.freeze, nodes.thaw):
-            with pytest.raises(ValueError, match="there are: node1"):
+            with pytest.raises(ValueError, match="The nodes are: node1"):
                 do("nonsense")
 
-        with pytest.raises(ClusterFailed, match="0 of 1 nodes run"):
+        with pytest.raises(ClusterFailed, match="0 of 1 nodes are running"):
             nodes.kill_leader("queue")
 
         nodes.start("node1")

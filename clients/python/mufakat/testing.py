@@ -122,7 +122,7 @@ class Cluster:
         """Starts a node that was killed or stopped, and waits until it responds."""
         if not self._runs(node):
             self._spawn(node)
-        self._wait(partial(self._status, node), f"{node} answers")
+        self._wait(partial(self._status, node), f"{node} responds")
 
     def freeze(self, node: str) -> None:
         """Pauses a node with SIGSTOP. Its connections stay open, as on a host that has run out of memory."""
@@ -246,7 +246,7 @@ class Cluster:
 
     def _process(self, node: str) -> subprocess.Popen[bytes]:
         if node not in self._processes:
-            raise ValueError(f"There is no node `{node}`; there are: {', '.join(self._processes) or 'none yet'}.")
+            raise ValueError(f"There is no node `{node}`. The nodes are: {', '.join(self._processes) or 'none yet'}.")
         return self._processes[node]
 
     # Status of the nodes
@@ -259,21 +259,21 @@ class Cluster:
         until_s = time.monotonic() + WAIT_SECONDS_MAX
         while not (found := condition()):
             if time.monotonic() > until_s or self._is_given_up:
-                raise ClusterFailed(f"Not within {WAIT_SECONDS_MAX:.0f} s: {what}.")
+                raise ClusterFailed(f"Timed out after {WAIT_SECONDS_MAX:.0f} s while waiting until {what}.")
             time.sleep(POLL_SECONDS)
         return found
 
     def _leader(self, group: str, term_min: int) -> tuple[int, str]:
         """Waits for a leader with a term of at least `term_min`. Returns the newest leader's term and name."""
         if group not in GROUPS:
-            raise ValueError(f"There is no group `{group}`; there are: {', '.join(GROUPS)}.")
+            raise ValueError(f"There is no group `{group}`. The groups are: {', '.join(GROUPS)}.")
 
         def find() -> tuple[int, str] | None:
             awake = [node for node in self.nodes if self._runs(node) and node not in self._frozen]
             if 2 * len(awake) <= len(self.nodes):
                 raise ClusterFailed(
-                    f"`{group}` can have no leader: {len(awake)} of {len(self.nodes)} nodes run, and more than half "
-                    "must. `start` or `thaw` one first."
+                    f"`{group}` cannot elect a leader: {len(awake)} of {len(self.nodes)} nodes are running, but a "
+                    "majority is required. Call `start` or `thaw` for a node first."
                 )
             told = [(self._status(node).get("groups", {}).get(group, {}), node) for node in awake]
             leading = [(int(each["term"]), node) for each, node in told if each.get("role_name") == "leader"]
@@ -288,7 +288,7 @@ class Cluster:
         """
         if not self._runs(node):
             lines = self._log(node).read_text("utf-8", "replace").splitlines()[-LOG_LINES:]
-            raise ClusterFailed("\n  ".join((f"{node} has ended. It wrote:", *lines)))
+            raise ClusterFailed("\n  ".join((f"{node} has exited. Its log ends with:", *lines)))
         connection = http.client.HTTPConnection(HOST, self._ports[node], timeout=ANSWER_SECONDS_MAX)
         try:
             connection.request("GET", "/status")
@@ -440,7 +440,7 @@ def _command() -> Path:
     # Check for the server package too. The library alone also installs a `mufakat` program, which cannot run nodes.
     if not any(metadata.distributions(name=SERVER)) or not path.is_file():
         raise ClusterFailed(
-            f"A cluster for tests needs the server distribution beside {sys.executable}: "
+            f"A cluster for tests needs the server distribution installed for {sys.executable}: "
             f"`{sys.executable} -m pip install {SERVER}`."
         )
     return path
@@ -462,7 +462,7 @@ def _claim_ports(count: int) -> tuple[socket.socket, int]:
             return claim, claimed + 1
         except OSError:
             claim.close()
-    raise ClusterFailed(f"No {count} free ports in a row were found on {HOST} from {PORTS.start} to {PORTS.stop}.")
+    raise ClusterFailed(f"No {count} consecutive free ports were found on {HOST} from {PORTS.start} to {PORTS.stop}.")
 
 
 def _check_free(port: int) -> None:

@@ -32,7 +32,7 @@ _FOREIGN_NAMES = {
 }  # fmt: skip
 
 _SETTINGS: dict[str, Any] = {"help_option_names": ["-h", "--help"]}
-_SERVER = "Those that run a cluster (up, serve and more) come with the server: pip install mufakat-server"
+_SERVER = "The cluster commands (up, serve and more) require the server package: pip install mufakat-server"
 
 
 def installed_server() -> click.Group | None:
@@ -158,7 +158,7 @@ class AllCommands(click.CommandCollection):
         self, context: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if self._server is None and args[0] not in COMMANDS:
-            context.fail(f"There is no command `{args[0]}` here. {_SERVER}")
+            context.fail(f"No such command `{args[0]}`. {_SERVER}")
         if self.get_command(context, args[0]) is None:
             from difflib import get_close_matches
 

@@ -97,8 +97,8 @@ class Cluster:
         here = None if self._nodes else find_here()
         if here is None and not self._nodes:
             raise NoCluster(
-                "No cluster runs here. Start one with `mufakat up`, or say where yours is: --node http://HOST:PORT, "
-                "or MUFAKAT_NODES in the environment."
+                "No cluster is running on this host. Start one with `mufakat up`, or specify an address: "
+                "--node http://HOST:PORT, or MUFAKAT_NODES in the environment."
             )
         ca = self._ca or (here.ca if here else None)
         with _as_bad_parameter("--node"):
@@ -189,7 +189,7 @@ class Cluster:
             return
         print_text()
         if response.get("next") is not None:
-            note(f"There are more: --after {response['next']}")
+            note(f"More rows are available: --after {response['next']}")
 
 
 def with_cluster(command: Callable[..., None]) -> Callable[..., None]:

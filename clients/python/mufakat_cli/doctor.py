@@ -65,7 +65,7 @@ def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
         # Skip the queue checks. The other findings explain why the queue group is unavailable.
         queues = []
     found = findings_of(status, elections, queues, cluster.connection_info.addresses, groups)
-    return found, f"Nothing is wrong: {len(status)} nodes answer and are ready."
+    return found, f"Nothing is wrong: {len(status)} nodes respond and are ready."
 
 
 def _examine() -> "Callable[[Path], list[Finding]]":

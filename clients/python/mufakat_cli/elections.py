@@ -116,13 +116,13 @@ def after(step: Step) -> LaneStyle:
 def describe(step: Step) -> str:
     by, of = step.by, step.of
     sentences = {
-        "leader_lost": f"{by} no longer leads" if by == of else f"{by} no longer hears {of}",
-        "transfer": f"{of} hands over, as {by} hears",
-        "pre_vote": f"{by} asks whether it could win (pre-vote)",
-        "vote": f"{by} stands and votes for itself" if by == of else f"{by} votes for {of}",
-        "leader_heard": f"{by} hears {of} again",
+        "leader_lost": f"{by} steps down" if by == of else f"{by} loses contact with {of}",
+        "transfer": f"{by} sees a leadership transfer from {of}",
+        "pre_vote": f"{by} starts a pre-vote",
+        "vote": f"{by} becomes a candidate" if by == of else f"{by} votes for {of}",
+        "leader_heard": f"{by} regains contact with {of}",
         "elected": f"{by} is elected" if by == of else f"{by} follows {of}",
-        "committed": f"{by} takes writes" if by == of else f"{by} hears of the first write",
+        "committed": f"{by} accepts writes" if by == of else f"{by} sees the first commit",
     }
     return sentences.get(step.name, f"{by}: {step.name}")
 

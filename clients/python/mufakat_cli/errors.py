@@ -72,4 +72,4 @@ class UnknownOutcome(CommandFailed):
 
 def paused(queue: str, response: Mapping[str, Any] | None = None) -> Conflict:
     """Returns the error for a queue that has messages but is paused."""
-    return Conflict(f"`{queue}` is paused, and messages wait there. `mufakat queue resume` lets it go on.", response)
+    return Conflict(f"`{queue}` is paused and has ready messages. Resume it with `mufakat queue resume`.", response)

@@ -33,13 +33,13 @@ _ADVICE = (
     ("`mufakat ", ""),
     ("correct MUFAKAT_NODE_ID", ""),
     ("free some space", ""),
-    ("behind", "It catches up by itself. If the number does not fall, look at its log: `mufakat logs {node}`."),
-    ("snapshot", "It goes on by itself. If that takes long, look at its log: `mufakat logs {node}`."),
+    ("behind", "The node catches up automatically. If the lag does not decrease, see `mufakat logs {node}`."),
+    ("snapshot", "The node recovers automatically. If this takes long, see `mufakat logs {node}`."),
     ("learner", "Wait until it has caught up."),
 )
 #: Advice for a group that has lost a majority of its disks.
 _RECOVER = (
-    "Bring a lost disk back if you can. Otherwise use `mufakat recover` with a remaining disk, or `mufakat restore` "
+    "Reattach a lost disk if you can. Otherwise use `mufakat recover` with a remaining disk, or `mufakat restore` "
     "with a backup."
 )
 
@@ -96,7 +96,7 @@ def findings_of(
 def _groups_down(members: Sequence[Member], groups: Iterable[str]) -> Iterator[Finding]:
     for group in groups:
         if all(member.group != group for member in members):
-            yield Finding(f"`{group}` refuses all requests: none of its nodes answers.", "Start them again.")
+            yield Finding(f"`{group}` rejects all requests: none of its nodes responds.", "Start them again.")
 
 
 def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
@@ -113,14 +113,14 @@ def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
         lost = [member.node for member in here if not member.known or (has_begun and not member.known["last_index"])]
         if voters and 2 * (len(here) - len(lost)) <= len(voters):
             count = len(voters)
-            why = f"{len(here)} of {count} nodes run, and more than half must"
+            why = f"{len(here)} of {count} nodes are running, but a majority is required"
             if lost:
-                why = f"{', '.join(lost)} lost what was stored, and more than half of {count} nodes must have it"
+                why = f"{', '.join(lost)} lost the stored data, but a majority of the {count} nodes must have it"
             advice = f"Start {', '.join(away)} again." if away else _RECOVER
-            yield Finding(f"`{group}` refuses all requests: {why}.", advice)
+            yield Finding(f"`{group}` rejects all requests: {why}.", advice)
         elif leader_of(members, group) is None:
-            what = f"`{group}` has no leader, so it refuses requests."
-            yield Finding(what, "An election takes a second. Look again.")
+            what = f"`{group}` has no leader, so it rejects requests."
+            yield Finding(what, "An election takes about a second. Check again.")
 
 
 def _nodes_down(
@@ -145,8 +145,8 @@ def _disconnected_from_leader(responses: Mapping[str, Mapping[str, Any]]) -> Ite
             for node in known_members & responses.keys() - {leader, *known["connected"]}:
                 leaders.setdefault(node, {})[group] = leader
     for node, by_group in sorted(leaders.items()):
-        what = f"{node} answers, but not to the leader of {', '.join(f'`{group}`' for group in by_group)}."
-        yield Finding(what, f"`mufakat logs {min(by_group.values())}` says why. {_address_advice(node, responses)}")
+        what = f"{node} is not connected to the leader of {', '.join(f'`{group}`' for group in by_group)}."
+        yield Finding(what, f"See `mufakat logs {min(by_group.values())}`. {_address_advice(node, responses)}")
 
 
 def _address_advice(node: str, responses: Mapping[str, Mapping[str, Any]]) -> str:
@@ -172,7 +172,7 @@ def _disks(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
         disk = response["disk"]
         if disk and disk["free_bytes"] < min(DISK_FREE_FRACTION * disk["total_bytes"], DISK_FREE_BYTES):
             what = f"The disk of {node} is nearly full: {in_bytes(disk['free_bytes'])} are left."
-            yield Finding(what, f"Free space for {response['data_dir']}. A node with a full disk refuses changes.")
+            yield Finding(what, f"Free space for {response['data_dir']}. A node with a full disk rejects writes.")
 
 
 def _certificates(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
@@ -180,8 +180,8 @@ def _certificates(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Findin
         # Older releases do not report certificates.
         for served, left_s in response.get("certificates", {}).items():
             if left_s < CERTIFICATE_SECONDS:
-                when = f"ends in {seconds(left_s)}" if left_s > 0 else "has ended"
-                what = f"The certificate that {node} shows to {served} {when}."
+                when = f"expires in {seconds(left_s)}" if left_s > 0 else "has expired"
+                what = f"The certificate that {node} presents to {served} {when}."
                 yield Finding(what, "Replace the file. The node loads it without a restart.")
 
 
@@ -192,14 +192,14 @@ def _single_voter(members: Sequence[Member]) -> Iterator[Finding]:
         if len(voters) == 1:
             alone.setdefault(voters[0], []).append(f"`{group}`")
     for node, groups in alone.items():
-        what = f"{node} alone has {', '.join(groups)}: if its disk is lost, all is lost."
+        what = f"{node} is the only voter of {', '.join(groups)}: if its disk fails, all data is lost."
         yield Finding(what, "`mufakat member add` adds nodes. Three nodes survive the loss of one.")
 
 
 def _authentication(responses: Mapping[str, Mapping[str, Any]], addresses: Sequence[str]) -> Iterator[Finding]:
     open_to_others = [each for each in addresses if not _is_this_machine(each)]
     if open_to_others and any(not response["authentication"] for response in responses.values()):
-        what = f"Anyone who can reach {open_to_others[0]} may do anything: authentication is off."
+        what = f"Anyone who can reach {open_to_others[0]} has full access: authentication is off."
         yield Finding(what, "Set MUFAKAT_AUTH_TOKENS on all nodes.")
 
 
@@ -223,21 +223,21 @@ def _elections(elections: NodeResponses) -> Iterator[Finding]:
     for group, terms in counts.items():
         if len(terms) >= ELECTIONS_MANY:
             what = f"`{group}` had {len(terms)} elections in the last {seconds(ELECTIONS_SECONDS)}."
-            yield Finding(what, "A node or the network is overloaded, or nodes die: `mufakat watch` shows when.")
+            yield Finding(what, "A node or the network is overloaded, or nodes are crashing. See `mufakat watch`.")
 
 
 def _clocks(elections: NodeResponses) -> Iterator[Finding]:
     clocks = sorted((response["now"], node) for node, response in elections.items() if isinstance(response, dict))
     if clocks and clocks[-1][0] - clocks[0][0] > CLOCKS_SECONDS:
         (behind_s, behind), (ahead_s, ahead) = clocks[0], clocks[-1]
-        what = f"The clock of {ahead} is {seconds(ahead_s - behind_s)} ahead of that of {behind}."
-        yield Finding(what, "The cluster works, but times in logs mislead. Synchronize both with a time server.")
+        what = f"The clock of {ahead} is {seconds(ahead_s - behind_s)} ahead of the clock of {behind}."
+        yield Finding(what, "The cluster works, but log timestamps are misleading. Synchronize both clocks with NTP.")
 
 
 def _dead_letters(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
     for queue in queues:
         if queue["dead"] >= DEAD_LETTERS_MANY:
             name = queue["queue"]
-            what = f"The queue `{name}` has {queue['dead']} dead letters: messages that were given up."
+            what = f"The queue `{name}` has {queue['dead']} dead letters (messages that are no longer retried)."
             look = f"`mufakat queue peek {name} --state dead` shows them"
-            yield Finding(what, f"{look}, and `mufakat queue redrive {name}` puts them back.")
+            yield Finding(what, f"{look}, and `mufakat queue redrive {name}` requeues them.")

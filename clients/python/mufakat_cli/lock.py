@@ -108,14 +108,14 @@ def acquire_command(
     response = cluster.run(lambda client: _take(client, fields, wait, once, print_response))
     if not response["ok"]:
         if response["reason"] == "not_held":
-            raise CommandFailed(f"`{key}` was granted, and has ended already.", response)
+            raise CommandFailed(f"`{key}` was granted, but the hold has already ended.", response)
         if response["reason"] == "done" and once is not None:
             unusual = cluster.run(partial(once.explain_skip, key=key))
-            raise Conflict(unusual or f"`{key}` was done for {once.name} already.", response)
+            raise Conflict(unusual or f"`{key}` is already marked as done for {once.name}.", response)
         raise Conflict(f"`{key}` is held by {_holders(response)}.", response)
     if not cluster.is_json:
         until = f"for {seconds(ttl)}, or until" if ttl else "until"
-        note(f"{name} has `{key}` {until} you call `mufakat lock release {key} {response['token']}`.")
+        note(f"{name} holds `{key}` {until} you call `mufakat lock release {key} {response['token']}`.")
 
 
 @command.command("release")
@@ -149,7 +149,7 @@ def renew_command(cluster: Cluster, key: str, token: int | None, ttl: float, own
     response = cluster.ask("lock.renew", key=key, client_id=owner, token=token, ttl=ttl)
     if not response["ok"]:
         raise NotFound(f"{owner} does not hold `{key}`.", response)
-    cluster.print_response(response, lambda: note(f"{owner} has `{key}` for {seconds(response['expires_in_s'])}."))
+    cluster.print_response(response, lambda: note(f"{owner} holds `{key}` for {seconds(response['expires_in_s'])}."))
 
 
 @command.command("status")
@@ -226,7 +226,7 @@ def graph_command(cluster: Cluster, key: str | None, owner: str | None, after: s
         if trees:
             draw(*trees)
         else:
-            click.echo("Nobody waits for a lock.")
+            click.echo("No client is waiting for a lock.")
         for each in response["deadlocks"]:
             click.echo(visible(f"Deadlock: {deadlock(each)}"))
 
@@ -244,7 +244,7 @@ def force_release_command(cluster: Cluster, key: str, owner: str | None) -> None
     """
     response = cluster.ask("lock.force_release", key=key, client_id=owner)
     if not response["ok"]:
-        raise NotFound(f"Nobody holds `{key}`." if owner is None else f"{owner} does not hold `{key}`.", response)
+        raise NotFound(f"`{key}` is not held." if owner is None else f"{owner} does not hold `{key}`.", response)
 
     def show() -> None:
         rows = [(each["owner"], each["mode"], each["token"]) for each in response["released"]]

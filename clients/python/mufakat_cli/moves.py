@@ -52,7 +52,7 @@ def cancel_move_command(cluster: Cluster, id: str) -> None:
     """Cancel the move ID. Messages that were already moved are not moved back."""
     response = cluster.ask("queue.cancel_move", move_id=id)
     if not response["ok"]:
-        raise NotFound(f"The move {id} does not run.", response)
+        raise NotFound(f"The move {id} is not running.", response)
     cluster.print_response(response, lambda: None)
 
 

@@ -80,7 +80,7 @@ def period_of(given: str | None, start: str | None) -> "Period | None":
         return ClockPeriod(given, now()) if start is None else Period(_name_with_start(given, now(), start))
     if not any(map(str.isdigit, given)):
         raise click.UsageError(
-            f"The period {given!r} has no number, so it would never change, and the job would run only once. Say "
+            f"The period {given!r} has no number, so it would never change, and the job would run only once. Use "
             "hour, day, week or month, or a text such as a date."
         )
     return Period(given)
@@ -163,7 +163,7 @@ class ClockPeriod(Period):
 
     async def explain_skip(self, client: "Client", key: str) -> str | None:
         example = ":30" if self._unit == "hour" else "12:00"
-        advice = f"To say when the {self._unit} starts, add for example --period-start {example} on all machines."
+        advice = f"To set when the {self._unit} starts, add for example --period-start {example} on all hosts."
         if self.name != self._own:
             return f"`{key}` is skipped: this call counts for {self.name}, which was done a short time ago. {advice}"
         first = await _read(client, key)
@@ -174,7 +174,7 @@ class ClockPeriod(Period):
         elif self._called - first.at > self._length / 2:
             return (
                 f"`{key}` is skipped: {self.name} is done. Its first call, at {first.at.astimezone():%F %H:%M}, may "
-                f"have been a late call of the {self._unit} before. {advice}"
+                f"have been a late call for the previous {self._unit}. {advice}"
             )
         return None
 

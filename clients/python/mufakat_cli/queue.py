@@ -69,7 +69,7 @@ for _each in (*COMMANDS, *MOVES):
     command.add_command(_each)
 
 
-@command.command("send", help=f"Put VALUE into QUEUE, and print the id of the message.\n\n{HELP}")
+@command.command("send", help=f"Send VALUE to QUEUE, and print the id of the message.\n\n{HELP}")
 @click.argument("queue")
 @click.argument("value")
 @click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
@@ -105,7 +105,7 @@ def send_command(
     if "warning" in response:
         click.echo(visible(f"Warning: {response['warning']}"), err=True)
     if response.get("duplicate"):
-        note(f"`{dedup_id}` is there already.")
+        note(f"`{dedup_id}` is already in the queue.")
     cluster.print_response(response, lambda: click.echo(response["msg_id"]))
 
 
@@ -136,15 +136,15 @@ def receive_command(
     ready, and 3 that the queue is paused.
     """
     if is_done and sys.stdout is None:
-        raise click.UsageError("Standard output is closed, and --ack would lose what it cannot print.")
+        raise click.UsageError("Standard output is closed, so --ack would lose the messages.")
     response = cluster.ask("queue.deq", wait=wait, queue=queue, max=count, visibility=visibility)
     if not response["ok"]:
         stats = _stats_of(cluster, queue, response)
         if stats["settings"]["paused"] and stats["ready"]:
             raise paused(queue, response)
         if stats.get("held_up"):
-            raise NotFound(f"`{queue}` has messages, but each waits for an earlier one of its group.", response)
-        raise NotFound(f"`{queue}` has no message that is ready.", response)
+            raise NotFound(f"`{queue}` has messages, but each is blocked by its message group.", response)
+        raise NotFound(f"`{queue}` has no ready messages.", response)
     messages = response["messages"] if count > 1 else [response]
     names = [f"{each['msg_id']}:{each['receipt']}" for each in messages]
 
@@ -156,7 +156,7 @@ def receive_command(
                 # Escape line breaks, so that each message takes one line.
                 click.echo(f"{name} {visible(as_text(each['payload']))}")
         if not is_done:
-            note(f"When it is done: `mufakat queue ack {' '.join(names)}`. Else it comes back.")
+            note(f"To prevent redelivery, acknowledge with `mufakat queue ack {' '.join(names)}`.")
 
     cluster.print_response(response, show)
     if is_done:
@@ -263,11 +263,11 @@ def peek_command(
             for each in response["messages"]
         ]
         if response["state"] == "in_flight":
-            headings.insert(-1, "WITH")
+            headings.insert(-1, "CONSUMER")
             for row, each in zip(rows, response["messages"], strict=True):
                 row.insert(-1, _consumer(each))
         elif response["state"] == "delayed":
-            headings.insert(-1, "COMES IN")
+            headings.insert(-1, "DUE IN")
             for row, each in zip(rows, response["messages"], strict=True):
                 row.insert(-1, seconds(each["due_in_s"]))
         elif response["state"] == "dead":
@@ -440,7 +440,7 @@ def _confirm_loss(count: int) -> None:
     """Prompts for confirmation that `count` messages will be lost. Raises an error unless the user agrees."""
     if not sys.stdin.isatty():
         raise click.UsageError(f"Messages that would be lost: {count}. Without a terminal, confirm with --yes.")
-    if not _is_agreed(f"Messages that will be lost: {count}. Go on?"):
+    if not _is_agreed(f"Messages that will be lost: {count}. Continue?"):
         raise CommandFailed("Nothing was changed.")
 
 
@@ -472,5 +472,5 @@ def _check_delivered(messages: Sequence[str], response: dict[str, Any]) -> None:
     results = response.get("results") or [{"ok": False, "reason": response["reason"]}]
     wrong = [text for text, result in zip(messages, results, strict=True) if not result["ok"]]
     if response["reason"] == "stale_receipt":
-        raise Conflict(f"{', '.join(wrong)}: it came back, and was delivered again.", response)
-    raise NotFound(f"{', '.join(wrong)}: it is done already, or came back.", response)
+        raise Conflict(f"{', '.join(wrong)}: the receipt is stale, because the message was redelivered.", response)
+    raise NotFound(f"{', '.join(wrong)}: the message was already acknowledged or requeued.", response)

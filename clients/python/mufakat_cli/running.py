@@ -145,7 +145,7 @@ class LockedCommand:
 
     async def _run_locked(self, client: Client, lock: Lock) -> int:
         until_s = time.monotonic() + (self._wait or 0.0)
-        notice = f"Waiting for `{lock.key}`: `mufakat lock status {lock.keys[0]}` shows who has it."
+        notice = f"Waiting for `{lock.key}`: `mufakat lock status {lock.keys[0]}` shows the holder."
         while True:
             waiting = asyncio.get_running_loop().call_later(NOTICE_SECONDS, note, notice)
             async with lock as held:
@@ -188,7 +188,7 @@ class LockedCommand:
 def _report_error(error: MufakatError, key: str) -> int:
     """Prints why the command did not run or did not finish, and returns the exit code."""
     if isinstance(error, LockLost):
-        CommandFailed(f"The lock `{key}` ended before the command did; somebody else may have it.").show()
+        CommandFailed(f"The lock `{key}` was lost before the command finished; another owner may hold it.").show()
         return LOST
     ended = to_command_error(error)
     ended.show()
@@ -244,7 +244,7 @@ class Worker:
             async with client:
                 # Fail early on a wrong address, because a request for a message may wait for a long time.
                 if not (await work.stats())["exists"]:
-                    note(f"There is no queue `{queue}` yet; this waits for its messages.")
+                    note(f"There is no queue `{queue}` yet; waiting for messages.")
                 async with asyncio.TaskGroup() as group:
                     while (message := await self._next(work)) is not None:
                         working = group.create_task(self._work(message, client), name=f"work on {message.id}")
@@ -319,12 +319,12 @@ class Worker:
                 # Send the nack in the background, so that its failure does not stop the other commands.
                 await client.see_through(message.nack(delay_s), END_SECONDS)
                 ended = f"exit code {code}" if code > 0 else f"signal {-code}"
-                notice = f"Message {message.id} failed with {ended}. It comes again in {seconds(delay_s)}."
+                notice = f"Message {message.id} failed with {ended}. It will be redelivered in {seconds(delay_s)}."
                 click.echo(visible(notice), err=True)
             else:
                 self._failed.discard(message.id)
         if message.lost:
-            notice = f"Message {message.id} came back to the queue while its command ran, which was ended for that."
+            notice = f"Message {message.id} was requeued while its command was running, so the command was stopped."
             click.echo(visible(notice), err=True)
 
     def _on_worked(self, working: asyncio.Task[None]) -> None:
@@ -350,4 +350,4 @@ class Worker:
         if stats["ready"] and stats["settings"]["paused"]:
             raise paused(queue.name)
         if self._failed:
-            raise CommandFailed(f"Messages that failed here, and were not done later: {len(self._failed)}.")
+            raise CommandFailed(f"Messages that failed and did not succeed on a retry here: {len(self._failed)}.")

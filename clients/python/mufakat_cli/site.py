@@ -34,7 +34,7 @@ class NoResponse:
     """A node that did not respond.
 
     Attributes:
-        why: the reason, as a phrase that follows the node's name, such as "does not answer".
+        why: the reason, as a phrase that follows the node's name, such as "does not respond".
     """
 
     why: str
@@ -99,16 +99,17 @@ class Site:
                 stream = await open_websocket(self._session, gateway.address, self._headers, node)
                 self._streams[node] = stream
             if stream.node != node:
-                return [NoResponse(f"is not at its address: {stream.node} answers there")] * len(operations)
+                return [NoResponse(f"is not at its address: {stream.node} responds there")] * len(operations)
             asked = (stream.ask(operation, body, None, RESPONSE_SECONDS) for operation in operations)
             answers = await asyncio.gather(*asked)
         except (NodeLost, Unreachable, NoWebSocket):
-            return [NoResponse("does not answer")] * len(operations)
+            return [NoResponse("does not respond")] * len(operations)
         for response in answers:
             if response.status in (401, 403):
                 raise CommandFailed(str(response.body["detail"]), response.body)
         return [
-            each.body if each.status == 200 else NoResponse(f"answers: {each.body['detail']}") for each in answers
+            each.body if each.status == 200 else NoResponse(f"returns an error: {each.body['detail']}")
+            for each in answers
         ]
 
     async def _open_gateway(self) -> WebSocketLink:
@@ -135,8 +136,8 @@ class Site:
                 except Unreachable as error:
                     trouble = trouble or NoCluster(f"No node can be reached ({error}).")
                 except NoWebSocket as error:
-                    why = "it is of an earlier release that has no streams, or a proxy on the way lets none through"
-                    trouble = trouble or NoCluster(f"No node can be asked ({error}: {why}).")
+                    why = "the node runs an older release without WebSocket support, or a proxy blocks WebSockets"
+                    trouble = trouble or NoCluster(f"No node can be queried ({error}: {why}).")
         finally:
             # Collect the other tasks, also on cancellation. Otherwise asyncio would print their exceptions.
             for task in trying:

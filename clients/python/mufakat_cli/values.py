@@ -79,7 +79,7 @@ def command_of(words: tuple[str, ...]) -> tuple[str, ...]:
     if words[0].startswith("-"):
         raise click.UsageError(f"Options must come before the name, but `{words[0]}` comes after it.")
     if sys.platform == "win32":
-        raise click.UsageError("This needs Linux or macOS: on Windows, a command cannot be asked to end.")
+        raise click.UsageError("This requires Linux or macOS: Windows cannot stop a command gracefully.")
     return words
 
 
@@ -155,13 +155,13 @@ def _text_of(file: IO[bytes], name: str) -> str:
     """Returns the text of a file without one trailing newline, similar to $(...) in a shell."""
     data = file.read(BYTES_MAX + 1)
     if len(data) > BYTES_MAX:
-        raise click.BadParameter(f"{name} has more than {BYTES_MAX >> 20} MiB; the cluster takes values up to 1 MiB.")
+        raise click.BadParameter(f"{name} has more than {BYTES_MAX >> 20} MiB; the limit for a value is 1 MiB.")
     # PowerShell 5.1 writes UTF-16 with `>`, and adds a byte order mark to UTF-8.
     encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
     try:
         text = data.decode(encoding)
         if "\0" in text[:2]:
-            raise ValueError("UTF-16 without its mark, or UTF-32")
+            raise ValueError("UTF-16 without a byte order mark, or UTF-32")
     except ValueError:
         raise click.BadParameter(f"{name} is not valid UTF-8. Encode it first, for example with `base64`.") from None
     return text.removesuffix("\n").removesuffix("\r")

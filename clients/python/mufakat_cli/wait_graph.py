@@ -34,15 +34,15 @@ class WaitGraph:
         self._shown: set[str] = set()
 
     def trees(self) -> "list[Tree]":
-        """Returns a tree for each lock that has waiters. The holder is "somebody" if the response does not list it.
-        """
+        """Returns a tree for each lock that has waiters. A holder that the response omits is "another owner"."""
         waiting = {owner for waiters in self._waiters.values() for _, owner in waiters}
         found = []
         for owner in (*(each for each in self._held if each not in waiting), *self._held):
             if owner not in self._shown and any(key in self._waiters for key in self._held[owner]):
                 found += self._below(owner)
         held = {key for keys in self._held.values() for key in keys}
-        return [*found, *(self._lock_tree(f"somebody holds {key}", key) for key in self._waiters if key not in held)]
+        unlisted = (key for key in self._waiters if key not in held)
+        return [*found, *(self._lock_tree(f"another owner holds {key}", key) for key in unlisted)]
 
     def _below(self, owner: str) -> "list[Tree]":
         """Returns a tree for each lock of `owner` that has waiters."""
@@ -69,4 +69,4 @@ def deadlock(rejection: Mapping[str, Any]) -> str:
     more = rejection["cycle_length"] - len(steps)
     rest = f"; and {more} more" if more else ""
     ago = seconds(rejection["ago_s"])
-    return f"{ago} ago {rejection['owner']} was refused {rejection['key']}: {'; '.join(steps)}{rest}."
+    return f"{ago} ago {rejection['owner']} was denied {rejection['key']}: {'; '.join(steps)}{rest}."

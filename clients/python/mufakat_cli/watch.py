@@ -98,7 +98,7 @@ def _title(election: "Election") -> str:
     if election.ended_s is None:
         return visible(f"{election.group}, term {election.term}: an election{from_whom}")
     took = _length(election.ended_s - election.began_s)
-    return visible(f"{election.group}, term {election.term}: {election.leader}{from_whom}, writes go on after {took}")
+    return visible(f"{election.group}, term {election.term}: {election.leader}{from_whom}, writes resumed in {took}")
 
 
 def _length(length_s: float) -> str:
@@ -113,9 +113,9 @@ def _list(elections: "list[Election]") -> "RenderableType":
             f"{seconds(max(0.0, now_s - each.began_s))} ago",
             each.group,
             each.term,
-            f"{each.previous or NONE} → {each.leader or 'nobody yet'}",
+            f"{each.previous or NONE} → {each.leader or 'no leader yet'}",
             NONE if each.ended_s is None else _length(each.ended_s - each.began_s),
         )
         for each in elections
     ]
-    return table(("ELECTION", "GROUP", "TERM", "LEADER", "WITHOUT ONE"), rows)
+    return table(("ELECTION", "GROUP", "TERM", "LEADER", "DOWNTIME"), rows)
