@@ -4,6 +4,7 @@ import json
 from collections.abc import Sequence
 from dataclasses import replace
 
+from mufakat_server.common.parsers import parse_flag
 from mufakat_server.services.launcher.errors import Conflict
 from mufakat_server.services.launcher.home import Cluster, new_cluster
 from mufakat_server.services.launcher.lifecycle import LauncherContext
@@ -74,7 +75,7 @@ def set_settings(context: LauncherContext, assignments: Sequence[str]) -> None:
 def _are_incompatible(before: Cluster, after: Cluster) -> bool:
     """Returns True if restarted nodes cannot connect to the nodes that still run with the old settings.
 
-    That happens if the change turns peer TLS on or off, and the new settings do not contain MUFAKAT_TLS_OPTIONAL.
+    That happens if the change turns peer TLS on or off, and MUFAKAT_TLS_OPTIONAL is not true afterwards.
     """
     uses_tls = {"MUFAKAT_PEER_TLS_CERT" in each.settings for each in (before, after)}
-    return len(uses_tls) > 1 and "MUFAKAT_TLS_OPTIONAL" not in after.settings
+    return len(uses_tls) > 1 and not parse_flag(after.settings.get("MUFAKAT_TLS_OPTIONAL", "").strip() or "false")

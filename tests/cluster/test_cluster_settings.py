@@ -135,6 +135,11 @@ def test_switching_peer_tls_advises_a_full_restart_unless_tls_is_optional(
         set_settings(shell(), assignments)
         assert "`mufakat down`, then `mufakat up`" in capsys.readouterr().out
 
+    set_settings(shell(), [*certificates, "TLS_OPTIONAL=false"])
+    assert "`mufakat down`, then `mufakat up`" in capsys.readouterr().out
+
+    set_settings(shell(), [f"{name}=" for name in (*names, "TLS_OPTIONAL")])
+    capsys.readouterr()
     set_settings(shell(), [*certificates, "TLS_OPTIONAL=true"])
     assert "one node at a time" in capsys.readouterr().out
 
