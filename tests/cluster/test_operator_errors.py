@@ -36,7 +36,7 @@ CUT_OFF = """
 import os, sys
 from pathlib import Path
 from mufakat_server.services.launcher.home import Home
-from mufakat_server.services.launcher.lifecycle import Request, Surroundings, up
+from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, up
 from mufakat_server.services.launcher.local import LocalBackend
 
 home, offset, after, number, stub = Path(sys.argv[1]), *map(int, sys.argv[2:5]), sys.argv[5]
@@ -51,7 +51,7 @@ def start(self, node):
 LocalBackend.start = start
 environ = {"PATH": "/usr/bin:/bin"}
 command = (sys.executable, stub)
-surroundings = Surroundings(Home(home), environ, detect=lambda: "test", serve_command=command)
+surroundings = LauncherContext(Home(home), environ, detect=lambda: "test", serve_command=command)
 up(surroundings, Request("combined", "local", offset))
 """
 
