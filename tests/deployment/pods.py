@@ -38,7 +38,7 @@ ADMIN = access(SECRETS["mufakat-secrets"])
 IMAGE = dict.fromkeys(
     (
         *("/usr", "/lib", "/lib64", "/bin", "/sbin", "/dev", sys.base_prefix, sys.prefix),
-        *(str(ROOT / folder) for folder in ("clients", "common", "raft", "services")),
+        *(str(ROOT / folder) for folder in ("clients", "common", "mufakat_server", "raft", "services")),
     )
 )
 #: The `mufakat` command of this clone, in a form that any user can run.
