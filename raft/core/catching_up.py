@@ -36,11 +36,11 @@ def would_exceed_budget(raft: Server, size: int) -> bool:
     """Leader: returns True if `size` more bytes of log would exceed the budget of a follower that is catching up."""
     log, bytes_max = raft.log, raft.config.catch_up_bytes_max
     if 4 * (log.memory_bytes + size) <= bytes_max:
-        # Fast path for a healthy group: even the whole log is within a quarter of the budget.
+        # Fast path: throttling starts at a quarter of the budget, and even the whole log is smaller than that.
         return False
     for progress in _catching_up(raft):
         behind = log.counted_bytes(progress.needed_index - 1, log.last_index)
-        # Skip a follower that is only slightly behind. Under load, every follower is.
+        # Skip a follower that lags by at most a quarter of the budget. Under load, every follower lags a little.
         if 4 * (behind + size) <= bytes_max or not behind:
             continue
         budget = bytes_max
@@ -59,7 +59,7 @@ def _may_slow_writers(raft: Server, progress: Progress) -> bool:
 
 
 def on_advanced(raft: Server, progress: Progress) -> None:
-    """Leader: resets the time limit for throttling (`slows_until_ms`) if this follower has caught up."""
+    """Leader: resets the time limit for throttling if the follower lags by at most a quarter of the budget."""
     log, match_index = raft.log, progress.match_index
     if match_index < log.compacted_index:
         return

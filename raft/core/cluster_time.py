@@ -35,7 +35,7 @@ def now(raft: Server, now_ms: int) -> int:
 
 
 def for_message(raft: Server) -> int:
-    """Leader: returns the cluster time for an outgoing message, and records it in case this node is elected again."""
+    """Leader: returns the cluster time for an outgoing message. Also records it, to resume there if re-elected."""
     time_ms = now(raft, raft.now_ms)
     on_received(raft, raft.state.term, time_ms)
     return time_ms

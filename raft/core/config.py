@@ -25,12 +25,14 @@ class CoreConfig:
     lease_ms: int = 0
     #: Maximum difference between the clock rates of two nodes, in percent.
     lease_drift_percent: int = 5
-    #: Maximum delay before the leader sends a new commit index to a follower, unless a client there waits for it.
-    #: The delay lets the index go out with the next entries, which halves the messages per write under load. If no
-    #: client has waited on the follower recently, the index goes with the next heartbeat. 0 disables both delays.
+    #: Maximum delay before the leader sends a new commit index to a follower, so that the index can go out with the
+    #: next entries. This halves the messages per write under load. There is no delay if a client on that follower
+    #: is waiting. If no client has waited there recently, the next heartbeat carries the index. 0 disables both
+    #: delays.
     commit_notice_ms: int = 5
-    #: While the state machine has a pending timer, the leader appends an entry at this interval to record the
-    #: cluster time. If all nodes restart, cluster time falls behind by at most this interval plus the downtime.
+    #: While the state machine has a pending timer, the leader appends an entry at this interval to store the
+    #: cluster time (the group's replicated clock). A restart of all nodes then loses at most this interval plus the
+    #: downtime.
     time_entry_ms: int = 1_000
     pre_vote: bool = True
     check_quorum: bool = True

@@ -30,7 +30,7 @@ def reset_deadline(raft: Server) -> None:
 
 
 def postpone_after_lost_pre_vote(raft: Server) -> None:
-    """Schedules an early retry of a lost pre-vote. The peers may have rejected it because they were still in
+    """Schedules an early retry of a pre-vote that failed. The peers may have rejected it because they still had
     contact with the leader, or had longer logs. Their contact may end only one heartbeat after ours, so waiting a
     full timeout would double the failover time."""
     if raft.election.leader_lost:
@@ -71,7 +71,7 @@ def has_leader_contact(raft: Server) -> bool:
 
 
 def quorum_contact_ms(raft: Server) -> int:
-    """Leader: returns the latest time such that a quorum has acknowledged messages sent at or after that time."""
+    """Leader: returns the send time of the newest round of messages that a quorum has acknowledged."""
     contacts = {peer: progress.acked_sent_ms for peer, progress in raft.progress.items()}
     contacts[raft.id] = raft.now_ms
     return quorum_value(contacts, raft.configuration.voters)
@@ -87,7 +87,7 @@ def maybe_start(raft: Server) -> None:
         raft.become_follower(raft.state.term, NO_NODE)
         reset_deadline(raft)
     elif raft.defers_election:
-        # Skip only one timeout, because the group needs a leader even if all nodes are restoring state machines.
+        # This node is loading a snapshot, so let another node win. Skip only one timeout: all nodes may be loading.
         raft.defers_election = False
         raft.election.deadline_ms = raft.now_ms + raft.config.election_timeout_max_ms
     elif raft.config.pre_vote:

@@ -18,7 +18,7 @@ REPLIES_MAX = 256
 #: the responses before the lowest withheld index.
 HELD_MAX = 1024
 
-#: `(index, withheld)`: responses to entries up to `index` are released, except for the indexes in `withheld`.
+#: `(index, withheld)`. For example, `(9, (7,))` releases the responses to all entries up to 9, except entry 7.
 Release = tuple[Index, tuple[Index, ...]]
 NOTHING_RELEASED: Release = (0, ())
 
@@ -42,7 +42,7 @@ class Leases:
         self.wanted = False
         #: Leader: cached expiry time of its own lease.
         self.leader_until_ms = 0
-        #: Leader: counts the changes of `release`. A peer that was sent a lower number lacks the latest value.
+        #: Leader: incremented whenever `release` changes, to detect peers that have not been sent the latest value.
         self.release_number = 0
         #: Leader: the nodes that must report their applied index immediately.
         self._wants: frozenset[NodeId] = frozenset()
@@ -50,7 +50,7 @@ class Leases:
         self._may_serve_until_ms: dict[NodeId, int] = {}
         #: Leader: time at which all leases that earlier leaders granted have expired.
         self._earlier_until_ms = 0
-        #: Leader: expiry time of the lease of a removed server, for each id that a new member has reused.
+        #: Leader: if a new member reuses the id of a removed server, the expiry time of the removed server's lease.
         self._earlier_member_until_ms: dict[NodeId, int] = {}
         #: Leader: `(commit index, time)` at the last two heartbeats, newest first.
         self._commit_marks: tuple[tuple[Index, int], tuple[Index, int]] = ((0, now_ms), (0, now_ms))

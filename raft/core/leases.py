@@ -1,19 +1,21 @@
 """Implements read leases, which let a node serve cached values without sending a message, as in Chubby.
 
-The response to a write is *withheld* until every node that caches the old value has applied the write or its lease
-has expired. Then the response is *released*. The leader's driver reports released responses with `publish_release`,
-and AppendEntries carries them to the followers. A node may respond for an applied entry once `Leases.is_released`
-is true. docs/coherence.md has the safety argument. Leases are enabled only if `lease_ms` > 0.
+A *response* goes to a client. A *reply* is a follower's answer to AppendEntries. The response to a write is
+*withheld* until every node that caches the old value has applied the write or has an expired lease. Then the
+response is *released*: a node that has applied the write may send it. AppendEntries tells the followers which
+responses are released. docs/coherence.md has the safety argument. Leases are enabled only if `lease_ms` > 0.
 
     L   the lease duration: the leader's `lease_ms`, but at most the value in the committed configuration
     Q   the send time of the leader's latest round of AppendEntries that a quorum has acknowledged
     M   the time of the leader's second-last heartbeat
 
-1. The leader's own lease and all leases that it grants end by Q + L.
-2. A follower sends reply number k at time s on its clock, and the leader receives it at R. The leader's next
-   message grants (k, d), with the duration d = min(L, Q + L - R, M + 2L - R). The follower serves until s + d. The
-   leader assumes that the lease lasts until R + d(1 + drift), which is later, because s is before R. The follower
-   never reuses k, even after a restart, so it cannot start the lease from the wrong reply.
+1. Every lease, including the leader's own, ends by both of these times:
+   - Q + L, so that a leader that has lost its quorum cannot extend leases (rule 7 relies on this);
+   - M + 2L, which limits how long a node can serve without knowing an entry that was committed after M.
+2. A follower sends reply number k at time s on its clock, and the leader receives it at time R on its own clock.
+   - The leader's next message grants (k, d). The duration d is L, shortened so that R + d obeys rule 1.
+   - The follower serves until s + d. The leader assumes R + d(1 + drift), which is later, because s is before R.
+   - The follower never reuses k, even after a restart, so it cannot start the lease from the wrong reply.
 3. Nodes may have different `lease_ms` settings, because a new leader waits for the duration in the configuration. A
    leader raises that duration before it grants longer leases, and lowers it only after those have expired.
 4. Only members of the committed configuration get a lease, because a new leader might not know about other nodes. A
@@ -21,7 +23,7 @@ is true. docs/coherence.md has the safety argument. Leases are enabled only if `
 5. If the response to an entry was released because a node's lease expired, the node must apply that entry before it
    gets a new lease. To get a lease from a new leader, a node must first apply that leader's no-op.
 6. A node gets no lease until it has applied all entries that were committed at M. Otherwise a node that replies but
-   lags could delay responses forever. This rule also bounds how long a node can be unaware of a removed key.
+   lags could delay responses forever.
 7. A new leader does not know which leases earlier leaders granted. It assumes that every node, including a recently
    removed node, holds a lease until L(1 + drift) after the election.
 8. A new server may reuse the id of a removed server. The leader still waits until the removed server's lease
@@ -40,8 +42,8 @@ def longest_ms(raft: Server) -> int:
 
 
 def _longest_ms(raft: Server, agreed: Configuration) -> int:
-    """Returns L(1 + drift) plus a margin for clock resolution. Uses this node's `lease_ms` if that is larger,
-    because leaders of an older release granted leases without recording the duration in the configuration."""
+    """Returns L(1 + drift), plus 2 ms for clock rounding. L is the larger of the configuration's value and this
+    node's setting, because an older release granted leases without writing their duration to the configuration."""
     lease_ms = max(raft.config.lease_ms, agreed.lease_ms)
     return lease_ms + lease_ms * raft.config.lease_drift_percent // 100 + 2
 
@@ -49,7 +51,8 @@ def _longest_ms(raft: Server, agreed: Configuration) -> int:
 def removal_unknown_ms(raft: Server) -> int:
     """Returns how long another node with a valid lease may remain unaware of an entry that this node has applied.
 
-    By rule 6, such an entry was committed after M. The other node's lease ends by M + 2L, plus clock drift.
+    If the other node lacks the entry, the entry was committed after M (rule 6). That node's lease ends by M + 2L
+    (rule 1), so at most 2L from now on the leader's clock. The third L is a margin for clock drift.
     """
     return 3 * _longest_ms(raft, raft.configurations.at(raft.applied_index))
 
@@ -101,7 +104,7 @@ def is_valid(raft: Server, now_ms: int) -> bool:
     if raft.applied_index < max(raft.term_start_index, raft.leases.needed_index(raft.id)):
         return False
     if now_ms >= raft.leases.leader_until_ms:
-        # Recompute the expiry time only after it has passed. A quorum cannot revoke its acknowledgement.
+        # The cached expiry time stays safe until it passes, because peers cannot revoke their acknowledgements.
         raft.leases.leader_until_ms = _own_until_ms(raft)
     return now_ms < raft.leases.leader_until_ms
 
@@ -111,7 +114,7 @@ def known_until_ms(raft: Server, now_ms: int) -> int:
     if not is_valid(raft, now_ms):
         return 0
     until_ms = raft.leases.valid_until_ms
-    # If there is no follower lease, `is_valid` has checked that this node leads, so `leader_until_ms` applies.
+    # The lease that this node got as a follower has expired. `is_valid` was True, so it has a lease as leader.
     return until_ms if now_ms < until_ms else raft.leases.leader_until_ms
 
 
@@ -126,27 +129,29 @@ def remaining_ms(raft: Server, now_ms: int) -> int:
     if not is_valid(raft, now_ms):
         return 0
     until_ms = raft.leases.valid_until_ms
-    # Use the follower lease while it lasts, because a new leader may still hold one from the previous leader.
+    # Prefer the lease that this node got as a follower. That lease can still be valid just after it became leader.
     return (until_ms if now_ms < until_ms else _own_until_ms(raft)) - now_ms
 
 
 def is_open(raft: Server) -> bool:
-    """Leader: returns True if it may start releasing responses. The leader must have applied its no-op. In
-    addition, all leases from earlier leaders must have expired, or every node must have applied the no-op. A node
-    that has applied the no-op has also applied every entry that an earlier leader released."""
+    """Leader: returns True if it may start releasing responses. It must have applied its no-op, and either:
+    - all leases from earlier leaders have expired, or
+    - every node has applied the no-op, and therefore all entries whose responses an earlier leader released.
+    """
     if raft.applied_index < raft.term_start_index:
         return False
     if raft.now_ms >= raft.leases.may_serve_until_ms(NO_NODE):
         return True
-    # After a membership change, wait for one lease duration. A removed node may hold a lease and no longer replies.
+    # A removed node is not in `progress` but may still hold a lease. So wait until any such lease has expired.
     return raft.now_ms >= raft.leases.members_changed_ms + longest_ms(raft) and all(
         progress.applied_index >= raft.term_start_index for progress in raft.progress.values()
     )
 
 
 def is_done(raft: Server, node: NodeId, index: Index) -> bool:
-    """Leader: returns True if `node` can no longer serve the value that the entry at `index` replaced. The node has
-    either applied the entry, or its lease has expired and is not renewed until it applies the entry."""
+    """Leader: returns True if `node` can no longer serve the value that the entry at `index` replaced. That is the
+    case if the node has applied the entry or its lease has expired. For an expired lease, this function also blocks
+    a new lease until the node has applied the entry (rule 5)."""
     if node == raft.id:
         return raft.applied_index >= index
     if raft.now_ms < raft.leases.earlier_member_until_ms(node):

@@ -38,11 +38,11 @@ class RaftLog:
             assert entry.index == snapshot.index + 1 + offset, "recovered entries must follow the snapshot"
         #: Highest index that this node knows to be committed.
         self.commit_index: Index = snapshot.index
-        #: Highest index that was passed to the driver to apply.
+        #: Highest index that was handed out to be applied to the state machine.
         self.applied_index: Index = snapshot.index
         #: Highest index that is fsynced on this node's disk.
         self.durable_index: Index = self.last_index
-        #: Highest index that was passed to the disk queue. Later entries go into the next `Ready`.
+        #: Highest index that was handed out to be written to disk.
         self.submitted_index: Index = self.last_index
 
     @property

@@ -165,8 +165,8 @@ def changed(current: Configuration, *, add: NodeId = NO_NODE, remove: NodeId = N
 def with_member_details(
     current: Configuration, member: NodeId, *, address: str = "", incarnation: str = "", life: str = ""
 ) -> Configuration:
-    """Returns `current` with the given address and incarnation (data directory id) of `member`. Also sets the group
-    identity `life` if the group has none yet."""
+    """Returns `current` with the given address and incarnation (data directory id) of `member`. Also sets `life`,
+    the unique id of the group, if the group has none yet."""
     assert member in current.members
     addresses, incarnations = dict(current.addresses), dict(current.incarnations)
     if address:

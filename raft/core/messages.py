@@ -11,7 +11,7 @@ from msgspec import Struct
 
 from mufakat_server.raft.core.types import Entry, Index, NodeId, SnapshotMeta, Term
 
-#: Sequence numbers per term, and the number of terms after which the ranges repeat. The product fits in 63 bits.
+#: Sequence numbers per term, and the number of terms after which the ranges repeat. Together they use 63 bits.
 _SEQUENCES_PER_TERM = 1 << 40
 _TERMS_NUMBERED = 1 << 23
 
@@ -95,7 +95,7 @@ class Applied(CoreMessage, frozen=True, tag=12):
 
 
 class InstallSnapshot(CoreMessage, frozen=True, tag=5):
-    """Paper 7. The core handles only the metadata. The driver streams the snapshot's data in chunks."""
+    """Paper 7. This message has only the metadata. The snapshot's data is streamed separately, in chunks."""
 
     snapshot: SnapshotMeta
 

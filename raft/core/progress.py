@@ -10,7 +10,7 @@ from enum import Enum
 
 from mufakat_server.raft.core.types import Index
 
-#: Number of send times stored per peer. Dropping an old time is safe, because `acked_sent_ms` then stays older.
+#: Number of send times stored per peer. Dropping one is safe: it can only make the last contact seem older.
 SEND_TIMES_MAX = 256
 #: After a client on a peer has waited for a commit, the peer is notified of commits promptly for this long.
 NOTIFY_MS = 1_000
@@ -25,8 +25,7 @@ class ProgressState(Enum):
 class Progress:
     """Replication state of one peer. Only this module changes `state`, the log indexes and the window.
 
-    `raft.core.replication` updates the fields about commit notices (empty AppendEntries with a new commit index)
-    and about released responses (`raft.core.leases`).
+    A *commit notice* is an empty AppendEntries that carries a new commit index. `raft.core.replication` sends it.
     """
 
     __slots__ = (
@@ -65,7 +64,7 @@ class Progress:
         self.next_index: Index = next_index
         #: PROBE: a probe is outstanding. The leader waits for a reply to it or to the next heartbeat.
         self.probe_sent = False
-        #: PROBE: True if further probes must be empty, because a probe with entries may still be on a slow link.
+        #: PROBE: True if further probes must be empty, because the first probe's entries may still be in transit.
         self.probes_without_entries = False
         #: SNAPSHOT: last index of the snapshot that is being sent.
         self.snapshot_index: Index = 0
@@ -83,9 +82,9 @@ class Progress:
         self.notify_until_ms = now_ms + NOTIFY_MS
         #: Time at which a delayed commit notice is due, or None.
         self.commit_notice_due_ms: int | None = None
-        #: The last `Leases.release_number` sent to the peer (`raft.core.leases`).
+        #: The version of the last *release* (the entries whose clients may get a response) sent to the peer.
         self.release_sent = 0
-        #: The last `Leases.released_index` sent to the peer.
+        #: That release allowed the responses to all entries up to this index (`raft.core.leases`).
         self.released_index: Index = 0
         #: The highest sequence number that the peer acknowledged in this term (initially `sequence_before(term)`),
         #: and the time when that message was *sent*, on the leader's clock.
@@ -214,8 +213,9 @@ class Progress:
             self.probe_sent = True
 
     def take_loss_check(self, now_ms: int, pause_ms: int) -> bool:
-        """Returns True at most once per `pause_ms`, to limit checks for lost messages. A reply without progress
-        triggers a check. Under load, the reply to that check shows no progress either, so checks would never end."""
+        """Returns True if the leader may check for lost messages now, which is at most once per `pause_ms`. A reply
+        that confirms no new entries triggers a check, and the reply to the check could trigger the next one,
+        without end."""
         if now_ms < self.loss_check_due_ms:
             return False
         self.loss_check_due_ms = now_ms + pause_ms
@@ -227,7 +227,7 @@ class Progress:
         self.probe_sent = False
 
     def _become_replicate(self) -> None:
-        """Starts pipelining after the probe's entries. They may be in flight, because any reply can prove a match."""
+        """Starts pipelining. The probe's entries may still be in flight, so `next_index` moves past them."""
         self.state = ProgressState.REPLICATE
         self.probe_sent = self.probes_without_entries = False
         if self._inflight:
@@ -235,7 +235,7 @@ class Progress:
 
     def _enter(self, state: ProgressState) -> None:
         self.state = state
-        # If every message is acknowledged, `acked_sequence` is the last number sent.
+        # Find the last sequence number sent. `_send_times` holds only the unacknowledged messages.
         self._stale_up_to = self._send_times[-1][0] if self._send_times else self.acked_sequence
         self.probe_sent = self.probes_without_entries = False
         self.snapshot_index = 0

@@ -154,7 +154,7 @@ class RaftCore(Server):
         progress = self.progress.get(reply.sender)
         if progress is None or self.reads.count or self.transfer.to:
             return False
-        # Do not delay the reply if clients on that peer may be waiting for a commit notice.
+        # Allow the delay only if no client on that peer has waited for a commit recently or is waiting now.
         return self.now_ms >= progress.notify_until_ms and progress.commit_sent >= progress.commit_wanted
 
     def applied(self, index: Index) -> None:
@@ -166,12 +166,13 @@ class RaftCore(Server):
 
     def publish_release(self, release: Release, wants: frozenset[NodeId]) -> None:
         """Leader: lets clients get the responses to entries up to `release[0]`, except the indexes in `release[1]`.
-        Those responses wait until the nodes in `wants` have applied the entries (`raft.core.leases`)."""
+        The exceptions wait for the nodes in `wants`, which may still have the old values cached
+        (`raft.core.leases`)."""
         self.leases.publish(release, wants)
 
     def take_committed(self) -> tuple[Entry, ...]:
-        """Returns the next committed entries to apply. A driver can apply them before it calls `take_ready`. The
-        messages of that `Ready` then already include the result of `publish_release` for these entries."""
+        """Returns the next committed entries to apply, without waiting for `take_ready`. A driver that applies them
+        first can call `publish_release` in time for the messages of the next `Ready`."""
         return self.log.take_committed(
             entries_max=self.config.committed_entries_max, bytes_max=self.config.committed_bytes_max
         )
@@ -235,9 +236,9 @@ class RaftCore(Server):
         return min(due_ms, self.log.last_time_ms + self.config.time_entry_ms)
 
     def is_time_proposed(self, due_ms: int, applied_index: Index) -> bool:
-        """Returns True if an entry after `applied_index` already advances cluster time to `due_ms`. The driver must
-        then not propose another ADVANCE entry. The size limits do not count empty entries, so an ADVANCE entry per
-        tick could make the log of a slow group grow without bound."""
+        """Returns True if an unapplied entry already advances cluster time to `due_ms`, so no ADVANCE entry is
+        needed. Without this check, a slow group could get one ADVANCE entry per tick without bound, because the
+        size limits do not count empty entries."""
         return self.log.last_index > applied_index and self.log.last_time_ms >= due_ms
 
     @property

@@ -4,7 +4,7 @@ from collections import deque
 
 from mufakat_server.raft.core.types import Index, NodeId
 
-#: The node that requested a read, and the context of the request.
+#: The node that requested a read, and the id of the request (its *context*).
 ReadRequest = tuple[NodeId, int]
 
 #: Maximum number of concurrent rounds. Further reads wait and share the next round.
@@ -29,7 +29,7 @@ class ReadRounds:
 
     @property
     def due_ms(self) -> int | None:
-        """Time at which the next round may start. None unless reads wait and 1 to `ROUNDS_MAX - 1` rounds run."""
+        """Time at which an overlapping round may start. None if no read waits, no round runs, or too many run."""
         if not self._waiting or not 0 < len(self._rounds) < ROUNDS_MAX:
             return None
         return self._begun_ms + ROUND_PAUSE_MS

@@ -64,7 +64,7 @@ def on_entries_appended(raft: Server, entries: Sequence[Entry]) -> None:
             continue
         known = progress.get(peer)
         if known is None or before.get(peer) != after.get(peer):
-            # The peer is new, or its id now refers to another disk, which may be empty. Start with no progress.
+            # The peer is new, or its id now refers to another data directory. Assume nothing about its log.
             contact_ms = raft.now_ms if known is None else known.acked_sent_ms
             known = raft.new_progress(contact_ms)
             raft.leases.on_joined(peer)

@@ -56,8 +56,8 @@ def flush(raft: Server) -> None:
 
 
 def _release_notice_is_due(raft: Server, peer: NodeId, progress: Progress) -> bool:
-    """Returns True if the leader must send this follower the list of released responses (`raft.core.leases`) now.
-    Either clients on the follower wait for these responses, or other responses wait until it applies entries."""
+    """Returns True if this follower must learn now which client responses may be sent (`raft.core.leases`). That is
+    the case if its own clients are waiting, or if the leader needs a report of its applied index."""
     return progress.released_index < progress.commit_wanted or raft.leases.wants_applied(peer)
 
 
@@ -278,8 +278,8 @@ def on_append_entries_reply(raft: Server, message: AppendEntriesReply) -> None:
         maybe_commit(raft)
         transfer.maybe_finish(raft, message.sender)
     elif progress.match_index < raft.log.last_index and message.match_index <= progress.match_index:
-        # No progress, so check for lost messages. The reply's index can be below `progress.match_index`, because
-        # heartbeats use index 0 if the entry at that index is compacted.
+        # No progress, so check for lost messages. The test above uses `<=`, because a heartbeat (and so its reply)
+        # has index 0 if the entry at `progress.match_index` is compacted.
         _recover_from_loss(raft, message.sender, progress)
 
 
@@ -292,8 +292,8 @@ def on_applied(raft: Server, message: Applied) -> None:
 
 def _recover_from_loss(raft: Server, peer: NodeId, progress: Progress) -> None:
     """Checks if the entries in flight have arrived, after a reply that shows no progress. Only this check detects a
-    lost message; etcd does the same on every heartbeat reply. Checks are at least half a heartbeat interval apart.
-    With a full interval, jitter would make some heartbeat replies skip the check."""
+    lost message. As in etcd, every heartbeat reply should trigger it. So the pause between checks is only half a
+    heartbeat interval: with a full interval, a reply that arrives slightly early would skip the check."""
     if not progress.take_loss_check(raft.now_ms, raft.config.heartbeat_ms // 2):
         return
     if progress.state is ProgressState.PROBE:

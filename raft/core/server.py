@@ -124,8 +124,9 @@ class Server(ABC):
         self.election = Election()
         self.transfer = Transfer()
         self.reads = ReadRounds()
-        # Start the reply numbers at a random value. A lease grant refers to a reply by number, and a grant from
-        # before a restart must match no new reply. The clock is no substitute, because it restarts at a reboot.
+        # Start the reply numbers at a random value. The leader grants a read lease for a numbered reply, and a
+        # grant from before a restart must not match a new reply. The clock would not do, because it resets at a
+        # reboot.
         self.leases = Leases(now_ms, last_reply=random.getrandbits(61) if config.lease_ms else 0)
         self.election.deadline_ms = now_ms + config.draw_election_timeout_ms(random)
         self.cluster_time = ClusterTime(now_ms)
@@ -134,9 +135,10 @@ class Server(ABC):
         #: Leader: the progress of every other member, in sorted order so that iteration is deterministic.
         self.progress: dict[NodeId, Progress] = {}
         self.heartbeat_deadline_ms = 0
-        #: Leader: learners that the driver does not want promoted yet, even if they have caught up.
+        #: Leader: learners that must not be promoted to voter yet, even if they have caught up.
         self.held_back: frozenset[NodeId] = frozenset()
-        #: False while the log has version 0, because old members cannot decode a configuration with `lease_ms`.
+        #: True if the leader may write `lease_ms` to the configuration. False while members may run the old release
+        #: `fc3f489`, which cannot decode that field.
         self.may_agree = True
         #: Leader: index of its no-op. Reads and membership changes wait until it is committed.
         self.term_start_index: Index = 0

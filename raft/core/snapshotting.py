@@ -1,4 +1,4 @@
-"""Snapshots and log compaction (paper 7, thesis 5). The driver creates, sends and stores the snapshot data."""
+"""Snapshots and log compaction (paper 7, thesis 5). The I/O layer (the driver) creates, sends and stores the data."""
 
 from mufakat_server.raft.core.membership import ConfigurationHistory
 from mufakat_server.raft.core.messages import InstallSnapshot, InstallSnapshotReply

@@ -32,7 +32,7 @@ class EntryKind(IntEnum):
     COMMAND = 0
     #: The empty entry with which a new leader starts its term (paper section 8).
     NOOP = 1
-    #: An empty entry that advances cluster time (see `Entry.time_ms`) when a timer is due and the log is idle.
+    #: An empty entry that only carries a new `Entry.time_ms`, so that timers fire even if no commands arrive.
     ADVANCE = 2
     #: An encoded `Configuration` (thesis section 4.1).
     CONFIGURATION = 3
@@ -74,8 +74,8 @@ class Configuration:
     #: Sorted `(id, incarnation)` pairs. An incarnation is the unique id of the data directory that a member must
     #: use. A member that is not listed is not bound to a directory yet. The core never creates incarnations.
     incarnations: tuple[tuple[NodeId, str], ...] = ()
-    #: The group identity, which a restore or recovery replaces (`raft.group_identity`). Empty if there is none yet.
-    #: Once it is set, no log entry can change it.
+    #: A unique id of the group, or empty if it has none yet. Once it is set, no log entry can change it. A group
+    #: gets a new id when it is rebuilt by `mufakat restore` or `mufakat recover` (`raft.group_identity`).
     life: str = ""
     #: Maximum duration of the read leases that a leader may grant (`raft.core.leases`). 0 allows no leases.
     lease_ms: int = 0

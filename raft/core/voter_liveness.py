@@ -4,11 +4,11 @@ A configuration takes effect as soon as it is in the log (thesis 4.1). Without a
 committed nor reverted, and the group would be stuck. The leader puts each voter into one of three classes:
 
     silent    has replied to no message that was sent within the last election timeout
-    alive     has replied to such a message, and that message was sent in this term and after `after_ms`
+    alive     is not silent, and has replied to a message that was sent in this term and after the time `after_ms`
     unknown   any other voter, for example just after an election
 
-An unknown voter becomes alive or silent within an election timeout. Until then the caller must retry. A voter can
-fail just after it has replied, so a caller that removes a voter passes the time of its request as `after_ms`.
+An unknown voter becomes alive or silent within an election timeout. Until then the caller must retry. An old reply
+proves little, because the voter may have failed since. So `after_ms` is the time when the removal was requested.
 """
 
 from collections.abc import Sequence

@@ -3,7 +3,7 @@
     offset  content
     0       file header (magic "MUFAKBAK", version, seed), then one BACKUP record:
                 u64 wall clock in milliseconds, then group, node, software version and cluster id, each as u8 length
-                and UTF-8. Release `fc3f489` did not write the cluster id.
+                and UTF-8. The old release `fc3f489` did not write the cluster id.
     n       a complete snapshot file with its own header (`snapshot_file.py`), directly after the BACKUP record
 
 Each record has a checksum that depends on its offset (`record.py`). The snapshot's END record proves that the file
@@ -53,7 +53,7 @@ class BackupHead:
     version: str
     #: The cluster id. Empty if the node had none or the file has no such field.
     cluster: str = ""
-    #: True if release `fc3f489` wrote the file. Such files have no cluster id field.
+    #: True if the old release `fc3f489` wrote the file. Such files have no cluster id field.
     is_version0: bool = False
 
 

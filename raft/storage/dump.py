@@ -72,7 +72,7 @@ class Found:
 
     #: The path itself if it contains a log. Otherwise, the directory of each group.
     groups: tuple[Path, ...]
-    #: Directories that were set aside or are still being written (`raft.storage.side_directories`).
+    #: Directories that a node does not open: old data kept after a repair or recovery, or incomplete new data.
     unused: tuple[Path, ...] = ()
 
 

@@ -1,8 +1,9 @@
-"""Reads and writes the one-line files that identify a group's data directory.
+"""Reads and writes the one-line files that identify a Raft group's data directory.
 
     INCARNATION     a random id of this directory (32 hex digits). The Raft configuration records it for the node.
-    LIFE            the group identity (`raft.group_identity`), once the node knows that it is committed
-    VERSION         the log version (`raft.versions`) with which the log began; 1 if the file is missing
+    LIFE            the *group identity*, a unique id of the group. Written once the node knows that it is
+        committed.
+    VERSION         the log version (set of supported commands) with which the log began; 1 if the file is missing
     *.new           a temporary file that is synced and then renamed; ignored if a crash leaves it behind
 
 A directory without a log is treated as new, even if it has other files: it gets a new incarnation and has no group

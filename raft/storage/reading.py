@@ -64,8 +64,8 @@ def recovered_from(log: LogContents, files: Files, directory: Path) -> Recovered
 
 
 def _choose_snapshot(snapshots: Snapshots, log: LogContents, directory: Path) -> tuple[SnapshotMeta | None, str]:
-    """Returns the latest snapshot that the log references, and an empty string. If that snapshot is damaged and the
-    log has all entries after an older one, returns the older snapshot and the name of the damaged file."""
+    """Returns `(snapshot, "")` for the latest snapshot that the log references. If that file is damaged, falls back
+    to an older snapshot from which the log can be replayed, and returns `(older snapshot, damaged file name)`."""
     newest = log.snapshot
     if newest is None:
         if not log.segments and snapshots.metas():

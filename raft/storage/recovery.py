@@ -38,8 +38,8 @@ _SEQUENCE_DIGITS = 16
 
 #: The smallest unit that a disk writes atomically. A power loss keeps or loses whole sectors.
 SECTOR_BYTES = 512
-#: After a damaged record, recovery searches for intact records. It checksums at most this multiple of the file
-#: size, and then raises `CorruptLog`. Without a limit, data that imitates records could make the search very slow.
+#: After a damaged record, recovery searches for intact records. It gives up with `CorruptLog` after checksumming
+#: this many times the file size. Without a limit, data that imitates records could make the search very slow.
 SEARCH_PASSES_MAX = 16
 
 
@@ -266,13 +266,11 @@ def _check_covered(contents: LogContents, directory: Path) -> None:
 
 def check_torn(raw: bytes, damaged: int, seed: int, path: str) -> None:
     """Checks that a power loss can explain the unreadable data at offset `damaged` of the last segment. If this
-    function returns, that batch was never completely durable and may be truncated.
+    function returns, the last batch was never completely durable and may be truncated.
 
-    A later intact record can prove corruption in two ways:
-
-    - Its `durable` field shows that the damaged offset was already durable.
-    - It is in the same batch, and no sector in between is blank. A power loss drops whole sectors, never single
-      bits.
+    An intact record after the damage proves corruption in either of two cases:
+    - Its `durable` field shows that the damaged offset was already synced when the record was written.
+    - No sector between the damage and the record is all zeroes. A power loss drops whole sectors, not single bits.
 
     Raises:
         CorruptLog: the data at `damaged` was once intact.

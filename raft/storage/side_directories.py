@@ -1,13 +1,14 @@
-"""Names and renames the side directories that repair, recovery and restore create in a node's data directory.
+"""Names and renames *side directories*, which the commands `mufakat repair`, `recover` and `restore` create next to
+the directory of a Raft group. For the group named `queue`, a node's data directory can contain:
 
-    lock                              the live data of the group `lock`
-    lock.damaged-20260131T120000      damaged data that `mufakat repair` set aside
-    lock.recovered-20260131T120000    the old data, set aside by `mufakat recover` after it made a new group from it
-    lock.restoring                    output of a restore that is running or was interrupted
-    lock.recovering-20260131T120000   output of a recovery that is running or was interrupted
+    queue                              the live data
+    queue.damaged-20260131T120000      damaged data that `repair` set aside
+    queue.recovered-20260131T120000    the old data, which `recover` set aside after it built a new group from it
+    queue.restoring                    output of a `restore` that is running or was interrupted
+    queue.recovering-20260131T120000   output of a `recover` that is running or was interrupted
 
-A recovery ends with two renames: `lock` to `lock.recovered-*`, then `lock.recovering-*` to `lock`. If `lock` is
-missing and both side directories exist, the second rename must still be done.
+A recovery ends with two renames: `queue` to `queue.recovered-*`, then `queue.recovering-*` to `queue`. If `queue`
+is missing and both side directories exist, the second rename must still be done.
 
 Group names contain no dot, so a directory with a dot in its name is a side directory. A node never opens a side
 directory, and only the command that wrote it may delete it.
@@ -102,9 +103,9 @@ def publish(temporary: Path, directory: Path, *, files: Files = REAL_FILES) -> N
 
 
 def copy_ownership(model: Path, temporary: Path) -> None:
-    """Changes the owner and group of a directory and its files to those of `model`. An administrator may have
-    written the files for a node that runs as another user. Does nothing if root owns `model`: root can access all
-    files, and a Kubernetes volume is owned by root and gives the node access through its group."""
+    """Gives the directory `temporary` and its files the owner and group of `model`. An administrator may have
+    written the files for a node that runs as another user. Does nothing if root owns `model`, because then the node
+    either runs as root or has access through the group, as on a Kubernetes volume."""
     owner = model.stat()
     if owner.st_uid == 0:
         return

@@ -36,7 +36,7 @@ from mufakat_server.raft.storage.record import (
 
 #: Approximate size of each write and read.
 BLOCK_BYTES = 256 * 1024
-#: Sync after each time this many bytes are written, so that one large final sync does not delay the log's syncs.
+#: Sync after every block of this size, because one large sync at the end would delay the syncs of the log.
 SYNC_BYTES = 8 * 1024 * 1024
 
 

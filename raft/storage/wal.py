@@ -75,7 +75,7 @@ class Wal:
         self._segments: list[Segment] = contents.segments
         #: Writer of the last segment, or None after `close`.
         self._writer: SegmentWriter | None = None
-        #: Size of the last segment at its creation. The log does not rotate until the segment has more data.
+        #: Size of the last segment at its creation. A segment that has not grown since then is never rotated.
         self._start_bytes = 0
         #: True if `seal` has nothing to do: the log ends with a SEAL record or with the first records of a segment.
         self._sealed = False
@@ -242,7 +242,8 @@ class Wal:
         previous = self._segments[-1] if self._segments else None
         sequence = previous.sequence + 1 if previous is not None else 1
         if self._writer is not None:
-            self._writer.trim()  # Also syncs a final SEAL record, which the next segment counts as intact data.
+            # This also syncs the file. The next segment records this size, so all of it must be durable.
+            self._writer.trim()
         seed = self._random.getrandbits(32)
         start = self._encode_start(sequence, previous.size if previous is not None else 0, seed)
         path = self._directory / segment_name(sequence)

@@ -35,7 +35,8 @@ class Cancellations(Generic[Item]):
 
     Args:
         command_of: builds the command that cancels several items.
-        version0_of: builds the command for one item, if the group still has log version 0 (release `fc3f489`).
+        version0_of: builds the command for one item, while the group follows the rules of the old release
+            `fc3f489`.
         background: runs the tasks that outlive a request.
         size_of: how much an item counts against `CANCELLED_PER_ENTRY_MAX`. An item is never split over two entries.
     """
@@ -86,7 +87,7 @@ class Cancellations(Generic[Item]):
         try:
             await self._cancel_all()
         finally:
-            # Clear this here, not in a done callback. An item added before the callback would start no new task.
+            # Clear this here. A done callback would run later, and until then `add` would not start a new task.
             self._running = None
 
     def _oldest(self, size_max: int) -> list[tuple[Hashable, Item]]:

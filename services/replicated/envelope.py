@@ -8,8 +8,8 @@
 
 A group's *log version* determines which commands and fields all its members support. Trailing fields that a later
 version added (`FIELDS_SINCE`) are omitted while they have their default value. `propose` rejects a command that
-needs a higher version than this node has applied. This local check is enough, because the entry that raised the
-version is committed. It therefore precedes the command in the log of every future leader.
+needs a higher version than this node has applied. Checking only this node is enough: it has applied the entry that
+raised the version, so that entry is committed and precedes the command in the log of every future leader.
 """
 
 from collections.abc import Callable, Coroutine, Sequence

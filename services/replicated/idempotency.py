@@ -31,7 +31,7 @@ LIMITS = (
 )  # fmt: skip
 #: A larger response is replaced by `_TOO_LONG`. The largest real response, a popped queue message, fits.
 ANSWER_BYTES_MAX = 5 << 20
-#: Maximum number of expired rows that one entry removes.
+#: Maximum number of expired rows that are removed when one command is applied.
 FORGOTTEN_PER_ENTRY_MAX = 64
 #: Maximum number of rows evicted for one new row. This makes enough space for the largest response. After a limit
 #: was lowered, the table may still be too large, and later entries continue the eviction.
@@ -40,7 +40,7 @@ EVICTED_PER_ENTRY_MAX = 20_000
 NOT_DONE = frozenset({"quota", "overloaded"})
 #: The reason in the result of a waiting request that was cancelled.
 CANCELLED = "cancelled"
-#: Stored instead of a response that is too large. The command itself was applied.
+#: Stored instead of a response that is too large. It has `ok` because the command was applied.
 _TOO_LONG = {"ok": True, "answer": "not_kept"}
 
 
@@ -113,7 +113,7 @@ class IdempotencyTable:
             for key in keys:
                 self.forget(key)
             return
-        # Encode only once: an owner that retries with new keys can link many keys to one waiter.
+        # Encode only once, because a waiter can have many keys if its client used a new key for each retry.
         packed = _packed(answer)
         for key in keys:
             self._put(key, self._rows[key]._replace(answer=packed))

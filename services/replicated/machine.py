@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 Row = list[Any]
 #: A snapshot chunk ends when it reaches this size.
 CHUNK_BYTES = 32 << 10
-#: Marks a backup of a group with log version 0, as its first chunk. The snapshot itself cannot contain the version,
-#: because release `fc3f489` must be able to read the snapshot.
+#: The first chunk of a backup of a group with log version 0. Only backups have it: an ordinary snapshot of version
+#: 0 must stay readable for release `fc3f489`.
 VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
 #: Topic of the event that reports a new log version.
 RAISED_TOPIC = "version.raised"
@@ -72,8 +72,8 @@ class ServiceMachine(Protocol):
         """Fills an empty state machine with the records of `snapshot`."""
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """Skips the next `count` ids or tokens, and all below `floor`. Called after a restore or recovery, because
-        clients may still hold numbers that were issued in the lost part of the log."""
+        """Skips the next `count` ids or tokens, and all below `floor`. `mufakat restore` and `mufakat recover` can
+        lose the end of the log, and clients may still hold numbers that were issued there."""
 
 
 class Version0Machine(ServiceMachine, Protocol):
@@ -116,7 +116,7 @@ class ReplicatedMachine:
         self.begins = begins
         #: The log version, which all members support (`services.replicated.versions`). Replicated; never decreases.
         self.version = begins
-        #: The state machine of the service. Do not keep references to it or `idempotency`: a restore replaces both.
+        #: The service's state machine. `restore` replaces `inner` and `idempotency`, so keep no references to them.
         self.inner: ServiceMachine
         self.idempotency: IdempotencyTable
         self.idempotency, self.inner = self._empty_state(begins)
@@ -238,7 +238,8 @@ class ReplicatedMachine:
         self.idempotency, self.inner = self._empty_state(VERSION_0)
 
     def leave_version0(self, context: ApplyContext | None = None) -> None:
-        """Moves all state from version 0 to the current rules. `context` is the entry that causes this, if any."""
+        """Moves all state from version 0 to the current rules. `context` belongs to the entry being applied, if
+        any."""
         if self.version != VERSION_0:
             return
         before, answers = self.inner, self.idempotency

@@ -40,10 +40,10 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:         (`REQUEUE_SINCE`), delays in FIFO queues (`FIFO_SINCE`) and suspect deliveries (`UNANSWERED_SINCE`)
 #:         lock: the rules `REORDERING_SINCE` and `CANCELLED_TOGETHER_SINCE`
 KNOWN = 8
-#: From this version on, one entry does a bounded amount of work, and the entries after it do the rest. Entries of
-#: earlier versions keep their effect.
+#: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.
+#: Entries of earlier versions are still applied without this bound.
 BOUNDED_SINCE = 8
-#: A log of version 0 is raised to at least this version. A release that supports less would not notice the upgrade.
+#: A log leaves version 0 only for this version or a higher one, because this version introduced that upgrade.
 AFTER_VERSION_0 = 5
 
 
