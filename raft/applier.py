@@ -12,7 +12,8 @@ from typing import Any
 from mufakat_server.raft.core.types import Entry, EntryKind, Index, SnapshotMeta, Term
 from mufakat_server.raft.state_machine import ApplyContext, StateMachine
 
-#: An entry that takes longer to apply is reported to `on_slow`. Four times as long can make a leader step down.
+#: An entry that takes longer to apply is reported to `on_slow`. Applying blocks the event loop, and a leader steps
+#: down after a block of 0.2 s (half of the default election timeout).
 SLOW_SECONDS = 0.05
 
 #: The index, term and result of an applied entry. An entry without a command has the result None.
@@ -26,9 +27,9 @@ class Applier:
         #: Index and cluster time of the last applied entry.
         self.applied_index: Index = start.index
         self.applied_time_ms = start.time_ms
-        #: Cost of the last entry in work units: 1, plus 1 per event, plus the units of `ApplyContext.spend`.
+        #: Estimated CPU cost of the last entry, in *work units*: 1, plus 1 per event, plus `ApplyContext.work`.
         self.last_work = 0
-        #: Work units of the driver's current turn (one batch of work), and the total since the node started.
+        #: Work units since the driver last reset `turn_work`, and since the node started.
         self.turn_work = self.work = 0
         #: The clock that measures how long an entry takes, in seconds.
         self.stopwatch_s: Callable[[], float] = float
@@ -38,7 +39,8 @@ class Applier:
         self.on_slow: Callable[[Entry, float], None] = lambda entry, seconds: None
 
     def apply(self, entries: deque[Entry], work_max: float = inf, asked: Container[Index] = ()) -> list[Answer]:
-        """Pops and applies entries until `turn_work` reaches `work_max`. Returns results for `asked` indexes."""
+        """Pops and applies entries until `turn_work` reaches `work_max`. Returns the results of the entries whose
+        index is in `asked`."""
         machine, listeners = self._machine, self._listeners
         stopwatch_s, observe_seconds = self.stopwatch_s, self.observe_seconds
         answers: list[Answer] = []

@@ -4,8 +4,8 @@
        └──this node's leader sends an id──> known, and saved in the data directory
 
 Without the id, two clusters with the same node names and secret would accept each other's messages. So a node
-ignores the requests and replies of a peer with a different id. If either node has no id, only the other checks
-apply. All groups of a node share the id, and a known id never changes.
+ignores the requests and replies of a peer with a different id. If either node has no id, this check is
+skipped. All groups of a node share the id, and a known id never changes.
 """
 
 from __future__ import annotations

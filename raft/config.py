@@ -26,7 +26,7 @@ class NodeConfig:
     proposals_max: int = 10_000
     proposals_bytes_max: int = 64 << 20
     #: A snapshot is taken when the entries since the last snapshot reach one of these limits. `snapshot_work`
-    #: limits the cost of applying them (`Applier.work`), so that a restart replays the log in a few seconds.
+    #: limits the cost of applying them (about 10 us per unit), so that a restart replays the log in a few seconds.
     snapshot_entries: int = 100_000
     snapshot_bytes: int = 64 << 20
     snapshot_work: int = 500_000

@@ -4,8 +4,8 @@
 - Writes that arrive while the disk is busy form the next batch (group commit). There is no timer.
 - A failed write or sync is fatal: `on_fatal` is called once, and neither thread writes anything afterwards.
 - A full disk is not fatal: no part of the batch was written, and the batch is retried until there is space.
-- A second thread writes and receives snapshot files. A snapshot takes effect only through the log queue, after all
-  writes that were submitted before it.
+- A second thread writes and receives snapshot files. The log thread then marks the snapshot as the start of the
+  log, after it has completed all earlier writes.
 """
 
 import asyncio
@@ -148,7 +148,7 @@ class DiskQueue:
     ) -> None:
         """Saves a local snapshot, then marks it as the start of the log, in order with the log writes.
 
-        Deletes the segments that have no entry after `compact_index`. The default is the snapshot's index; pass a
+        Deletes the log files that have no entry after `compact_index`. The default is the snapshot's index; pass a
         lower index if a slow follower still needs entries. The snapshot thread consumes `chunks`.
 
         Raises:
@@ -179,7 +179,7 @@ class DiskQueue:
         await snapshots_ended
         self._log_queue.put(None)
         await log_ended
-        # Do not seal after an error, when nothing may be written. Use a thread, because sealing can need a sync.
+        # After an error nothing may be written, so skip the seal. Close in a thread, because it may need an fsync.
         seal = not self._failed.is_set()
         try:
             await self._loop.run_in_executor(None, lambda: self._storage.close(seal=seal))

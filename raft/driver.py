@@ -5,7 +5,8 @@ entries. A turn runs to completion, so the term and the role cannot change betwe
 depends on it. The order of the steps is part of the protocol, so only this module defines it.
 
 A turn applies a limited amount of work. The remaining entries wait for the next turn, so that heartbeats and client
-requests are not delayed. The limit is in work units instead of time, which keeps simulations deterministic.
+requests are not delayed. The limit counts *work units* (about one for each entry or event) instead of time, so that
+simulations are deterministic.
 
 A subclass provides the network, the disk and the clock: `raft.node.RaftNode` in production, or a test simulation.
 """
@@ -33,9 +34,9 @@ from mufakat_server.raft.withheld import Publisher, Withheld
 
 #: Event topic for `subscribe`: the state machine was restored from a snapshot. The body is the snapshot's metadata.
 RESTORED_TOPIC = "raft.restored"
-#: A turn stops applying entries after this many work units (`Applier.turn_work`). A unit takes about 10 us. The
-#: last entry may exceed the limit. The limit is low to keep elections fast: each election message waits for one or
-#: two turns, and on a busy host a turn takes several times its CPU time.
+#: A turn stops applying entries after this many work units, of about 10 us each. The last entry may exceed the
+#: limit. Long turns would slow down elections, because each election message waits for one or two turns. So the
+#: limit is low, and leaves a margin for a busy host, where a turn takes several times longer.
 TURN_WORK_MAX = 1_000
 
 
@@ -45,7 +46,7 @@ class Driver(ABC):
     `random` picks the initial ids of forwarded batches and ReadIndex requests. The core has its own generator.
     """
 
-    #: True until the state machine contains everything that was on disk when the node started.
+    #: True after a start, until the state machine has loaded the snapshot and the entries from the disk.
     is_loading = False
 
     def __init__(
@@ -75,7 +76,8 @@ class Driver(ABC):
         #: Committed entries that wait for the next turn, or for the end of a snapshot restore.
         self._to_apply: deque[Entry] = deque()
         self._awaiting_snapshot: SnapshotMeta | None = None
-        #: Leader only: the state machine's next deadline in cluster time, cached until the applied index changes.
+        #: Leader only: the state machine's next deadline, in cluster time (the time that the leader stamps on
+        #: entries). Cached until the applied index changes.
         self.machine_due_ms: int | None = None
         self._machine_due_at: Index = -1
         self.turn_work_max = TURN_WORK_MAX
@@ -188,8 +190,10 @@ class Driver(ABC):
                 self.reads.ask_again()
 
     def _on_log_changed(self, now_ms: int) -> None:
-        """Asks the leader to report commits immediately, if local clients may be waiting for the new entries. Under
-        steady load the next entries carry the commit index, so the request is sent only once per `NOTIFY_MS // 2`.
+        """Follower only: asks the leader to report commits immediately, if local clients may wait for new entries.
+
+        Under steady load, the next AppendEntries brings the commit index anyway, so most requests are skipped. But
+        the leader reports promptly only for `NOTIFY_MS` after a request, so one is sent after half that time.
         """
         was_quiet = now_ms - self._grown_ms >= self.core.config.commit_notice_ms
         self._last_index, self._grown_ms = self.core.log.last_index, now_ms
@@ -204,10 +208,11 @@ class Driver(ABC):
         self.reads.ask_again()
 
     def _apply_committed(self, withheld: Withheld) -> None:
-        """Applies committed entries before messages are sent, so that the messages can report released responses.
+        """Applies committed entries before this turn's messages are built. Only for groups with read leases.
 
-        A withheld response is released when no node can serve the old cached value. Only groups with read leases
-        use this order. Other groups start the disk write first, so that it overlaps with applying.
+        There, the response to a write is delayed until no node can serve the old cached value, and is then
+        *released*. Applying can release responses, and this order lets the same turn report that to the followers.
+        Other groups apply later, while the disk is already writing.
         """
         self._publisher.before_apply(withheld)
         if not self.core.is_installing:
@@ -226,7 +231,7 @@ class Driver(ABC):
                 self._awaiting_snapshot = ready.persist.snapshot
         self._to_apply.extend(ready.committed)
         if self._to_apply and self._apply() and self.withheld is not None:
-            # This turn has already published its released responses. Request another turn for these entries.
+            # Applying may have released delayed responses, and only the next turn can report that to the followers.
             self.wake()
         for read_state in ready.read_states:
             self.reads.on_read_state(read_state)
@@ -253,7 +258,8 @@ class Driver(ABC):
         return True
 
     def _maybe_advance(self, now_ms: int) -> None:
-        """Leader only: proposes an empty entry when a deadline is due, because only entries advance cluster time."""
+        """Leader only: proposes an empty entry when a deadline of the state machine is due. The state machine has
+        no clock, and sees time pass only in the timestamps of entries."""
         if self._machine_due_at != self.applier.applied_index:
             self._machine_due_at = self.applier.applied_index
             self.machine_due_ms = self.machine.next_due_ms()

@@ -4,10 +4,9 @@ The core's state is sampled after each turn (one batch of work) of the driver, a
 sample. So the core does not depend on this module, but a state that begins and ends within one turn is not
 recorded. For example, a single-node group records no pre-vote.
 
-An election begins when this replica loses its leader, or when it requests or grants a vote while it knows no
-leader. It ends when an entry of the new leader's term is known to be committed. Until then, failed rounds and
-further lost leaders are steps of the same election. If the old leader is back before any vote was requested,
-nothing is recorded.
+An election begins when this replica loses its leader, requests pre-votes, or casts a vote. It ends when an entry
+of the leader's term is known to be committed. Until then, failed rounds and further lost leaders are steps of the
+same election. Nothing is recorded if the old leader is back before this replica has requested pre-votes or voted.
 """
 
 from collections import deque
@@ -131,7 +130,7 @@ class ElectionRecords:
         if has_voted:
             self._open_record(now_ms).add(Step("vote", now_ms, now.term, now.vote))
         if now.leader != NO_NODE and leader_changed and self._open is not None:
-            # Only an open record gets this step. Without one, this replica has just started and found a leader.
+            # If no election is in progress, this replica has just started and found a leader. That is not recorded.
             self._on_leader(self._open, now, now_ms)
 
     def _open_record(self, now_ms: int) -> ElectionRecord:
@@ -141,13 +140,15 @@ class ElectionRecords:
 
     def _on_lost(self, before: _Sample, now: _Sample, now_ms: int, *, has_voted: bool) -> None:
         led_itself = before.leader == self._core.id
-        # The old leader's silence is unknown after a new leader's contact has overwritten `leader_contact_ms`.
+        # A message from a new leader overwrites `leader_contact_ms`. After that, the time since the old leader's
+        # last message is unknown.
         is_known = not led_itself and now.leader in (NO_NODE, self._core.id)
         silence_ms = now_ms - self._election.leader_contact_ms if is_known else None
         if led_itself:
             is_transfer = before.successor != NO_NODE
         else:
-            # Only a transfer lets a follower vote so soon after contact with its leader (thesis 3.10 and 4.2.3).
+            # A follower normally refuses to vote within an election timeout after a message from its leader. So a
+            # vote within that time indicates a leadership transfer (Raft thesis 3.10 and 4.2.3).
             timeout_ms = self._core.config.election_timeout_min_ms
             is_transfer = has_voted and silence_ms is not None and silence_ms < timeout_ms
         if self._open is None:

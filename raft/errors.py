@@ -48,7 +48,7 @@ class StorageFailed(NotDone):
 
 
 class NotKnownToAll(NotDone):
-    """The command needs a newer log version than the group currently uses (`raft.versions`)."""
+    """Not all members are known to support this command yet. They may run an older release (`raft.versions`)."""
 
     def __init__(self) -> None:
         super().__init__("not every node of the group knows this yet; upgrade all of them first")

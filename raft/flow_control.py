@@ -12,8 +12,8 @@ from the moment it is proposed until it finishes. `raft.node` calls the commands
     retained for a follower that is catching up  `catch_up_bytes_max` (`raft.core.config`)     rejected
 
 Every command in flight delays later commands, so each client has a quota of commands in flight. A client is *light*
-if it has few commands in flight, and *heavy* otherwise. A client's quota is much smaller while another client is
-light and uses this node. That keeps the light client fast. Heavy clients do not reduce each other's quota.
+if it has few commands in flight, and *heavy* otherwise. While a light client uses this node, all other clients
+get a much smaller quota, so that it stays fast. Heavy clients do not reduce each other's quota.
 
 A command of one megabyte occupies the event loops, streams and disks of all members for many milliseconds. Dozens
 of them at once would delay all other commands, and would time out themselves. So a node limits the bytes of large
@@ -31,10 +31,10 @@ from mufakat_server.raft.errors import NoLeader, NoQuorum, NotDone, Overloaded
 
 #: A client's quota: the maximum number of commands that it has in flight in one group.
 QUOTA = 512
-#: The lower quota while another, light client is active. A client with this many commands in flight is heavy.
+#: The quota while some other client is light and active. A client with this many commands in flight is heavy.
 CONTENDED_QUOTA = 16
-#: A client still counts as heavy for this long after it stops being heavy. A light client counts as active for this
-#: long after its last command finished.
+#: A client stays heavy for this long after it drops below `CONTENDED_QUOTA`. A light client counts as active for
+#: this long after its last command finished.
 ACTIVITY_SECONDS = 1.0
 #: A command of more bytes than this counts as large.
 SMALL_BYTES_MAX = 64 << 10
@@ -43,8 +43,8 @@ LARGE_BYTES_MAX = 1 << 20
 #: A command that waits longer than this is rejected, because its client will time out soon. `LargeCommands` uses a
 #: timer. `ClientQuota` has no timer, and checks the waiting time only when a slot is freed.
 WAIT_SECONDS_MAX = 2.5
-#: Maximum number of overdue commands that are rejected each time a client's slot is freed. Further overdue commands
-#: are admitted or keep waiting. Rejecting thousands at once would block the event loop.
+#: When a client's slot is freed, at most this many of its commands are rejected for waiting too long. Rejecting
+#: thousands at once would block the event loop. Further overdue commands are admitted or keep waiting.
 REJECTED_MAX = 4
 
 Result = TypeVar("Result")
@@ -90,7 +90,7 @@ class WaitList:
         admitted.set_result(None)
 
     def reject_waiting(self, why: NotDone) -> None:
-        """Rejects all waiting commands after one command found no leader. The rest would only time out, too."""
+        """Rejects all waiting commands. Called when one command has found no leader, because they would fail too."""
         if self._rejection is None and self._waiting:
             self._rejection = why
             self._reject_some(why)
@@ -107,7 +107,7 @@ class WaitList:
 
 
 class LargeCommands(WaitList):
-    """Limits the large commands of one group. Rejects a command if bytes in flight and waiting exceed `bytes_max`."""
+    """Limits the large commands of one group. `bytes_max` limits the total size of those in flight or waiting."""
 
     __slots__ = ("_bytes_max", "_in_flight_bytes", "_waiting_bytes")
 
@@ -276,8 +276,8 @@ class ClientQuota(WaitList):
         if self._count == CONTENDED_QUOTA:
             self._client.on_light()
         self._count -= 1
-        # Classify the client when a command finishes. At the first command of a burst, a heavy client still looks
-        # light.
+        # Check for a light client only when a command finishes. When the first command of a burst starts, even a
+        # heavy client has few commands in flight.
         if not self._client.is_heavy():
             self._quotas.on_command(self._client)
         if self._waiting and self._rejection is None:

@@ -12,8 +12,8 @@ prefix, followed by different entries with the same index and term. This breaks 
 node ignores the requests and replies of a peer with a different identity (`raft.transport.identity`).
 
 The first leader of a new group assigns the identity in a configuration entry. Until a node has committed that
-entry, its identity is unknown. An unknown identity matches any identity except a restored one, because restored
-data records its identity from the start. A node with an empty log matches every identity.
+entry, its identity is unknown. An unknown identity matches every `g` identity. It never matches an `r` identity,
+because a node with restored data always knows its identity. A node with an empty log matches every identity.
 """
 
 import re

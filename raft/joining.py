@@ -10,7 +10,7 @@ incarnation, so that a wiped disk is recognized. A node with an empty directory 
 
 A node with any data participates at once. An empty node may have forgotten votes that it granted and entries that
 it acknowledged. So its core receives no input until it is admitted, and a leader admits it only after the other
-members have committed the entry that binds its id.
+members have committed the entry that binds the node's id.
 
 The leader also assigns a group identity (`life`, see `raft.group_identity`), which distinguishes unrelated logs
 of the same group. A node whose data has a different identity reports the mismatch.
@@ -20,14 +20,15 @@ node that takes over the id of a voter X that was not bound yet. Let B be the en
 term. X's old disk was lost before B was created, and no reply from that id counts towards committing B. So a
 majority without X stores B.
 
-- No committed entry is lost. Let E be an entry that X's old disk helped to commit. If E is older than B, then B's
-  leader had E, and so does every node that stores B. E cannot follow B in term T, because X's old disk would then
-  have stored B. Now suppose that E has a later term. The majorities of E and B share a node S other than X. If S
-  had stored E first, it would have rejected B. If S had stored B first, then E's leader had B, and so did X's old
-  disk. Both cases are impossible.
-- No term has two leaders. The new node never votes in a term up to and including T. Suppose that X voted for a
-  candidate in a later term, and the candidate won. Its voters and B's majority share a node other than X, which
-  stored B before it voted. So the candidate had B, although B did not exist yet, which is impossible.
+- No committed entry is lost. Let E be an entry that X's old disk helped to commit. There are three cases:
+  1. E is older than B. Then B's leader had E, so every node that stores B also stores E.
+  2. E follows B in term T. Then X's old disk stored B, which is impossible.
+  3. E has a term after T. Some node S other than X stored both E and B, because their majorities overlap. S did
+     not store E first, because it would then have rejected B for its older term. So S stored B first. Then E's
+     leader had B, and sent it to X's old disk, which is impossible.
+- No term has two leaders. The new node never votes in a term up to and including T. Suppose that X's old disk
+  voted for the winner of a later term. Another of the winner's voters is in B's majority, and stored B before it
+  voted. So the winner had B when it asked X for the vote. That is impossible, because B did not exist yet.
 - Founding is safe. If a majority of the nodes is empty, no majority stores a committed entry.
 """
 
@@ -69,8 +70,8 @@ BIND_SECONDS_MAX = 0.8
 EMPTY, ADMITTED, REFUSED, WAIT, OTHER_LIFE = "empty", "admitted", "refused", "wait", "other life"
 #: Replaces the verdict of any reply from a node of another cluster. Never sent.
 OTHER_CLUSTER = "other cluster"
-#: Replaces `ADMITTED` or `EMPTY` from a node of the old release `fc3f489`. That release cannot report the log
-#: version that the log began with, so this node would not know how to apply the entries.
+#: Replaces `ADMITTED` or `EMPTY` from a node of the old release `fc3f489`. Its reply lacks `JoinReply.begins`, and
+#: without that field this node would not know how to apply the entries.
 TOO_OLD = "too old"
 
 logger = get_logger("raft.admission")
@@ -97,7 +98,7 @@ class JoinReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     reason: str = ""
     #: The leader's commit index. Only nodes of earlier releases read it.
     commit_index: Index = 0
-    #: Set with `ADMITTED`: the log version that the group's log began with (`raft.versions`).
+    #: Set with `ADMITTED`: the log version (the set of commands and their rules) at the start of the group's log.
     begins: int = FIRST_VERSION
 
 
@@ -166,9 +167,8 @@ async def answer(
 
 
 def _knows_no_group(core: RaftCore) -> bool:
-    """Returns True if this node founded the group but has no entries and has never seen a leader, so the group may
-    not exist yet. Checking `voters` excludes a node that joined, which knows no voters before its first entry.
-    """
+    """Returns True if this node is a founder that has no entries and has never seen a leader. The group may then
+    not exist yet. A node that has just joined has no entries either, but unlike a founder it knows no `voters`."""
     return core.log.last_index == 0 and not core.state.leader_changes and bool(core.configuration.voters)
 
 

@@ -23,7 +23,7 @@ from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.snapshotter import Snapshotter
 from mufakat_server.raft.storage import Recovered
 
-#: The reason why a node is not ready before its startup read has completed (`raft.startup_read`).
+#: The reason for "not ready" until the node's first linearizable read has completed.
 CATCHING_UP = "it has just started and is catching up with the group"
 
 

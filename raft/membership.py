@@ -81,7 +81,7 @@ class Membership:
         """
         if self._node.closed is not None:
             raise self._node.closed
-        #: True if an attempt of this request may have made the change.
+        #: True if an attempt may have made the change. `before` is the same, but without the current attempt.
         asked = False
         try:
             async with asyncio.timeout(CHANGE_SECONDS_MAX) as bound:
@@ -198,7 +198,7 @@ def _after(
 
 
 def _check_address(current: Configuration, change: MemberChange, addresses: Mapping[NodeId, str]) -> None:
-    """Raises ConfigurationRefused if the new member has a different known address, or its address is taken."""
+    """Raises ConfigurationRefused if the member is known under another address, or the address is taken."""
     known = {member: current.address_of(member) or addresses.get(member, "") for member in current.members}
     member, address = change.member, change.address
     known_address = known.pop(member, "")
@@ -234,7 +234,7 @@ async def hand_over(node: _Node, within_seconds: float) -> bool:
         return False
     give_up = loop.time() + within_seconds
     while node.core.state.role is Role.LEADER and loop.time() < give_up:  # noqa: ASYNC110
-        # Poll, because only this function waits for the role, and an event would add cost to every role change.
+        # Poll instead of using an event. Only this function needs it, but every role change would have to set it.
         await asyncio.sleep(HANDOVER_POLL_SECONDS)
     return node.core.state.role is not Role.LEADER
 

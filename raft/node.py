@@ -53,7 +53,7 @@ from mufakat_server.raft.versions import Versions
 CLOSED_TOPIC = "raft.closed"
 #: Time limit for a stopping node to run `shutdown_hooks` and to finish its pending commands.
 DRAIN_SECONDS_MAX = 1.0
-#: When this many disk operations are queued, replies that need no write of their own are dropped (see `write`).
+#: While this many disk operations are queued, `write` drops messages that have nothing to persist.
 DISK_WAITING_MAX = 1_000
 _BARRIER = Persist(hard_state=None, entries=())
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
@@ -69,7 +69,7 @@ class RaftNode(Driver):
         admitted: False if the disk is empty, so that the node must first be admitted (`raft.joining`).
         incarnation: the id of the data directory, to which the group binds this node's id. Empty disables the
             check.
-        life: the group identity from the data directory, if a file records it (`raft.group_identity`).
+        life: the group identity, a unique id of this group's log, if the data directory has a file with it.
     """
 
     #: True once the state machine contains everything that the group had committed when this node started.
@@ -134,7 +134,7 @@ class RaftNode(Driver):
         self.stalls = 0
         self._alarm = Alarm(clock_ms, self.wake)
         self._wake_ms = min(WAKE_MS, self._stall_ms // 2)
-        #: Cached expiry of the read lease. Reset to 0 by every event that could change the lease.
+        #: Cached expiry of the read lease (see `may_serve_locally`). Reset to 0 whenever the lease could change.
         self._serves_until_ms = 0
         self.started_ms = clock_ms()
         #: The error for new requests after the node has closed; None while it accepts requests.
@@ -230,14 +230,14 @@ class RaftNode(Driver):
         return now_ms < self._serves_until_ms
 
     def removal_unknown_ms(self) -> int:
-        """Returns how long another node with a valid read lease may remain unaware of an entry applied here."""
+        """Returns how long another node may still serve a cached value after this node has applied its removal."""
         return leases.removal_unknown_ms(self.core)
 
     def applied_time_ms(self) -> int:
         return self.applier.applied_time_ms
 
     def cluster_time_ms(self) -> int:
-        """Estimates the time that the leader stamps on entries now, for a remaining TTL. Never use it in `apply`."""
+        """Estimates the time that the leader stamps on entries now, e.g. to show a TTL. Never use it in `apply`."""
         return self.core.estimated_time_ms(self.now_ms())
 
     def status(self) -> NodeStatus:
@@ -248,7 +248,7 @@ class RaftNode(Driver):
         return self.core.state.role is Role.LEADER
 
     def silence_ms(self, member: NodeId) -> int | None:
-        """Returns the time since `member` last responded, or None if this node is not the leader."""
+        """Leader only: returns the time since it sent the last message that `member` has acknowledged, else None."""
         progress = self.core.progress.get(member)
         return None if progress is None else self.now_ms() - progress.acked_sent_ms
 
@@ -317,7 +317,8 @@ class RaftNode(Driver):
         self.wake()
 
     async def stop(self, handover_s: float = 1.0) -> None:
-        """Rejects new requests, drains pending commands, transfers leadership, fails the rest and closes the disk."""
+        """Rejects new requests, waits for pending commands, transfers leadership and closes the disk. Requests that
+        are still pending by then fail."""
         if self.closed is None:
             self._is_draining = True
             self._close(Stopping("this node is stopping; use another node"))
@@ -334,8 +335,7 @@ class RaftNode(Driver):
         """Runs `shutdown_hooks` and waits for the pending commands, within a time limit.
 
         Without this wait, a queue message could be marked as delivered although its consumer never got the
-        response. The leader later cancels the stopped node's remaining requests, such as requests that wait for a
-        lock.
+        response. Requests that remain, such as a wait for a lock, are cancelled later by the leader.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_SECONDS_MAX):
@@ -347,7 +347,7 @@ class RaftNode(Driver):
     def admit(self, term: Term, vote: NodeId) -> None:
         """Lets this empty node participate, starting in `term` with its vote set to `vote`."""
         self.core.admit(term, vote, self.now_ms())
-        # Reset the election history. The initial vote only prevents a second vote in this term, and is no election.
+        # Reset the election history, so that it does not record `vote`. That vote only prevents a second vote.
         self.elections = ElectionRecords(self.core)
         self.admitted = True
         self.wake()
@@ -408,7 +408,7 @@ class RaftNode(Driver):
             self._serves_until_ms = 0
             now_ms = self.now_ms()
             if now_ms - self._last_wake_ms > self._stall_ms:
-                # After SIGSTOP or CPU starvation, step down before processing the input that has piled up.
+                # The process was paused (SIGSTOP, no CPU). A leader must step down before it reads the old input.
                 self.stalls += 1
                 self.core.stalled(now_ms)
             self._last_wake_ms = now_ms

@@ -1,4 +1,4 @@
-"""Defines the callbacks that report metrics of the connections to peers. `raft` exports them in no other way."""
+"""Defines the callbacks through which the `raft` package reports metrics of the connections to peers."""
 
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -16,7 +16,7 @@ class Observers:
 
     #: `(op, seconds)`: a request got its reply.
     rpc: Callable[[str, float], None] = _ignore
-    #: `(peer, seconds)`: a heartbeat got its reply over the streams. The reply does not wait for a disk write.
+    #: `(peer, seconds)`: a heartbeat got its reply by WebSocket. This time does not include a disk write.
     round_trip: Callable[[NodeId, float], None] = _ignore
     #: `(peer, count)`: `count` messages were dropped without being sent.
     dropped: Callable[[NodeId, int], None] = _ignore

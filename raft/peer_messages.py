@@ -76,7 +76,7 @@ class SnapshotChunkReply:
 
 
 class MemberChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
-    """A request to add or remove `member`, or to bind its id to a data directory (see `raft.membership`)."""
+    """A request to add or remove `member`, or to record the id of its data directory (see `raft.membership`)."""
 
     action: str
     member: NodeId

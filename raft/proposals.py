@@ -5,8 +5,8 @@
        └──on a follower──> forwarded ──the leader reports the log position──> appended
 
 A log position is an index and a term. A command fails with `NotDone` only if it definitely has no log position. It
-fails with `OutcomeUnknown` if the leader is lost before it reports the position, or if the deadline passes while
-the command is in the log.
+fails with `OutcomeUnknown` if the leader is lost before it reports the position, or if the deadline passes after
+the command was forwarded or appended.
 
 Batch numbers start at a random value, and a reply counts only if its sender is the node that got the batch. So a
 reply from another leader, or a reply from before this node restarted, is never matched to a current batch.
@@ -43,9 +43,9 @@ Send = Callable[[Forward | ForwardReply], bool]
 
 #: Memory of a pending command in addition to its bytes: the proposal, its future and its lookup entries.
 PROPOSAL_OVERHEAD_BYTES = 500
-#: Maximum number of commands that one turn fails because they found no leader.
+#: Maximum number of commands that one call of `expire` fails because they found no leader.
 EXPIRED_PER_TURN_MAX = 256
-#: Maximum commands and bytes that are combined into one log entry. Applying an entry cannot be interrupted.
+#: Maximum commands and bytes in one shared log entry. They are low because applying an entry blocks the event loop.
 SHARING_MAX = 8
 SHARING_BYTES_MAX = 32 << 10
 
@@ -111,9 +111,8 @@ class AppendedProposals:
         return everything
 
     def expire(self, now_ms: int) -> list[Proposal]:
-        """Fails overdue proposals. Also removes failed and cancelled proposals from `by_index` and returns them,
-        because their entries may never be applied.
-        """
+        """Fails overdue proposals. Removes failed and cancelled proposals from `by_index`, because their entries
+        may never be applied. Returns the removed proposals."""
         removed = []
         waiting = self.by_deadline
         while waiting:
@@ -157,8 +156,8 @@ class Proposals:
         self._forwarded: dict[int, tuple[NodeId, list[Proposal]]] = {}
         self._last_batch = random.getrandbits(61)
         self.appended = AppendedProposals()
-        #: Applied proposals whose response is withheld until no node can serve the old cached value. The leader
-        #: then releases them (`raft.withheld`). Maps index -> (proposals, result).
+        #: Applied proposals whose response must wait, because a node may still serve the old value from its cache.
+        #: The leader *releases* the response when that is no longer possible. Maps index -> (proposals, result).
         self.withheld: dict[Index, tuple[list[Proposal], Any]] = {}
         #: Number of pending commands and their memory use.
         self.count = self.memory_bytes = 0
@@ -270,8 +269,8 @@ class Proposals:
         self._fail(self.appended.take_up_to(index), OutcomeUnknown("a snapshot replaced the request's log entry"))
 
     def expire(self, now_ms: int, why_no_leader: Callable[[], RaftError]) -> bool:
-        """Fails overdue proposals, a limited number in each turn because each failure wakes a task. Returns True if
-        another turn is needed."""
+        """Fails overdue proposals. Each failure wakes a task, so one call fails only a limited number of the
+        proposals in `arrived`. Returns True if it reached that limit and must be called again."""
         if self.appended.by_deadline:
             removed = self.appended.expire(now_ms)
             if removed:

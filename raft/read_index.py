@@ -67,7 +67,7 @@ class ReadIndexClient:
         if not state.index:
             self._new.extend(self._asked.pop(state.context, (0, []))[1])
             return
-        # A reply covers its own and all earlier contexts. Ignore a context above ours, which predates a restart.
+        # A reply serves earlier requests too. A context above `_context` is from before a restart, so ignore it.
         while self._asked and (first := next(iter(self._asked))) <= state.context <= self._context:
             self._known.append((state.index, self._asked.pop(first)[1]))
 

@@ -1,7 +1,7 @@
 """Transfers a snapshot file from the leader to a follower, in chunks with a CRC each (Raft paper, section 7).
 
-    leader    sends its newest file, starting at the offset that the follower requests. Each follower has at most one
-              active transfer, which is the transfer that the core requested last.
+    leader    sends its newest file, starting at the offset that the follower requests. A new transfer to the same
+              follower replaces the previous transfer.
     follower  writes the chunks to a temporary file. After the last chunk, its core receives the InstallSnapshot.
 
 Every transfer terminates. The follower replies to each chunk with the next offset, the core's reply or a rejection.
@@ -30,7 +30,7 @@ from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, RejectedChunk
 
 #: Maximum size of a chunk.
 CHUNK_BYTES = 256 << 10
-#: Maximum number of replies without progress in one transfer. The reply to the first, empty chunk can count too.
+#: A transfer fails after more replies than this that do not advance the offset. A reply "start at 0" counts, too.
 SETBACKS_MAX = 4
 #: Backoff after a failed transfer. It doubles with each failure, up to the maximum.
 PAUSE_SECONDS_MIN = 0.05

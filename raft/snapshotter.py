@@ -33,8 +33,9 @@ from mufakat_server.raft.yielding import PAUSE_SECONDS, in_slices
 
 #: Maximum number of chunks that are encoded but not written yet.
 ENCODED_MAX = 16
-#: Converts a snapshot's size to work units, the cost measure of `Applier.work`. The `snapshot_work` threshold is
-#: raised to that cost. Otherwise a busy node with a large state would spend most of its time on snapshots.
+#: A snapshot of this many bytes costs at most one work unit, the measure for the cost of applying entries. The next
+#: snapshot is not triggered by `snapshot_work` until applying has cost as much as the last snapshot. Otherwise a
+#: busy node with a large state would spend most of its time on snapshots.
 BYTES_PER_WORK = 128
 #: After a failed snapshot, the next attempt waits for this many more entries.
 RETRY_ENTRIES = 1_000
@@ -139,7 +140,7 @@ class Snapshotter:
     async def _take(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
         node = self._node
         encoded: _Encoded = node.disk.threads.queue(ENCODED_MAX)
-        # Compact the disk log even if a follower is catching up. Its entries are sent from the in-memory log.
+        # Compact the log on disk even if a follower is catching up, because followers are served from memory.
         retain_from = self._retain_from(meta.index)
         writing = asyncio.ensure_future(
             node.disk.save_snapshot(meta, _drain(encoded), compact_index=retain_from - 1)
@@ -180,7 +181,7 @@ class Snapshotter:
         )
 
     def release_log(self) -> None:
-        """Drops the extra entries once no follower needs them, because each has caught up or was given up on."""
+        """Drops the extra entries once each lagging follower has caught up or is no longer waited for."""
         core = self._node.core
         retain_from = self._retain_from(core.log.snapshot.index)
         if catching_up.needed_from(core) >= retain_from:
@@ -212,7 +213,7 @@ class Snapshotter:
         self.restore(snapshot)
 
     def restore(self, snapshot: SnapshotMeta) -> None:
-        """Rebuilds the state machine from `snapshot`, the new start of the log. No entry is applied until then."""
+        """Rebuilds the state machine from `snapshot`, the new start of the log. Entries wait until it is done."""
         again = self.restoring is not None
         self.restoring = snapshot
         self._node.proposals.on_snapshot_installed(snapshot.index)

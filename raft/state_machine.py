@@ -31,24 +31,25 @@ class ApplyContext(Struct):
     time_ms: int
     #: `(topic, body)` pairs for this node's listeners, in order. Replicated state must not depend on them.
     events: list[tuple[str, Any]] = []
-    #: `(waiter id, result)` pairs for earlier requests that had to wait, such as for a lock. A pair is added when
-    #: the wait ends or the granted lock is cancelled. It updates the stored response of the request's idempotency
-    #: key.
+    #: `(waiter id, result)` pairs for earlier requests that waited, for example for a lock. A pair is added when
+    #: the wait ends, or when the grant is cancelled. A retry with the same idempotency key then sees the new
+    #: outcome.
     decided: list[tuple[str, Any]] = []
     #: The group's log version at this entry. It is the same on every replica, so `apply` may depend on it.
     version: int = FIRST_VERSION
-    #: The position of the current command in an entry with several commands, from 0. Only the first advances time.
+    #: In an entry with several commands, the position of the current command. Only command 0 advances the time.
     part: int = 0
-    #: Extra cost of this entry in work units, added by `spend`. The entry and each event already count as one unit.
+    #: Extra CPU cost of this entry in *work units* (see `spend`). The entry and each event already cost 1.
     work: int = 0
-    #: Steps of long-running work done in this entry, such as serving lock waiters. At a limit, the state machine
-    #: leaves the rest to later entries. So replicated state depends on this count, unlike on `work`.
+    #: Steps of long-running work done in this entry, such as serving lock waiters. When the count reaches a limit,
+    #: the state machine leaves the remaining steps to later entries. So, unlike `work`, it affects replicated
+    #: state.
     steps: int = 0
 
     def spend(self, things: int) -> None:
-        """Adds one work unit for each processed item that produced no event. The driver yields to other tasks after
-        `raft.driver.TURN_WORK_MAX` units. Replicated state must not depend on this count.
-        """
+        """Adds `things` work units. Count one for each processed item that produced no event. After enough units,
+        the node lets other tasks run before it applies more entries. Replicated state must not depend on this
+        count."""
         self.work += things
 
 

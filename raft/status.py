@@ -150,8 +150,9 @@ def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
         return "this node is still a learner; it votes and serves clients after it has caught up"
     if node.id not in core.voters:
         return "this node is not a member of the group"
-    # Require that the applied configuration has this node's data directory. Until then, the state may describe an
-    # earlier node with the same id. `admitted` is not enough, because a node with data skips admission.
+    # Not ready until this node has applied the configuration that records its data directory. Before that, the
+    # state may describe an earlier node with the same id. `admitted` does not prove this, because a node that
+    # starts with data counts as admitted at once.
     applied = node.core.configurations.at(node.applier.applied_index)
     if node.incarnation and applied.incarnation_of(node.id) != node.incarnation:
         return "the log entry that registers this node's disk is not applied here yet"

@@ -1,6 +1,6 @@
 """Tracks the log version of a group, so that the log never has an entry that some member cannot apply.
 
-The log version is an integer that represents a set of entry kinds, which the services define. A group's version is
+The log version is an integer. Each higher version allows more kinds of commands in the log. A group's version is
 part of its replicated state and never decreases. New kinds of commands are available only after an entry raises it:
 
     all members report support for 2 ──the leader appends an entry──> pending ──applied──> version 2 is in force
@@ -32,8 +32,8 @@ class Versions:
         self.begins = FIRST_VERSION
         #: Returns the version that this node's state machine has applied.
         self.in_force: Callable[[], int] = lambda: FIRST_VERSION
-        #: Returns the highest version that a member supports. Returns None if the member has an unexpected data
-        #: directory, or if it is disconnected and so may restart with an older release.
+        #: Returns the highest version that a member supports. Returns None if the member's disk was replaced, or if
+        #: the member is disconnected, because it may come back with an older release.
         self.reported: Callable[[NodeId], int | None] = lambda member: None
         #: The term and version of this node's last proposal to raise the version.
         self._proposed: tuple[Term, int] = (0, FIRST_VERSION)
@@ -64,7 +64,8 @@ class Versions:
             NotLeading, TransferInProgress, TooMuchUncommitted, FollowerBehind: nothing was appended.
         """
         node = self._node
-        # Bypass `RaftNode.propose`. It could forward the command to a new leader that has admitted other members.
+        # Do not use `RaftNode.propose`, which could forward the command to a new leader. That leader may have added
+        # members whose versions were not checked here.
         assert version == self.to_raise(), "the version that every member knows now"
         index = node.core.propose([command], node.now_ms())
         self._proposed = (node.core.state.term, version)

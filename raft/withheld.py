@@ -2,8 +2,8 @@
 
 A read lease lets a node serve cached values for a limited time (`raft.core.leases`). So the response to a write is
 *withheld* until no node can serve the old value, and then it is *released*. The service knows which nodes may have
-cached that value. The core knows how far each node has applied the log, and when its lease expires. The driver
-combines this information, and the leader publishes which responses are released.
+cached that value. The core knows how far each node has applied the log, and when its lease expires. On the leader,
+`Publisher` combines both, and *publishes* the released responses: the core sends them to the followers.
 """
 
 from collections.abc import Callable
@@ -18,7 +18,7 @@ IsDone = Callable[[NodeId, Index], bool]
 
 
 class Withheld(Protocol):
-    """Tracks, on the leader, the nodes that each response waits for. Gets its input from `RaftNode.subscribe`."""
+    """Tracks, on the leader, the nodes that each withheld response waits for. The service implements it."""
 
     def begin(self) -> None:
         """Called when this node becomes the leader. Responses that earlier leaders withheld need no tracking,
@@ -43,7 +43,7 @@ class Publisher:
         self._is_done: IsDone = partial(leases.is_done, core)
         #: The first index of the term in which this node leads, or 0 if it is not the leader.
         self._led_from = 0
-        #: The applied index at which the last publication had nothing left to wait for, or 0. Saves repeated work.
+        #: The applied index at which no response was withheld any more, or 0. `after_apply` skips its work there.
         self._settled_index: Index = 0
 
     def before_apply(self, withheld: Withheld) -> None:

@@ -4,8 +4,8 @@
             many in each frame. Queued messages are written by `flush`, after each batch of work, unless the
             stream is full. Replies arrive on the stream that the peer opens.
     POST    Used for all vote requests, and for heartbeats while the stream is down or backed up. The HTTP response
-            contains the reply. A heartbeat must not overtake the entries that its `prev_log_index` refers to: the
-            peer would reject it, and the leader would send all those entries again.
+            contains the reply. If a heartbeat would overtake entries that are still in the stream, it is dropped.
+            Otherwise the peer would reject it, and the leader would send all those entries again.
 
 `Forward` and `ReadIndex` are sent only while the peer's stream to this node is open. Otherwise the reply could not
 arrive, and the outcome of the request would be unknown.
@@ -104,7 +104,7 @@ class PeerLink:
         url: the URL of the peer's listener, such as `http://127.0.0.1:18001`.
         tls: the TLS settings, or None for plain connections.
         headers: the headers that identify this node in every request (`raft.transport.identity`).
-        lives: returns the current group identity of each of this node's groups.
+        lives: returns each group's *group identity*, a unique id of its log that changes when a backup is restored.
         cluster: this node's cluster id.
         is_trusted: takes `(group, peer, response headers)`, and returns True if the peer has the data directory
             that the group knows for its id. Replies from a replaced disk must not count.
@@ -140,11 +140,12 @@ class PeerLink:
         self._stream: Stream | None = None
         #: The last text frame with this node's group identities and cluster id that was sent on the stream.
         self._sent_identity = ""
-        #: The cluster id in that frame, or None while a group identity is unknown. `flush` uses it as a shortcut.
+        #: The cluster id in that frame, or None while a group identity is unknown. If it equals the current cluster
+        #: id, the frame is up to date, and `flush` skips `_send_identity`.
         self._final_cluster_id: str | None = None
         #: Number of streams that the peer has open to this node. They carry the peer's replies.
         self._peer_streams = 0
-        #: True if the peer can read the cluster time in an AppendEntries. Release `fc3f489` cannot.
+        #: True if the peer can decode `AppendEntries.time_ms`. The old release `fc3f489` cannot.
         self.supports_time = False
         #: Set to end the reconnect backoff early.
         self._retry = asyncio.Event()
@@ -386,8 +387,8 @@ class PeerLink:
                 if isinstance(error, aiohttp.ClientConnectorCertificateError | aiohttp.ClientConnectorSSLError):
                     sparse_log.warning("TLS handshake failed", self.peer, peer=self.peer, error=str(error.os_error))
                 self._report_lost()
-                # Switch between TLS and plain HTTP only if the peer was not reached. An HTTP error shows that it
-                # was reached, except for 400, which a port that requires TLS returns.
+                # If TLS is optional and the peer was not reached, switch between TLS and plain HTTP. An HTTP error
+                # means that the peer was reached. The exception is 400, a TLS port's response to plain HTTP.
                 is_reached = isinstance(error, aiohttp.WSServerHandshakeError) and error.status != 400
                 if not is_reached and self._endpoint.maybe_toggle_tls():
                     continue

@@ -3,7 +3,7 @@
 An entry is `[term, time_ms, kind, data]`, and its index is derived from `prev_log_index`. A snapshot's metadata and
 configuration form one flat list. A frame of the stream is `[[group, message], ...]`:
 
-    [["lock", [10, "node2", "node1", 7, [b"..."]]]]    a `Forward` (tag 10) from node2 to node1, batch 7
+    [["lock", [10, "node2", "node1", 7, [b"..."]]]]    Raft group "lock": `Forward` (tag 10), node2 to node1, batch 7
 
 Data from the network is never trusted. msgspec checks the type of every field, and any mismatch raises `WireError`.
 Fields that an earlier release did not have come last and have a default.
@@ -78,7 +78,7 @@ _ENTRY_FIELDS = attrgetter("term", "time_ms", "kind", "data")
 #: The header of a frame: the msgpack marker "array 16", followed by the number of messages.
 _FRAME_HEAD, _LIST_OF = Layout(">BH"), 0xDC
 FRAME_HEAD_BYTES = _FRAME_HEAD.size
-#: Number of fields in a `JoinReply` of release `fc3f489`, which has neither `commit_index` nor `begins`.
+#: Number of fields in a `JoinReply` of the old release `fc3f489`, which lacks `commit_index` and `begins`.
 _VERSION_0_REPLY_FIELDS = 5
 
 _Message: Any = (
@@ -106,7 +106,7 @@ def _to_wire(message: PeerMessage) -> Any:
         row = [AppendEntries.__struct_config__.tag, *astuple(message)]
         row[1 + _ENTRIES_AT] = tuple(map(_ENTRY_FIELDS, message.entries))
         if not message.time_ms:
-            # Omit `time_ms`, the last field, because the old release `fc3f489` cannot decode it.
+            # Omit the last field, `time_ms`, if it is 0. It is 0 for peers of an old release that cannot decode it.
             del row[-1]
         return row
     if type(message) is InstallSnapshot:
@@ -173,8 +173,8 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 
 def encode_chunk_reply(reply: SnapshotChunkReply) -> bytes:
     row = [reply.next_offset, reply.reply]
-    # Omit an empty `refusal`, because earlier releases expect two fields. They cannot decode a rejection, but the
-    # decoding error ends their transfer just as well.
+    # Omit an empty `refusal`, because earlier releases expect two fields. If it is set, they fail to decode the
+    # reply. That is harmless: the error ends the transfer, as the refusal would.
     return pack_known([*row, reply.refusal] if reply.refusal else row)
 
 

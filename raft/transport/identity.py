@@ -3,21 +3,21 @@
     Authorization           Bearer <cluster secret>
     X-Mufakat-Node          the node id
     X-Mufakat-Address       the client address (host:port), so that a node can reply to an unknown sender
-    X-Mufakat-Incarnations  lock=<incarnation>,...: the id of each group's data directory
-    X-Mufakat-Lives         lock=<life>,...: the identity of each group (`raft.group_identity`)
-    X-Mufakat-Known         the highest supported log version (`raft.versions`); only in requests
+    X-Mufakat-Incarnations  <group>=<id>,...: for each Raft group, the random id of its data directory
+    X-Mufakat-Lives         <group>=<life>,...: for each Raft group, the unique id of its log (*group identity*)
+    X-Mufakat-Known         the highest supported version of the log's commands; only in requests
     X-Mufakat-Cluster       the cluster id, if known (`raft.cluster_id`); also in error responses
 
 Group identities and the cluster id can change while a stream is open. So they are also sent as a text frame,
-`lock=<life>,...,cluster=<id>`, before the first message and after each change.
+`<group>=<life>,...,cluster=<id>`, before the first message and after each change.
 
 Replies and requests have different rules (docs/membership.md):
 
 - A reply counts only if the sender has the data directory that the receiver's Raft configuration records for the
   sender's id, or if no directory is recorded yet. So a member with a wiped disk cannot count towards a quorum.
-- A request is accepted from a member whose replies count. It is also accepted from the receiver's leader, and from
-  any node while the receiver knows no leader, because a node whose log is behind may not have the leader in its
-  configuration yet (thesis 4.1).
+- A request is accepted from a member whose replies count.
+- A request is also accepted from the receiver's leader, or from any node if the receiver knows no leader. A receiver
+  whose log is behind may not have the leader in its configuration yet (Raft thesis 4.1).
 
 Neither is ever accepted from a node with a different group identity or cluster id.
 """
@@ -86,8 +86,8 @@ class PeerClaims:
         self.known = _decode_known(headers.get(KNOWN_HEADER, ""))
         self._incarnations = _decode(headers.get(INCARNATIONS_HEADER, ""))
         self._lives = _decode(headers.get(LIVES_HEADER, ""))
-        #: Cache for `verdicts`: group -> (configuration, leader, this node's group identity, result). A known group
-        #: identity never changes, so it is stored as None and is not compared again.
+        #: Cache for `verdicts`: group -> (configuration, leader, this node's group identity, result). The identity
+        #: is None once it is known, because it can no longer change and needs no comparison.
         self._verdicts: dict[str, tuple[object, NodeId, str | None, tuple[bool, bool]]] = {}
 
     def update(self, frame: str) -> None:

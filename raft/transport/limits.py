@@ -1,4 +1,4 @@
-"""Defines the size limits of peer messages. Each row below must fit into the row above, which startup checks.
+"""Defines the size limits of peer messages. Startup checks that each row of this table fits into the row above.
 
     packed value  `MESSAGE_BYTES_MAX` (`common.wire`), the most that a receiver accepts
     frame         one message, or several messages with a total of `FRAME_BYTES_MAX`
@@ -21,8 +21,8 @@ MESSAGE_OVERHEAD_BYTES = 512
 #: Maximum overhead of an entry or command in a message, and maximum size of a packed number.
 ENTRY_OVERHEAD_BYTES = 32
 NUMBER_BYTES = 9
-#: Maximum size of the list of log indexes whose responses wait for cache invalidation. A message lists at most
-#: `raft.core.lease_records.HELD_MAX` indexes.
+#: Maximum size of the list of log indexes in a message, which names the writes that wait for cache invalidation.
+#: The list has at most 1024 indexes (`raft.core.lease_records.HELD_MAX`).
 HELD_BYTES_MAX = 1024 * NUMBER_BYTES
 
 #: Maximum size of a packed command. An AppendEntries with only this command still fits into a frame.

@@ -83,7 +83,7 @@ class Peers:
         #: For each peer, the identity that it sent on each of its open streams, and the address that it reported.
         self._streams: dict[NodeId, list[PeerClaims]] = {}
         self._named: dict[NodeId, str] = {}
-        #: The peers that run a release with group identities.
+        #: The peers whose release is new enough to send group identities (`lives`), the ids of the groups' logs.
         self._sends_lives: set[NodeId] = set()
         self._closing: set[asyncio.Task[None]] = set()
         self._started = False
@@ -143,8 +143,9 @@ class Peers:
         return peer in self._streams and peer in self._sends_lives
 
     def known_by(self, group: str, peer: NodeId) -> int | None:
-        """Returns the log version that `peer` supports, or None if it is disconnected or has an unexpected disk.
-        Takes the lowest version of the peer's streams, because the stream of a dead process can still look open."""
+        """Returns the highest log version that `peer` supports, or None if it is disconnected or has a new disk.
+        With several streams, returns the minimum, because the stream of a dead process can still look open.
+        """
         node = self.nodes[group]
         streams = self._streams.get(peer, ())
         versions = [each.known for each in streams if does_reply_count(node, peer, *each.of(group))]

@@ -82,8 +82,8 @@ _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
     "request_vote": RequestVote,
     "append_entries": AppendEntries,
 }
-#: These replies count towards quorums, so they are accepted only from the expected data directory. A ReadIndex
-#: request also counts, but only at a leader, which checks the data directory for every request anyway.
+#: These replies count towards quorums, so they are rejected if the sender's disk was replaced. A ReadIndex request
+#: counts too, but needs no entry here: only a leader uses it, and a leader checks the disk for all requests.
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
 logger = get_logger("raft.transport")
@@ -169,7 +169,7 @@ class PeerListener:
             self.refused += 1
             raise web.HTTPBadRequest(text="the node id in the body differs from the header")
         life = claims.of(node.group)[1]
-        # Recognize the old release `fc3f489` by its missing header. It is never admitted, and is asked to upgrade.
+        # Only the old release `fc3f489` omits this header. Such a node is rejected and told to upgrade.
         is_version0 = LIVES_HEADER not in request.headers
         known = VERSION_0 if is_version0 else claims.known
         reply = await joining.answer(node, asked, life, known=known)
@@ -205,7 +205,7 @@ class PeerListener:
         if kind == TEXT:
             claims.update(data.decode("utf-8", "replace"))
         if claims.cluster != self._cluster.id and self._is_of_other_cluster(peer, claims):
-            # A cluster id was learned after the handshake, and it differs. Close, so that the reconnect gets a 403.
+            # One side has learned its cluster id since the handshake, and the ids differ. A reconnect gets a 403.
             return False
         if kind == TEXT:
             return True

@@ -8,12 +8,12 @@ behind its forwarded commands. A lane is FIFO, so a message never overtakes the 
 from collections import deque
 from collections.abc import Iterator
 
-#: Maximum messages and bytes in a lane. Further messages are dropped. Entries are never dropped, because a leader
-#: sends a follower at most `inflight_bytes_max` plus one command without an acknowledgement, and that fits.
+#: Maximum messages and bytes in a lane. Further messages are dropped. Log entries never reach the byte limit: a
+#: leader has at most `inflight_bytes_max` (8 MiB) plus one command unacknowledged for each follower.
 LANE_MAX = 4096
 LANE_BYTES_MAX = 16 << 20
-#: The lower byte limit of a lane for forwarded commands. Further commands stay in `raft.proposals`. If they time
-#: out there, the client learns that they were definitely not executed.
+#: The lower byte limit of a lane for forwarded commands. Further commands are not sent, and the caller retries
+#: them. If such a command times out, its client can be sure that it was not executed.
 FORWARDED_BYTES_MAX = 256 << 10
 
 

@@ -29,7 +29,7 @@ from struct import Struct
 from mufakat_server.common.keepalive import unacknowledged_bytes
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 
-#: A stream counts as broken if sent data is not acknowledged for this long. A longer election timeout raises this.
+#: A stream counts as broken if sent data is not acknowledged for this long, or for the election timeout if longer.
 SILENCE_MS = 1_000
 #: Interval between pings of the writing side. The stream is closed if a delivered ping gets no pong for this long.
 PING_SECONDS = 5.0
@@ -74,8 +74,8 @@ class Stream(asyncio.Protocol):
         #: Completes when the connection is closed. The result is the error, or None.
         self.ended: asyncio.Future[BaseException | None] = self._loop.create_future()
         self._is_ping_answered = True
-        #: State for `_ping`. The first field counts the bytes written after the last ping. The other two record, as
-        #: of the last check, whether that ping was still in transit and how many bytes were unsent.
+        #: Bytes written since the last ping. If more bytes than this are unacknowledged, the ping is still in
+        #: transit. The next two fields hold `in_transit` and `unsent` from the previous call of `_ping`.
         self._bytes_after_ping = 0
         self._was_ping_in_transit = False
         self._unsent_then = 0
@@ -147,9 +147,9 @@ class Stream(asyncio.Protocol):
             self.close()
 
     def _ping(self) -> None:
-        """Sends a ping, or aborts the connection if the last ping was delivered long ago and got no pong. Does not
-        abort while the ping is in transit, because the link may just be slow. The kernel detects a dead link.
-        """
+        """Sends a ping, or aborts the connection if the last ping has no pong. Aborts only if that ping had already
+        arrived at the previous call, and the write buffer has not changed since. Otherwise the link may just be
+        slow."""
         unsent, before = self.unsent_bytes, self._unsent_then
         queued = unsent + unacknowledged_bytes(self._transport.get_extra_info("socket"))
         in_transit, was_in_transit = queued > self._bytes_after_ping, self._was_ping_in_transit
