@@ -22,14 +22,14 @@ from mufakat._link import Undo
 from mufakat.backoff import Backoff
 from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
 
-#: Timeout for a request that does not wait for other clients. It is under a second, but covers a leader restart,
-#: after which cache writes wait until the old leader's leases have expired (0.65 s).
+#: Timeout for a request that does not wait for other clients. It is under a second, but longer than a restart of
+#: the cache's leader. A new leader delays writes for 0.65 s, until the nodes' cached copies can no longer be read.
 ANSWER_SECONDS = 0.85
 #: Timeout per node. If one node hangs, enough time remains to try the next node.
 NODE_TIMEOUT_SECONDS = 0.25
 #: A call that has no response after this time triggers a probe.
 PROBE_AFTER_SECONDS = 0.2
-#: Delay between probes. It grows while probes fail, because all clients of the cluster are then probing.
+#: Delay between probes. It grows while probes fail, to limit the load: during an outage, every client is probing.
 PROBE_BACKOFF = Backoff(first=PROBE_AFTER_SECONDS, factor=1.5, longest=2.0)
 
 #: These error reasons count as an outage, because every request of this client would fail in the same way.
@@ -59,7 +59,7 @@ class Breaker:
         self._probe_request = operation, body
         self._available = asyncio.Event()
         self._available.set()
-        #: The timeouts of calls that have waited longer than `PROBE_AFTER_SECONDS`. An outage triggers them all.
+        #: One timeout per call that has waited longer than `PROBE_AFTER_SECONDS`. An outage makes them expire.
         self._slow_calls: set[asyncio.Timeout] = set()
         self._probe_task: asyncio.Task[None] | None = None
         #: True while a probe is in flight.

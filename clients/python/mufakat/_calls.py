@@ -25,14 +25,15 @@ from mufakat._nodes import Link, Nodes
 from mufakat.backoff import BETWEEN_CALLS
 from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable, error_of
 
-#: Timeout per node, in addition to the request's `wait`. A healthy node responds within 1.8 s plus `wait`.
+#: Timeout per node. A request that may wait in the cluster, for example for a lock, gets its `wait` in addition. A
+#: healthy node responds within 1.8 s plus `wait`.
 ANSWER_SECONDS = 3.0
 #: Delay before `ask_until_answered` repeats a call that has timed out.
 RETRY_PAUSE_SECONDS = 1.0
 #: Smallest `wait` of a retry. With a `wait` of 0, the cluster would treat the retry as a different request.
 WAIT_SECONDS_MIN = 0.001
-#: Operations that accept a shorter `wait` under the same idempotency key. All others are retried with the same
-#: body, because the cluster would reject a changed body with `idempotency_key_reused`.
+#: A retry of these operations may have a shorter `wait` than the first attempt. Other operations must repeat the
+#: same body with the same idempotency key, or the cluster rejects them with `idempotency_key_reused`.
 WAIT_MAY_CHANGE = frozenset({"queue.deq", "queue.pop", "cache.get", "cache.read"})
 
 #: CLOCK_BOOTTIME on Linux. CLOCK_MONOTONIC_RAW on macOS, where CLOCK_MONOTONIC can step backwards.
@@ -87,7 +88,7 @@ class Calls:
             changes: True if the operation changes state and therefore needs an idempotency key.
             wait: seconds that the request may wait in the cluster.
             key: the idempotency key. By default, a new key is generated.
-            undo: see `WebSocketLink.ask`.
+            undo: receives the late response if the call is cancelled, so that it can reverse the effect.
             each: the timeout per node, in addition to `wait`. The next node is tried after it.
 
         Raises:
@@ -102,8 +103,9 @@ class Calls:
         self._pending += 1
         try:
             if link is not None and (undo is None or each < self.seconds):
-                # Fast path for nearly all calls. A call with `undo` skips it if one attempt can use up the whole
-                # timeout, because only `_retry` cancels the request at the deadline and so triggers `undo`.
+                # Fast path: the first attempt runs outside `_retry`. But only `_retry` cancels a request at the
+                # deadline, which calls `undo`. So a call with `undo` skips this path if one attempt may reach the
+                # deadline.
                 found = await self._try(group, link, operation, body, key, wait + min(each, self.seconds), undo)
                 if not isinstance(found, FailedAttempt):
                     return found

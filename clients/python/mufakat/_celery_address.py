@@ -43,7 +43,7 @@ def client_of(address: str, typed: str) -> sync.Client:
         # The decoded token is invalid, so the `%` is a literal character. Use the token as it was written.
         token = typed
     client = sync.connect(nodes, token=token or None)
-    # Close the client at exit, after kombu has requeued its messages (priority 1). Forked children skip this.
+    # Close the client at exit. Higher priorities run first, so kombu (priority 1) can still requeue its messages.
     Finalize(None, client.close, exitpriority=0)
     return client
 

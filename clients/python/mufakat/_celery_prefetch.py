@@ -121,8 +121,8 @@ class Prefetcher:
                 # Cancel idle long polls, to free their capacity for the waiting queues.
                 if poll.is_long:
                     poll.answer.cancel()
-        # Each chosen queue may return one message. Queues that had messages at their last poll also share the
-        # remaining capacity, and never use a long poll.
+        # Each chosen queue gets capacity for one message. The capacity that is left is divided among the `full`
+        # queues, which had messages at their last poll. Only a queue that was empty gets a long poll.
         full = sum(not self._wait_list[queue] for queue in chosen)
         more = int(free - poll_count) // full if full and free < inf else 0
         short_wait = SHORT_POLL_SECONDS if all(self._wait_list[queue] for queue in left) else 0.0

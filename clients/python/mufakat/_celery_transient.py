@@ -33,8 +33,8 @@ PAGE_MAX = 1_000
 #: `queue_declare`), so queues that a user has named do not match.
 _RESULT_QUEUE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[35][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 _REPLY_QUEUE = re.compile(rf"(amq\.gen-.*|{_RESULT_QUEUE.pattern})(\.reply\..*\.pidbox)?")
-#: The sender of a task appends this suffix to `reply_to` to get the result through the cache. Older releases of
-#: this library omit the suffix and expect the result in a real queue.
+#: A sender appends this suffix to a task's `reply_to`, so that the worker returns the result through the cache.
+#: Senders with an older release of this library omit the suffix, and get the result in a real queue.
 CACHE_REPLY_SUFFIX = ".told"
 
 
@@ -94,7 +94,7 @@ class Mailbox:
         self._is_reply_queue = exchange is None
         self._prefix = _prefix(exchange or queue)
         self._cache = client.cache(prefix=self._prefix)
-        #: Keys of unread replies, oldest first, and keys of delivered replies that are not acknowledged yet.
+        #: `_found` has the keys of unread replies, oldest first. `_taken` has those of unacknowledged replies.
         self._found: deque[str] = deque()
         self._taken: set[str] = set()
         self._on_message: Callable[[TransientMessage], None] | None = None
@@ -158,7 +158,7 @@ class Mailbox:
     async def _read(self, key: str) -> TransientMessage | None:
         if key in self._taken:
             return None
-        # Try a cheap stale read first. Each key is written only once, so any value that it finds is correct.
+        # Try a cheap stale read first. It may miss the key, but a key is written once, so a value is never old.
         body = {"key": self._prefix + key, "stale_ok": True}
         payload = (await self._client.ask("cache.get", body, changes=False))["val"] or await self._cache.get(key)
         if payload is None:

@@ -31,10 +31,10 @@ from mufakat.errors import Deadlock
 TIMEOUT_SECONDS = 10.0
 #: How long `close` waits for pending background requests.
 CLOSE_SECONDS = 2.0
-#: The cache key or lock that the circuit breakers request to test if a group is available, and its TTL.
+#: The cache key or lock that a circuit breaker requests, to test if the service is available; and its TTL.
 PROBE_KEY = "mufakat:look"
 PROBE_TTL_SECONDS = 1.0
-#: Event loop iterations that async generators get to start their last requests when the loop shuts down.
+#: When the event loop shuts down, async generators get this many loop iterations to start their last requests.
 SHUTDOWN_ITERATIONS = 5
 
 
@@ -49,8 +49,8 @@ class Owners:
     def __init__(self, name: str) -> None:
         self._name = name
         self._numbers = 0
-        #: Per task or thread: its owner name, the locks that it holds or waits for, and the locks that it requested
-        #: under this name and whose release is not confirmed yet.
+        #: Maps each task or thread to (owner, held, asked). `held` has the locks that it holds or waits for.
+        #: `asked` has the locks that it has requested as `owner`, until the cluster confirms their release.
         self._callers: WeakKeyDictionary[object, tuple[str, set[str], set[str]]] = WeakKeyDictionary()
 
     def begin(self, asker: object, keys: Sequence[str]) -> str:
@@ -136,7 +136,7 @@ class ClientBase:
         self.owners: Owners = Owners(f"{self.name}-{token_hex(3)}")
         self.background: Background = Background()
         self.isolation: Isolation = Isolation()
-        # A probe takes a reserved lock, or a fill lease (the right to store a missing value). Both simply expire.
+        # A probe takes the lock `PROBE_KEY`, or the right to fill that cache key. Both expire without a release.
         probe = {"key": PROBE_KEY, "lease_ttl": PROBE_TTL_SECONDS}
         self.cache_breaker: Breaker = Breaker(self._calls, "The cache", "cache.get", probe)
         probe = {"key": PROBE_KEY, "client_id": PROBE_KEY, "ttl": PROBE_TTL_SECONDS}

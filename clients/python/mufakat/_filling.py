@@ -9,8 +9,8 @@ The cluster chooses that caller by granting it the fill lease, the right to stor
      └──cache unavailable──> compute for this caller only
 
 An invalidation of the key also ends the lease. A value is stored only with a valid lease, so a value that was
-computed from old data is rejected. The release of an unused lease is retried without a limit, because other callers
-wait for the lease, and it does not expire while the cache has no leader.
+computed from old data is rejected. A caller that stores no value must release its lease, and retries until that
+succeeds. Other callers are waiting for the lease, and a lease does not expire while the cache has no leader.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Filling(Generic[Value]):
         required: bool,
     ) -> None:
         self._client = client
-        # Reading `calls` binds the client to this event loop, which may replace the breaker.
+        # Read `calls` first. In a new event loop, that property resets the client, which replaces `cache_breaker`.
         self._calls = client.calls
         self._breaker = client.cache_breaker
         self._name = name
@@ -146,7 +146,7 @@ class Filling(Generic[Value]):
             raise
         except asyncio.CancelledError:
             if not self._breaker.is_confirmed:
-                # A node may have failed after it granted the lease, and `undo` covers only the last attempt.
+                # An earlier attempt may have got the lease from a node that then failed. `undo` would not see that.
                 self._undo(key, None)
             raise
 
@@ -157,13 +157,13 @@ class Filling(Generic[Value]):
 
     @property
     def _ask(self) -> Callable[..., Awaitable[dict[str, Any]]]:
-        """The request function: with the full timeout if the cache is required, else with the breaker's short one."""
+        """The function that sends requests. Unless the cache is required, it fails within a second in an outage."""
         return self._calls.ask if self._is_required else self._breaker.ask
 
     # Computing
 
     async def _fill(self, lease: int) -> tuple[Value, bool]:
-        """Computes and stores the value. Returns the value, and False if it may already be stale."""
+        """Computes and stores the value. Returns the value, and False if the key was changed in the meantime."""
         begun_s = now_s()
         try:
             made, value = self._in_json(await self._load())
@@ -173,7 +173,8 @@ class Filling(Generic[Value]):
         if made is None:
             self._start(self._release_lease(lease))
             return value, True
-        # Store in the background, so that a slow put continues without the caller. The lease prevents stale writes.
+        # Store in a background task, so that the caller can return before a slow put ends. A late put cannot
+        # overwrite a newer value, because it needs a valid lease.
         putting = self._start(self._put(lease, made))
         timeout_s = ANSWER_SECONDS if self._breaker.is_available else 0.0
         await asyncio.wait({putting}, timeout=None if self._is_required else timeout_s)
@@ -216,8 +217,8 @@ class Filling(Generic[Value]):
     # Releasing unused leases
 
     def _undo(self, key: str, answer: Mapping[str, Any] | None) -> None:
-        """Releases any lease of the abandoned request with this idempotency key. `answer` is None if it is unknown.
-        """
+        """Releases the lease that a cancelled request may have got. `key` is its idempotency key, and `answer` is
+        its response, or None if the response did not arrive."""
         if answer is None:
             self._start(self._release_unknown_lease(key))
         elif answer.get("lease") is not None:

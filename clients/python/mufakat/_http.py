@@ -163,7 +163,7 @@ class HttpLink:
 
 
 class HttpEvents(Events):
-    """The events of one subscription. A background task fetches them while credit (a count of events) remains."""
+    """The events of one subscription. A task fetches them, up to the number that the reader allows (the credit)."""
 
     def __init__(self, credit: int, on_late: OnLate) -> None:
         super().__init__(on_late)
@@ -180,7 +180,7 @@ class HttpEvents(Events):
         self._has_credit.set()
 
     def undo(self, answer: Mapping[str, Any] | None) -> None:
-        """Passes the messages of a cancelled long poll to `on_late`."""
+        """Passes the messages of a cancelled long poll to the callback `on_late`, which requeues them."""
         for message in deliveries_in(answer or {}):
             self._on_late({"event": "message", "position": "", "data": message})
 

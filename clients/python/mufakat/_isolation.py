@@ -10,7 +10,7 @@ The suspect waits for running messages, and the consumers wait for the suspect. 
 because one message may depend on another message in the same process.
 
 A consumer is *nested* while the handler of a running message reads from it. A nested consumer is never paused,
-because that handler could not finish.
+because its handler would then wait for the suspect, while the suspect waits for that handler.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 
 from mufakat.errors import MufakatError
 
-#: Time limit of both waits, multiplied by the suspect's delivery count. The limit thus grows with each redelivery,
-#: until even a message that works for a long time before it crashes runs alone until the crash.
+#: Each of the two waits lasts at most this time multiplied by the suspect's delivery count. If a suspect crashes
+#: only after long work, the limit of some later delivery is long enough to keep it alone until the crash.
 LIMIT_SECONDS = 120.0
 #: Polling interval of the waits. Suspects are rare, and polling adds no cost to ordinary messages.
 POLL_SECONDS = 0.02
@@ -65,7 +65,7 @@ _ENTERED: ContextVar[tuple[tuple[Isolation, ref[Work]], ...]] = ContextVar("mufa
 
 
 def _is_running(message: Work | None) -> bool:
-    """Returns True for an unfinished message inside a `with`. Other messages may just be kept for a later ack."""
+    """Returns True if the program is inside the message's `with` block. Outside it, a message may be idle."""
     return message is not None and message.is_entered and not message.has_ended and not message.lost
 
 
@@ -76,8 +76,7 @@ class Isolation:
         self.members: WeakKeyDictionary[Member, None] = WeakKeyDictionary()
         #: Tasks that are requeueing messages.
         self.returning: WeakSet[asyncio.Task[Any]] = WeakSet()
-        #: One timeout per consumer that is waiting for messages. `prepare` triggers the timeouts to interrupt the
-        #: waits.
+        #: One timeout per consumer that waits for messages. `prepare` makes them expire, to interrupt the waits.
         self._waits: dict[asyncio.Timeout, None] = {}
         self._is_preparing = False
         self._suspect: ref[Work] | None = None
@@ -93,7 +92,7 @@ class Isolation:
         if suspect is None or suspect.has_ended or age_s >= LIMIT_SECONDS * suspect.delivery:
             self._suspect = None
             return False
-        # Give the application a moment to enter the suspect's `with` block.
+        # A suspect that was just delivered counts as running, because its `with` block is about to start.
         return _is_running(suspect) or age_s < POLL_SECONDS
 
     def enter(self, message: Work) -> None:

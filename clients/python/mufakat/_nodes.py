@@ -87,7 +87,8 @@ class Nodes:
     async def find(self, group: str) -> Link:
         """Chooses a node for the group and connects to it.
 
-        If no node of the group is reachable, returns a link to any other node, which can name the group's nodes.
+        If no node of the group is reachable, returns a link to any other node. That node rejects the request, but
+        its response lists the addresses of the group's nodes.
 
         Raises:
             Unreachable: no node can be reached.
@@ -114,7 +115,7 @@ class Nodes:
         node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
 
     def learn(self, link: Link, site: Mapping[str, Iterable[str]]) -> bool:
-        """Adds the node addresses of each group in `site`. Returns True if every such group has a node to try."""
+        """Stores `site`, a map from group to node addresses. Returns True if each of its groups has a node to try."""
         # Use the scheme of the reporting node, so that a token is never sent without TLS by accident.
         scheme = urlsplit(link.address).scheme
         for group, addresses in site.items():

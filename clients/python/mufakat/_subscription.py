@@ -91,7 +91,7 @@ class Subscription:
         return [] if self._events is None else self._events.drain()
 
     def allow(self, count: int) -> None:
-        """Lets the node send `count` more events. Does nothing during a failover: the next node gets `credit()`."""
+        """Lets the node send `count` more events. Does nothing during a failover: a new node gets its own credit."""
         if self._events is not None:
             self._events.allow(count)
 
@@ -108,7 +108,7 @@ class Subscription:
         if isinstance(trouble, Ended):
             if trouble.answer.status != 200:
                 return self._calls.classify(self._group, self._link, trouble.answer)
-            # The client did not cancel the subscription, so the node is shutting down.
+            # Status 200 is a normal end. The client did not request it, so the node is shutting down.
             trouble = NodeLost(f"{self._link.address} has ended `{self._operation}`")
         return self._calls.on_lost(self._group, self._link, trouble)
 

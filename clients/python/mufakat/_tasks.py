@@ -68,7 +68,7 @@ class Body:
 
     def stop(self) -> None:
         """Cancels the body."""
-        # Cancel from a callback. If the task cancelled itself, `CancelledError` could be raised after the block.
+        # Use a callback. If the body cancelled its own task, the error might only be raised after the block.
         self._task.get_loop().call_soon(self._cancel)
 
     def _cancel(self) -> None:

@@ -23,7 +23,7 @@ from mufakat.errors import Unavailable
 
 Result = TypeVar("Result")
 
-#: The thread that called `mufakat.sync`, as seen by the task that executes the call.
+#: The thread that made the current call of `mufakat.sync`. The task that executes the call reads this variable.
 THREAD: ContextVar[object] = ContextVar("mufakat_thread", default=None)
 
 OWN_THREAD_ERROR = (
@@ -122,7 +122,7 @@ class Portal:
             while (each := _next(asked)) is not None:
                 argument, answer = each
                 result = function(argument)
-                # Ignore the error of a closed event loop. The next item in `asked` then reports the end of `work`.
+                # RuntimeError means that the loop is closed. `future` is then done, so `asked` gets a None.
                 with suppress(RuntimeError):
                     self._loop.call_soon_threadsafe(_settle, answer, result)
         except BaseException:

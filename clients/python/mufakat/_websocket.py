@@ -130,7 +130,8 @@ class WebSocketLink:
         options = () if key is None else ({"idempotency_key": key},)
         data = encode((number, operation, body, *options))
         answer: asyncio.Future[Answer] = self._loop.create_future()
-        # After a timeout, do not undo a request with an idempotency key. Its retry will use the same response.
+        # Store `undo` for a timeout only if there is no idempotency key. With a key, the caller retries and gets
+        # the response of this request, so its effect must stay.
         self._pending[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
         self._send(number, data)
         try:
@@ -279,7 +280,8 @@ class WebSocketLink:
             return
         now_s = self._loop.time()
         if now_s - self._watch_due_s > CHECK_SECONDS:
-            # The timer is late, so this process was paused. Do not blame the node: its data may be in the socket.
+            # The timer is late, so this process was paused, and unread data may be in the socket. Count at most
+            # `PING_SECONDS` of the silence, so that the node has time to reply to a ping.
             self._received_s = max(self._received_s, now_s - PING_SECONDS)
         silent_s = now_s - self._received_s
         if silent_s >= SILENT_SECONDS:

@@ -53,7 +53,7 @@ VISIBILITY_SECONDS = 30.0
 #: The longest delay and TTL that the cluster accepts. The Celery worker enforces a later `eta` or expiry.
 TASK_SECONDS_MAX = 366 * 86_400.0
 
-#: A task is dropped if it expires within this time after its due time. Nodes count in whole milliseconds.
+#: A task is dropped if less than this time lies between its `eta` and its expiry. Nodes count in milliseconds.
 SOON_SECONDS = 0.001
 #: Expected maximum difference between the clocks of a sender and a node.
 SKEW_SECONDS_MAX = 60.0
@@ -239,8 +239,9 @@ class Channel(virtual.Channel):
             properties["reply_to"] += CACHE_REPLY_SUFFIX
         if ttl is None and properties.get("delivery_mode") == TRANSIENT:
             ttl = delay + TRANSIENT_SECONDS
-        # Prefer a date to a delay, because an outage of the cluster makes a delay longer. But send a delay if the
-        # date is close to `ttl` or to the maximum delay: a node with a different clock might reject that date.
+        # Send the `eta` as a date, because a delay does not count down while the cluster is down. But a node
+        # rejects a date that, by its own clock, is beyond `ttl` or the maximum delay. So send a delay if the date
+        # is near either.
         has_date = 0 < delay < min(ttl or inf, TASK_SECONDS_MAX) - SKEW_SECONDS_MAX
         self._transport.site.queue(queue).send(
             message,
@@ -268,7 +269,7 @@ class Channel(virtual.Channel):
 
     def _lookup(self, exchange: str, routing_key: str, default: str | None = None) -> list[str]:
         if _REPLIES.fullmatch(exchange or ""):
-            # Derive the name of the reply queue, because only the program that waits for the reply has the binding.
+            # Build the reply queue's name here, because only the program that waits for the reply has the binding.
             return [f"{routing_key}.{exchange}"]
         return list(super()._lookup(exchange, routing_key, default))
 

@@ -34,8 +34,9 @@ from mufakat.locks import Held
 PREFIX = "dogpile:"
 #: Longer keys are hashed, because the cluster accepts keys of at most 256 bytes.
 KEY_BYTES_MAX = 200
-#: Placeholder that is stored while a missing value is computed. Deleting it changes the key's version, so a
-#: concurrent deletion is detected. It deserializes to `NO_VALUE`, so older releases of this library see a miss.
+#: Placeholder that is stored while a missing value is computed. Without it, a concurrent deletion would not change
+#: the key's version, and the outdated result would be stored. The text is dogpile's serialized `NO_VALUE`, so older
+#: releases of this library see a miss.
 BEGUN = '{"ct": 0, "v": 0}|cdogpile.cache.api\nNO_VALUE\n.'
 #: TTL of the placeholder.
 BEGUN_SECONDS = 86_400.0
@@ -63,7 +64,7 @@ class MufakatBackend(BytesBackend):
         atexit.register(self._close)
         self._ttl = arguments.get("ttl")
         self._lock_ttl = float(arguments.get("lock_ttl", LOCK_SECONDS))
-        #: Computations in progress in this process. They distinguish a computed value from an explicit write.
+        #: The values being computed in this process. They tell a computed result apart from an explicit write.
         self._computing: list[_Computing] = []
 
     def get_mutex(self, key: str) -> CacheMutex:
@@ -188,7 +189,7 @@ class _Mutex(CacheMutex):
             # The client was closed, for example at process exit.
             pass
         except BaseException:
-            # Release the lock in case it was granted just before the interruption. It would be renewed forever.
+            # The lock may have been granted just before the interruption. Release it, or it is renewed forever.
             with suppress(Unavailable):
                 self._portal.begin(self._end(begun))
             raise
@@ -220,7 +221,7 @@ class _Mutex(CacheMutex):
             # The value will not be stored, so skip the lock. Other callers would wait for nothing.
             return
         try:
-            # Send a quick request first to detect a frozen node. A lock request may be slow even on a healthy node.
+            # Test the node with a quick request. A slow `acquire` proves nothing, because it may wait for a holder.
             await client.lock_breaker.ask("lock.status", {"key": key}, changes=False)
             lock = client.lock(key, ttl=self._ttl, wait=None if wait else 0)
             begun.held = await client.lock_breaker.run(lock.acquire())

@@ -34,8 +34,8 @@ RENEWED_SHARE = 1 / 3
 ASKED_SHARE = 0.15
 #: Renewal times are rounded up to this fraction of the renewal interval, so that renewals are batched.
 TOGETHER_SHARE = 0.1
-#: A lock is requested again if the response arrives too late in its TTL. After this many requests, a backoff
-#: starts.
+#: If a grant arrives after a third of the TTL has passed, the request is repeated to restart the TTL. This many
+#: requests are sent without a pause.
 ASKED_AT_ONCE = 2
 #: How long the end of a block waits for the release. The release then continues in the background.
 RELEASE_SECONDS = 2.0
@@ -157,7 +157,7 @@ class Held(Holder):
             raise ValueError(f"`done` requires a period, but `{self.key}` was locked without `period`.")
         if not self._is_released:
             if self.lost:
-                # Record the loss now, because `lost` ignores the clock after the release.
+                # Store the loss now. Once `_is_released` is set, `lost` no longer checks the expiry time.
                 self._lost.set()
             self._is_released = True
             self._end_timers()
@@ -203,7 +203,8 @@ class Held(Holder):
         self._body = body
 
     def _when_due(self) -> float:
-        """Returns the next renewal time, rounded up so that locks acquired together are renewed in one frame."""
+        """Returns the next renewal time: a third of the TTL after the last successful request. The time is rounded
+        up, so that locks acquired together are renewed in one batch."""
         step_s = self._ttl * RENEWED_SHARE * TOGETHER_SHARE
         left_s = self._until_s - self._ttl * (1 - DRIFT_SHARE - RENEWED_SHARE) - now_s()
         return ceil((self._loop.time() + max(left_s, 0.0)) / step_s) * step_s
@@ -367,7 +368,7 @@ class Lock:
             raise
         except BaseException as error:
             if was_granted or isinstance(error, Unavailable | asyncio.CancelledError):
-                # Release the lock in case it was granted. The unique owner name protects other holders.
+                # The lock may have been granted, so release it. This cannot affect holders with other owner names.
                 self._client.background.start(self._give_up(owner), f"mufakat gives up {self.key}")
             raise
 

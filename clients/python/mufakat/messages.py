@@ -46,8 +46,8 @@ FORGOTTEN_SECONDS = 10.0
 END_SECONDS = 2.0
 #: Delay before a message is redelivered after its handler failed.
 RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
-#: Older nodes reject these fields. Without them, an unprocessed delivery counts as an attempt, and the messages of
-#: a dead process are redelivered only after their visibility timeout.
+#: Nodes of older releases reject these request fields. Without `unseen`, `give_back` counts as an attempt. Without
+#: `consumed`, the messages of a dead process may be redelivered only after their visibility timeout.
 LATER_FIELDS = frozenset({"unseen", "consumed", "reason"})
 #: Maximum length of a failure reason, in characters.
 REASON_MAX = 1_000
@@ -165,7 +165,8 @@ class Message(Generic[Payload]):
         self._has_ended = True
         if self._lost:
             return False
-        # With follow-up messages, wait for the response first. If they are rejected, this message stays unsettled.
+        # If the cluster rejects the follow-up messages (`then`), this message stays unsettled. So in that case,
+        # notify the consumer only after the response.
         may_stay = "then" in more
         if not may_stay:
             self._consumer.on_ended()
@@ -203,7 +204,7 @@ class Message(Generic[Payload]):
         """Stops the handler, because the message was cancelled or requeued, or because the client was closed."""
         if not self._has_ended and not self._lost:
             self._lost = True
-            # Allow the next delivery now. The program may keep this object while it waits for the next message.
+            # Let the node deliver the next message now. Otherwise a program that keeps this object would block.
             self._consumer.on_ended()
             # A handler that closes the client itself must not be cancelled during that call.
             if self._body is not None and not (is_closed and self._body.is_current_task):
@@ -229,10 +230,11 @@ class Consumer(Holder):
         self.working: WeakSet[Message[Any]] = WeakSet()
         #: Number of unsettled messages in `_waiting` and `working`.
         self._count = 0
-        #: Maximum number of messages to request at once. A pause resets it to 1, and each taken message adds 1.
-        #: Without this limit, the consumer would fetch and requeue the whole backlog for every suspect.
+        #: Maximum number of messages to request at once. `pause` sets it to 1, and each taken message adds 1. Each
+        #: suspect requeues the buffer, so without this limit a series of suspects would fetch a full buffer each
+        #: time.
         self._window = sys.maxsize
-        #: Credit (the number of messages that the node may push) that is held back because of `_window`.
+        #: Free capacity, in messages, that is not offered to the node yet because it exceeds `_window`.
         self._withheld = 0
         #: True if the latest message was requested from inside the handler of another message.
         self.is_nested: bool = False
@@ -402,7 +404,7 @@ class Consumer(Holder):
         return max(self._concurrency - self._count, 0)
 
     def _credit(self) -> int:
-        """Returns the initial credit of a new subscription, limited by `_window`."""
+        """Returns the number of messages that a node may push on a new subscription. It is at most `_window`."""
         capacity = self._capacity()
         self._withheld = max(capacity - self._window, 0)
         return capacity - self._withheld

@@ -121,7 +121,7 @@ class Lock:
             self._portal.run(take())
             return Held(self._portal, taken[0])
         except BaseException:
-            # Release the lock in case it was granted just before the interruption. It would be renewed forever.
+            # The lock may have been granted just before the interruption. Release it, or it is renewed forever.
             is_wanted = False
             with suppress(Unavailable):
                 self._portal.begin(give_back())
@@ -133,7 +133,7 @@ class Lock:
 
     def __enter__(self) -> Held:
         thread = current_thread()
-        # Make no call after `acquire`. Ctrl-C during that call would leave the lock held without an `__exit__`.
+        # Add no call between `acquire` and `return`. Ctrl-C in that call would skip `__exit__` and leak the lock.
         held = self._entered[thread] = self.acquire()
         return held
 
@@ -145,7 +145,7 @@ class Lock:
             raise lost_error(self.key)
 
     def _exiting_caller(self) -> Thread:
-        """Returns the thread whose block is ending. If this thread entered no block, prefers a finished thread."""
+        """Returns the thread that entered the block: the current thread, or else preferably a finished one."""
         if current_thread() in self._entered:
             return current_thread()
         return min(tuple(self._entered), key=Thread.is_alive)

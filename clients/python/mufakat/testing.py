@@ -45,8 +45,8 @@ SERVER = "mufakat-server"
 #: The Raft groups of a cluster. Each has its own leader.
 GROUPS = ("lock", "queue", "cache")
 HOST = "127.0.0.1"
-#: A cluster claims this many consecutive ports, and as many peer ports at `PEER_PORT_OFFSET` above them. All are
-#: below the range of ephemeral ports.
+#: A cluster reserves this many consecutive ports. Its nodes talk to each other on the ports that are
+#: `PEER_PORT_OFFSET` higher. All these ports are below the ephemeral range.
 PORTS_EACH = 10
 PORTS = range(10_000, 20_000, PORTS_EACH)
 PEER_PORT_OFFSET = 10_000

@@ -178,7 +178,7 @@ def _print_versions(context: click.Context, _: click.Parameter, is_asked: bool) 
     from mufakat_cli.version import running_version
 
     server = "mufakat-server"
-    # The server wheel bundles the library (server_wheel.py), so in that case both have the server's version.
+    # The server's wheel contains a copy of this package. That copy has the server's version.
     library = server if "mufakat_server" in Path(__file__).parts else "mufakat"
     click.echo(f"mufakat, version {running_version(library)}")
     if any(distributions(name=server)):

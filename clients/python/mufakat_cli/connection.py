@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from mufakat import Client, MufakatError
 
-#: Entry point group in which the server package registers two functions. `here` returns a `ConnectionInfo` for the
+#: The server package registers two functions in this entry point group. `here` returns a `ConnectionInfo` for the
 #: cluster on this host, or None. `examine` checks a data directory for `mufakat doctor`.
 GROUP = "mufakat.clusters"
 #: Timeout of a request, in addition to its `wait`. It is long enough for an election.

@@ -152,7 +152,7 @@ def render_election(election: Election, nodes: Sequence[str], steps_max: int) ->
 def _lane(election: Election, node: str, steps: Sequence[Step], length_s: float) -> Iterator[LaneStyle]:
     """Yields the state of the node for each column."""
     own = [step for step in steps if step.by == node]
-    # A node was up at the start only if its first step is the loss of the leader or a leadership transfer.
+    # A node that was up when the election began first records `leader_lost` or `transfer`. Other nodes were down.
     was_there = bool(own) and own[0].name in ("leader_lost", "transfer")
     look = DOWN if not was_there else LEADER if node == election.previous else FOLLOWER
     was_killed = not was_there and node == election.previous

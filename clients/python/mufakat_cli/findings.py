@@ -27,8 +27,7 @@ ELECTIONS_SECONDS = 600.0
 #: A queue with at least this many dead letters is reported.
 DEAD_LETTERS_MANY = 100
 
-#: Advice for a node that is not ready, chosen by a substring of its reason. Empty if the reason gives advice
-#: itself.
+#: Advice for a node that is not ready: (substring of the reason, advice). Empty if the reason includes advice.
 _ADVICE = (
     ("`mufakat ", ""),
     ("correct MUFAKAT_NODE_ID", ""),
@@ -100,8 +99,8 @@ def _groups_down(members: Sequence[Member], groups: Iterable[str]) -> Iterator[F
 
 
 def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
-    # Skip groups that have a ready node, because such a group has a running majority. Counting responses could miss
-    # that majority, because nodes of an older release cannot be queried.
+    # A group with a ready node has a running majority, so skip it. Do not count its responses: nodes of an older
+    # release cannot be queried, and would wrongly count as down.
     ready = {member.group for member in members if member.state == "running"}
     for group in dict.fromkeys(member.group for member in members if member.group not in ready):
         voters = [member for member in members if member.group == group and member.membership == "voter"]

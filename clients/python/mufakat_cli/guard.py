@@ -209,8 +209,9 @@ class Guard:
             with suppress(ProcessLookupError):
                 os.setpgid(self._pid, self._pid)
         else:
-            # Move the guard to a new session. If the guard only moved to a new group in the same session, Ctrl-Z
-            # would suspend the command even when no shell exists that can resume it.
+            # Leave the process group of `lock run`, by starting a new session. With only a new group, the kernel
+            # would take the guard for a shell: Ctrl-Z would suspend the command even if no real shell can resume
+            # it.
             os.setsid()
         os.set_blocking(self._wakeup_writer, False)
         signal.set_wakeup_fd(self._wakeup_writer, warn_on_full_buffer=False)
@@ -220,7 +221,8 @@ class Guard:
             if signal.getsignal(number) is not signal.SIG_IGN:
                 signal.signal(number, self._signal_parent)
         self._report("started", self._pid)
-        # Let the command start only now. Until here, SIGKILL to the group of `lock run` could kill the guard, too.
+        # Let the command start only now. Before the guard and `lock run` were in different groups, one SIGKILL
+        # could have killed both and left the command running.
         os.write(writer, b"!")
         os.close(writer)
         os.close(permission)
@@ -299,7 +301,7 @@ class Guard:
             os.write(self._channel, f"{word} {number}\n".encode())
 
     def _signal_parent(self, number: int, _frame: object) -> None:
-        """Forwards a signal to `lock run`. A command that signals its parent means `lock run`, not the guard."""
+        """Forwards a signal to `lock run`. A command that signals its parent expects that parent to be `lock run`."""
         if os.getppid() == self._parent:
             with suppress(ProcessLookupError):
                 os.kill(self._parent, number)

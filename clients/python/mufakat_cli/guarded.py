@@ -12,7 +12,7 @@ from mufakat import Held
 from mufakat.locks import lost_error
 from mufakat_cli import guard
 
-#: The lock's remaining time is resent to the guard after this fraction of it, so that renewals reach it in time.
+#: The guard learns of renewals from `held` lines. The next line is sent after this fraction of the time left.
 REFRESH_FRACTION = 1 / 4
 REFRESH_SECONDS_MIN = 0.01
 
@@ -53,7 +53,7 @@ class Guarded:
             LockLost: the guard ended the command because the lock expired.
         """
         guard.adopt_orphans()
-        # Never kill processes that already exist. They are the children of a shell that started us with `exec`.
+        # Never kill children that exist already. A shell started them before it replaced itself with us by `exec`.
         spared = guard.descendants()
         with closing(self._channel):
             process = await self._start(held)
@@ -84,8 +84,8 @@ class Guarded:
                 *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *self._words),
                 env={**os.environ, "MUFAKAT_LOCK_TOKEN": str(held.token)},
                 pass_fds=(channel,),
-                # With None, the guard passes our process group on to the command. The command cannot join that
-                # group later, because in a PID namespace the group may have no id.
+                # With None, the guard and then the command inherit our process group. The command could not join
+                # that group later by its id, because in a PID namespace the group may have no id.
                 process_group=0 if self._leads_a_group else None,
             )
         finally:

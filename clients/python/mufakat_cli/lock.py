@@ -383,7 +383,7 @@ async def _take(
 async def _acquire(
     client: "Client", fields: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
 ) -> dict[str, Any]:
-    """Returns the response to `lock.acquire`. If `period.confirm` picks another period, acquires the lock again."""
+    """Returns the response to `lock.acquire`. Acquires again if the call turns out to belong to another period."""
     from mufakat import MufakatError
 
     until_s = time.monotonic() + wait

@@ -1,15 +1,15 @@
 """Decides to which period a call of `lock run --once` or `lock acquire --period` belongs.
 
-The cluster stores only the name of the last period that was done, such as a date. That is not enough near the start
-of a period: a daily job may start at 23:50 on one host and at 00:05 on another, and must still run only once. So
-the time of the first attempt in each period is recorded, too. A call within a margin (2 hours for a day) of that
+Each lock stores only the name of its last done period, such as `2026-12-20`. That is not enough near the start of a
+period: a daily job may start at 23:50 on one host and at 00:05 on another, and must still run only once. So the
+time of the first attempt in each period is recorded, too. A call within a margin (2 hours for a day) of that
 attempt belongs to the same period.
 
-A daily job may also start at 00:05 and again at 23:50 of the same date. The second call is *early*: it counts for
-the next period, because the first attempt was about one period ago and no call came in between.
+A job for midnight may also start at 00:05 on Monday and then at 23:50 on Monday. The second call is *early*: it
+counts for Tuesday, because the first attempt was about one day ago and no call came in between.
 
 Period names are plain dates, so they match those of older releases and of programs that use `period=`. The time of
-the first attempt is stored in a second lock, `KEY:first-attempt`, as the name of its last done period.
+the first attempt is stored in a second lock, `KEY:first-attempt`: the timestamp is used as its period name.
 """
 
 import re
@@ -61,7 +61,8 @@ class Attempt(NamedTuple):
     at: datetime
     #: True if the attempt came before the start of its period.
     is_early: bool = False
-    #: True if another call for this period came after the margin. Such a job gets no early calls.
+    #: True if another call for this period came later than the margin. The job is then started repeatedly, not once
+    #: per period, so none of its calls counts as early.
     is_polled: bool = False
 
 
@@ -104,7 +105,8 @@ def _name_with_start(unit: str, moment: datetime, start: str) -> str:
         raise click.UsageError(f"--period-start is {start!r}. For the period {unit}, it must be a {example}.")
     hours, minutes = int(match[1] or 0), int(match[2])
     name = _name(unit, moment, timedelta(hours=hours, minutes=minutes))
-    # Add the start time to the name. Otherwise a changed `--period-start` could match a done period and skip a run.
+    # Add the start time to the name. Otherwise, after a change of `--period-start`, the new period could have the
+    # name of a done period, and a run would be skipped.
     return f"{name}+{hours:02}:{minutes:02}" if hours or minutes else name
 
 
@@ -126,7 +128,7 @@ class Period:
         return True
 
     async def explain_skip(self, client: "Client", key: str) -> str | None:
-        """Call this if `name` is done. Returns a sentence if the user may have expected the job to run."""
+        """Call this if `name` is already done. Returns an explanation if the skip may surprise the user."""
         return None
 
 
@@ -145,7 +147,8 @@ class ClockPeriod(Period):
         self._length = UNITS[unit].length or timedelta(days=monthrange(wall.year, wall.month)[1])
 
     async def choose(self, client: "Client", key: str) -> None:
-        # Detect an early call now. The current period is done, so its lock would be rejected before `confirm` runs.
+        # An early call must switch to the next period now. With the name of the current period, which is done, the
+        # cluster would reject the lock request, and `confirm` would never run.
         if self._soon != self._own:
             self.name = self._decide(await _done_period(client, key), await _read(client, key))
 
@@ -181,8 +184,8 @@ class ClockPeriod(Period):
     def _decide(self, done: str, first: Attempt | None) -> str:
         """Returns the name of the period that this call counts for."""
         if done == self._soon:
-            # The next period is already done, so skip this call. The cluster stores only one done period, and a run
-            # for the current period would let the next period run again.
+            # The next period is already done, so skip this call. A lock stores only one done period. A run for the
+            # current period would overwrite it, and the job of the next period would run twice.
             return done
         if first is None:
             return self._own

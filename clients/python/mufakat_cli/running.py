@@ -180,7 +180,7 @@ class LockedCommand:
         if not is_from_terminal or not guarded.has_started:
             guarded.send_signal(number)
         elif self._was_signalled:
-            # On a second Ctrl-C, terminate a script's background processes. They ignore Ctrl-C and delay the exit.
+            # A script's background processes ignore Ctrl-C and delay the exit. Terminate them on a second Ctrl-C.
             guarded.terminate_remaining()
         self._was_signalled = True
 
@@ -277,7 +277,7 @@ class Worker:
                 continue
             left_s = self._idle_left_s()
             if self._working:
-                # Keep polling even with `--idle 0`. The idle time starts only when the last command has exited.
+                # The worker is not idle while a command runs. Wait even with `--idle 0`, to avoid a busy loop.
                 left_s = max(left_s, TAKE_SECONDS_MIN)
             message = await self._take(queue, min(left_s, TAKE_SECONDS))
             if message is not None:

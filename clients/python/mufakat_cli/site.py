@@ -21,7 +21,7 @@ from mufakat._websocket import NoWebSocket, WebSocketLink, open_websocket
 from mufakat_cli.connection import ConnectionInfo
 from mufakat_cli.errors import TOKEN_WANTED, CommandFailed, NoCluster
 
-#: A node that takes longer to respond is shown as `away`.
+#: A node that does not respond within this time is shown as `away`.
 RESPONSE_SECONDS = 2.0
 #: Maximum number of nodes that are tried in turn as the gateway.
 GATEWAYS_MAX = 2

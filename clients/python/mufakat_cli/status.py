@@ -69,7 +69,7 @@ def _row(member: Member) -> tuple[object, ...]:
 
 
 def document(responses: NodeResponses) -> dict[str, Any]:
-    """Returns the same JSON document as the server's `status`. Fields that the API does not provide are null."""
+    """Returns the JSON document of `mufakat status`. Fields that only the cluster's own host knows are null."""
     members = members_of(responses)
     answers = [response for response in responses.values() if isinstance(response, dict)]
     return {

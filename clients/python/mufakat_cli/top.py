@@ -125,8 +125,8 @@ def _rates(before: Count | None, now: Count) -> tuple[float | None, float | None
 def figures_of(history: "NodeResponses") -> dict[str, dict[str, float | None]]:
     """Aggregates the latest metrics of the nodes by group.
 
-    Rates are summed. Other metrics use the maximum, because all nodes report the same counts, and the slowest node
-    determines the latency.
+    Rates are summed. Other metrics use the maximum: a count, such as the held locks, is the same on all nodes, and
+    for a latency the slowest node matters.
     """
     found: dict[str, dict[str, float | None]] = {}
     for response in history.values():

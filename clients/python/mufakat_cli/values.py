@@ -118,7 +118,7 @@ def value_of(given: str, *, is_text: bool = False) -> "str | Raw":
 def _json_mistake(text: str, error: str, *, is_json_file: bool) -> str:
     """Describes the decoder's `error` if the text was meant as JSON. Returns an empty string for plain text.
 
-    A `.json` file (`is_json_file`) that does not start with a bracket is reported, too. It may be a failed download.
+    Plain text in a `.json` file (`is_json_file`) is an error, too. It may be the result of a failed download.
     """
     data, wrong = text.encode(), "it ends too early"
     if match := _MALFORMED.fullmatch(error):

@@ -34,7 +34,7 @@ class WaitGraph:
         self._shown: set[str] = set()
 
     def trees(self) -> "list[Tree]":
-        """Returns a tree for each lock that has waiters. A holder that the response omits is "another owner"."""
+        """Returns a tree for each lock that has waiters. An unknown holder is shown as "another owner"."""
         waiting = {owner for waiters in self._waiters.values() for _, owner in waiters}
         found = []
         for owner in (*(each for each in self._held if each not in waiting), *self._held):
