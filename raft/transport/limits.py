@@ -1,4 +1,4 @@
-"""Defines the size limits of peer messages. Startup checks that each row of this table fits into the row above.
+"""Defines the size limits of peer messages. Each row of this table must fit into the row above.
 
     packed value  `MESSAGE_BYTES_MAX` (`common.wire`), the most that a receiver accepts
     frame         one message, or several messages with a total of `FRAME_BYTES_MAX`
