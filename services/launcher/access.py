@@ -1,8 +1,8 @@
 """Sends the CLI's HTTP requests to nodes, with the admin token and TLS if they are configured.
 
 With TLS, the token is sent only to a server with a trusted certificate. The host name is not verified for loopback
-addresses, because certificates rarely list them; `services.launcher.calls` checks the node's identity instead. This
-module uses the blocking `http.client` of the standard library, because the CLI must start fast.
+addresses, because certificates rarely list them. For a local cluster, `services.launcher.calls` checks the node id
+instead. This module uses the blocking `http.client` of the standard library, because the CLI must start fast.
 """
 
 import functools
@@ -21,7 +21,7 @@ LOOPBACK_HOSTS = frozenset({"127.0.0.1", "localhost", "::1"})
 #: Maps each accepted URL scheme to True if the scheme uses TLS.
 _SCHEMES = {"https://": True, "http://": False}
 
-#: Default request timeout. A membership change that transfers leadership can take this long for each group.
+#: Default request timeout. It is long, because a membership change may have to transfer leadership in each group.
 CALL_TIMEOUT_SECONDS = 30.0
 #: Maximum number of bytes that are read from a response.
 ANSWER_BYTES_MAX = 4 << 20
@@ -154,7 +154,7 @@ def _tls_context(ca: str, is_name_checked: bool) -> ssl.SSLContext:
     except OSError as error:
         raise UsageError(f"MUFAKAT_TLS_CA: {ca} cannot be read, or has no certificate in PEM form.") from error
     if ca:
-        # Turn strict mode off, as the nodes do (`common.tls`). It rejects a CA from `openssl req -x509`.
+        # Turn strict verification off, as the nodes do, because it rejects a CA made with `openssl req -x509`.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.check_hostname = is_name_checked
     return context

@@ -40,7 +40,8 @@ class NodeProcess:
 class Backend(ABC):
     """Manages the nodes of one cluster in its current topology (a named set of nodes, such as `combined`).
 
-    `is_running`, `end_all` and `has_data` also cover nodes that remain from a run with another topology.
+    The cluster may have run with another topology before. `is_running`, `end_all` and `has_data` include those
+    nodes.
     """
 
     #: "local" or "docker".
@@ -113,7 +114,7 @@ class Backend(ABC):
 
     @abstractmethod
     def is_own(self, node: Node, data_dir: str) -> bool:
-        """Returns True if this backend manages the process that responded as `node` and reported `data_dir`."""
+        """Returns True if the responding process is our `node`, and not a copy. `data_dir` is from its `/status`."""
 
     @abstractmethod
     def reports_cluster_id(self, node: Node) -> bool:

@@ -45,7 +45,7 @@ def check_target(file: Path) -> None:
 
 
 def write_backup(file: Path, pieces: Iterable[bytes]) -> Backup:
-    """Writes `pieces` to `file` and verifies the backup. Reads no piece before the temporary file is open."""
+    """Writes `pieces` to `file` and verifies the backup. Opens the temporary file before it reads `pieces`."""
     check_target(file)
     temporary = file.with_name(f"{file.name}.{os.getpid()}.partial")
     try:

@@ -145,8 +145,8 @@ def _check_apart(file: Path, root: Path) -> None:
 
 
 def _pieces(disk: "Disk", node: str) -> Iterator[bytes]:
-    # Date the backup at the last write to the disk, because other nodes may have issued tokens and ids after that.
-    # A restore advances these counters by the time that has passed since the date (`services.offline.restore`).
+    # Use the time of the last write to this disk as the time of the backup. Other nodes may have issued fencing
+    # tokens and message ids after that. A restore skips these values: it advances the counters by the backup's age.
     cluster = load_cluster_id(disk.directory.absolute().parent)
     head = BackupHead(disk.written_us // 1_000, disk.group, node, VERSION, cluster)
     encoder = BackupEncoder(head, disk.meta)

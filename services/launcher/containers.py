@@ -58,7 +58,7 @@ PROGRESS_TEXTS = {
 #: The compose profile of the monitoring services. `compose down` stops them only if this profile is active.
 MONITORING = "monitoring"
 
-#: Volumes of the compose project that a wipe keeps, because no node of a local cluster owns them.
+#: Volumes that `down --wipe` keeps, because they hold no data of a local cluster's nodes.
 #: `data` belongs to the multi-host deployment (docker-compose.host.yml).
 OTHER_VOLUMES = frozenset({"certs", "prometheus", "data"})
 
@@ -162,9 +162,10 @@ class DockerBackend(Backend):
         self._check_volumes()
 
     def _check_volumes(self) -> None:
-        """Raises Conflict if a new cluster would start on another cluster's volumes, which its nodes reject.
+        """Raises Conflict if a new cluster would start on the volumes of another cluster. The nodes would reject
+        them.
 
-        Volumes without a cluster id are accepted: the old release fc3f489 leaves them without a `cluster.json`.
+        Volumes without a cluster id file are accepted, because the old release `fc3f489` did not write that file.
         """
         if self._home.cluster() is None and (volumes := self._volumes()) and self._have_cluster_id(volumes):
             raise Conflict(
@@ -209,7 +210,7 @@ class DockerBackend(Backend):
         return name.startswith(volume_prefix(self.topology.name)) and not name.startswith(tuple(others))
 
     def has_data(self) -> bool:
-        # Data from local mode counts too, because it has the same cluster id.
+        # Also count data from local mode (nodes as processes), because that data has the same cluster id.
         return bool(self._volumes()) or any(holds_anything(self._home.root / name) for name in TOPOLOGIES)
 
     def _volumes(self) -> list[str]:

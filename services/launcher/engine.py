@@ -24,7 +24,7 @@ DETECT_TIMEOUT_SECONDS = 10.0
 #: Timeout of short commands, which inspect, start or stop containers.
 CALL_TIMEOUT_SECONDS = 60.0
 
-#: For long commands: the interval of progress updates, and the time to exit after Ctrl-C before they are killed.
+#: For long commands: the interval of progress updates, and how long a command may take to exit after Ctrl-C.
 PROGRESS_SECONDS = 0.5
 INTERRUPTED_SECONDS_MAX = 20.0
 

@@ -71,8 +71,8 @@ class Cluster:
     #: Set when the cluster runs for the first time.
     record: Record | None = None
     state: str = DOWN
-    #: Nodes that were added on this host, by topology name. For a node that the launcher started, the port is
-    #: stored without the port offset.
+    #: Nodes that were added on this host, by topology name. The stored port does not include `Record.port_offset`,
+    #: unless the user started the node manually.
     added: Mapping[str, tuple[Node, ...]] = field(default_factory=dict)
     #: True if the Redis ports are disabled because one of them was in use (`services.launcher.redis_ports`).
     is_without_redis: bool = False
@@ -175,7 +175,7 @@ class Home:
             ) from error
 
     def begin(self) -> Cluster:
-        """Returns a description for a home without cluster.json. If all stored data has one cluster id, reuses it."""
+        """Describes a cluster that has no cluster.json. If all data directories have the same cluster id, uses it."""
         ids = {id for folder in self.data_folders() if (id := load_cluster_id(folder))}
         return Cluster(ids.pop()) if len(ids) == 1 else new_cluster()
 
@@ -214,7 +214,7 @@ class Home:
                 raise ValueError("another format")
             added = content.added
             if content.home != str(self.root):
-                # The home was copied or moved. Drop nodes with external data, which may belong to the original.
+                # The home was copied or moved. Drop manually started nodes: they may belong to the original.
                 added = {name: tuple(node for node in nodes if not node.data_dir) for name, nodes in added.items()}
             cluster = Cluster(
                 content.id, content.settings, content.record, self._state(), added, content.is_without_redis

@@ -2,11 +2,11 @@
 
 The journal is `restoring.json` (mode 0600) in the cluster's home folder. The steps of a restore are:
 
-    write temporary folders -> write the journal -> rename the folders one by one -> delete the journal
+    write a temporary folder per node -> write the journal -> give each folder its final name -> delete the journal
 
 While the journal exists, some nodes may have the restored data and others may be empty, so no node may start
-(`unfinished_restore`). Repeating the restore resumes it. Abandoning the restore deletes the renamed folders,
-provided that no node has started on them.
+(`unfinished_restore`). Running `mufakat restore` again resumes the restore. `mufakat restore --abandon` deletes the
+restored folders, unless a node has already started on them.
 """
 
 import json
@@ -33,7 +33,7 @@ class Restoring:
     #: The path and `Backup.checksum` of the backup.
     file: str
     checksum: int
-    #: The id of the group's new history (`raft.group_identity`). A resumed restore uses the same id.
+    #: The new identity that the restore gives to the group (`raft.group_identity`). A resumed restore reuses it.
     life: str
     #: The group's folder on each node, by node id and relative to the home folder.
     folders: Mapping[str, str]

@@ -66,7 +66,7 @@ class LauncherContext:
         record = cluster.record
         assert record is not None
         if not cluster.id and (tokens := self.environ.get(TOKENS_VARIABLE)):
-            # The old release fc3f489 stored no settings, so take the tokens from the environment, as its nodes did.
+            # The old release `fc3f489` saved no settings. Its nodes took the auth tokens from the environment.
             cluster = replace(cluster, settings={TOKENS_VARIABLE: tokens, **cluster.settings})
         if record.mode == "local":
             return LocalBackend(self.home, cluster, environ=self.environ, command=self.serve_command)
@@ -279,8 +279,8 @@ def down(context: LauncherContext, *, wipe: bool) -> None:
             end_unknown(home, context.environ)
         home.mark_down()
         if not cluster.id:
-            # Rewrite the cluster.json of the old release fc3f489, because that format always means "up". If the
-            # disk is full, the old file stays and the next `up` restarts the nodes.
+            # The old release `fc3f489` wrote this cluster.json, and a file in its format always means "up". So save
+            # it in the new format. If the disk is full, the old file stays, and the next `up` restarts the nodes.
             with contextlib.suppress(OSError):
                 home.keep(replace(cluster, state=DOWN))
         if wipe:
@@ -294,7 +294,7 @@ def down(context: LauncherContext, *, wipe: bool) -> None:
 
 
 def _down_unrecorded(context: LauncherContext, *, wipe: bool, is_known: bool) -> None:
-    """Handles `down` when no run is recorded, by finding running nodes through their data directories.
+    """Handles `down` when cluster.json describes no run. Finds the running nodes through their data directories.
 
     `is_known` is True if cluster.json exists. In that case there may be settings to wipe, even without any data.
     """

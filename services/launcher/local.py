@@ -259,7 +259,7 @@ class LocalBackend(Backend):
 
 
 def _reserved(data_dir: Path) -> ProcessFile:
-    """Locks a stopped node's data directory and deletes its old pid file. Raises the errors of `reserve`."""
+    """Locks a stopped node's data directory for its next process. Deletes the pid file of an old release."""
     lock = reserve(data_dir)
     pid_files.forget(data_dir)
     return lock

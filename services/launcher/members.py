@@ -1,7 +1,7 @@
 """Implements `member list`, `member add`, `member remove` and `scale`.
 
-A "managed" node is one that the launcher's commands, such as `down`, control. A node that is added without an
-address is started on this host and becomes managed. So does a node that was started manually on this host.
+A node is "managed" if commands such as `down` control it. `member add` makes a node managed in two cases: the
+command starts the node itself (no address is given), or the user has started the node on this host.
 """
 
 import itertools
@@ -102,7 +102,7 @@ def remove_member(context: LauncherContext, target: Target, node_id: str) -> Non
 def scale(context: LauncherContext, group: str, count: int) -> None:
     """Adds nodes, or removes added nodes, one at a time until the group has `count` voters.
 
-    An interrupted call can be repeated. A new node starts as a learner, so it never delays the group.
+    An interrupted call can be repeated. A new node starts as a learner, so commits do not wait while it catches up.
     """
     backend = context.require_backend()
     least = sum(node.id not in backend.topology.added for node in backend.topology.members(group))
@@ -275,7 +275,8 @@ def _all_endpoints(context: LauncherContext, target: Target, node_id: str = "") 
         hosts = [member for member in view.nodes if target.group in member.node.groups]
         yield _endpoints(calls, hosts, target.group, node_id)
         return
-    # Yield one `Endpoints` per set of nodes that host the same groups. For a known node, yield only its set.
+    # Yield one `Endpoints` for each set of nodes with the same groups. If `node_id` is in a set, yield only that
+    # set.
     kinds = dict.fromkeys(node.groups for node in backend.topology.nodes)
     own = [member.node.groups for member in view.nodes if member.node.id == node_id and member.node.groups in kinds]
     for groups in own or kinds:
@@ -287,6 +288,6 @@ def _endpoints(calls: Calls, members: list[ClusterMember], group: str | None, no
     reachable = [member for member in members if member.report is not None]
     if not reachable and errors:
         raise ClusterError(errors[0])
-    # Try the node that is being removed last, because it may have exited.
+    # Try `node_id` last, because a node that is being removed may exit.
     reachable.sort(key=lambda member: member.node.id == node_id)
     return Endpoints(tuple(calls.address(member.node) for member in reachable), group, calls.access)

@@ -22,7 +22,7 @@ def program() -> str:
     """Returns the shell-quoted command that runs this program from the working directory."""
     called = sys.argv[0]
     if os.path.basename(called) != "mufakat" or os.sep != "/":
-        # Use the plain name. On Windows, a shell would treat a quoted path as a string, not as a command.
+        # Return the plain name. This includes Windows, where a shell treats a quoted path as a string.
         return "mufakat"
     return shlex.quote(min(called, os.path.relpath(called), key=len))
 

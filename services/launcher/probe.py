@@ -28,8 +28,8 @@ class GroupReport(Struct, frozen=True):
     ready: bool = False
     voters: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
-    #: The log version (rules for applying entries) that the group uses, and the highest version that this node
-    #: supports. 0 if not reported.
+    #: `version` is the log version that the group uses; it selects the rules for applying entries. `known` is the
+    #: highest log version that this node supports. 0 means not reported.
     version: int = 0
     known: int = 0
 

@@ -67,7 +67,7 @@ class Process:
 
     def _holds(self, data_dir: Path) -> bool:
         seen = probe_any_release(data_dir)
-        # Compare start times, because a new process may have taken the lock. It then puts its own time in the file.
+        # A new process may have taken the lock and written its own start time to the file, so compare the times.
         return seen.is_held and (seen.record is None or seen.record.started == self.started)
 
 
@@ -90,7 +90,7 @@ def holder(data_dir: Path) -> Process | None:
             process = Process(seen.record.pid, seen.record.started, data_dir)
             if process.is_alive():
                 return process
-            # The recorded process has exited. Keep polling: the lock will be released, or the record is stale.
+            # The process named in the file has exited. Poll until the lock is free or a new process writes its id.
         if time.monotonic() > until - NAME_SECONDS_MAX / 2 and (found := _find_lock_holder(data_dir)):
             return found
         if time.monotonic() > until:
@@ -105,7 +105,7 @@ def holder(data_dir: Path) -> Process | None:
 def _find_lock_holder(data_dir: Path) -> Process | None:
     """Finds the holder of the lock through /proc (Linux only)."""
     path = data_dir / PROCESS_NAME
-    # Check twice, to skip CLI commands that hold the lock briefly, to test it or to pass it to a child.
+    # Check twice and keep only processes found both times, because CLI commands also hold the lock briefly.
     found = _lock_holders(path)
     time.sleep(POLL_SECONDS)
     found &= _lock_holders(path)

@@ -1,9 +1,9 @@
 """Assigns the Redis ports of a local cluster.
 
-Every node that hosts the cache has a Redis port. The first node uses the configured port, and the others keep the
-spacing of their client ports: 8200, 8201 and 8202 give 6380, 6381 and 6382. So a membership change does not alter
-any port. If another program uses one of the ports, the cluster starts with all Redis ports disabled. Otherwise a
-node could redirect a client to that program.
+Every node that hosts the cache has a Redis port. The first node uses the configured port. Another node adds the
+difference between its client port and the first node's: client ports 8200, 8201 and 8202 give 6380, 6381 and 6382.
+So a membership change alters no port. If another program uses one of the ports, the cluster starts with all Redis
+ports disabled. Otherwise a node could redirect a client to that program.
 """
 
 from collections.abc import Callable

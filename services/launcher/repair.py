@@ -26,8 +26,9 @@ from mufakat_server.services.launcher.waiting import (
 def repair_node(context: LauncherContext, node_id: str) -> None:
     """Repairs one node, and waits until it is a voter in each group again.
 
-    An interrupted repair can be repeated. The damaged files are moved only after the membership change, so the node
-    still reports the damage until then. After the move, the node only needs a restart.
+    An interrupted repair can be repeated. Until its files are moved, the node still reports the damage, so the
+    repair starts again. The move comes after the membership change, so after the move the node only needs a
+    restart.
     """
     context.home.require_cluster()
     with context.home.exclusive():
@@ -84,7 +85,7 @@ def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember
 
 
 def _readd(calls: Calls, backend: Backend, node: Node, group: str, helper: ClusterMember) -> None:
-    """Removes the node and adds it again, because a group accepts a new data directory only from a new member."""
+    """Removes the node and adds it again, because a group rejects a known member whose data was replaced."""
     assert helper.report is not None
     reached_at = helper.report.addresses.get(node.id)
     calls.ask(helper.node, "/admin/members", {"remove": {"id": node.id, "group": group}})

@@ -1,7 +1,7 @@
-"""Implements `mufakat restore` for a stopped local cluster or a single stopped node.
+"""Implements `mufakat restore`, which loads a backup into a stopped local cluster or a single stopped node.
 
-A restore gives the Raft group a new identity (`life`), which includes the time (`raft.group_identity`). This module
-is slow to import, because it loads the services.
+A restore gives the Raft group a new identity (`life` in the code), which contains the time at which the restore
+began. This module is slow to import, because it loads the services.
 """
 
 import contextlib
@@ -156,8 +156,8 @@ def _load_again(file: Path, pending: Restoring | None, published: Sequence[Path]
     with reading_under(file):
         has_begun = any(map(was_started, published))
     if not has_begun and wall_us() - made_us(pending.life) > LIFE_AGE_US_MAX:
-        # Do not resume an old restore. Its counters (tokens, message ids) would start from the time at which it
-        # began, and a later restore may have issued these values already.
+        # Do not resume an old restore. The first fencing token and message id are computed from the time at which
+        # the restore began. Another restore since then may have issued the same values already.
         raise Conflict(
             f"A restore of the group {pending.group} was interrupted, and that is more than a day ago: it has to "
             "start again. `mufakat restore --abandon` gives it up; then restore."

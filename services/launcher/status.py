@@ -23,9 +23,11 @@ HEADINGS = ("NODE", "GROUP", "ADDRESS", "PID", "STATE", "ROLE", "MEMBER", "TERM"
 def state_of(member: ClusterMember, group: str = "") -> str:
     """Returns the STATE column of a node.
 
-    running: ready for requests. unready: running, but not ready. removed: running, but not a member of any group,
-    or not of `group`. stopped: stopped on request. dead: killed or crashed. away: not managed by this launcher, and
-    not responding. unknown: the data directory cannot be read.
+        running   is ready for requests          unready   runs, but is not ready
+        stopped   was stopped on request         dead      was killed or crashed
+        removed   runs, but is not a member of `group` (or of any group)
+        away      was not started by this launcher, and does not respond
+        unknown   has a data directory that cannot be read
     """
     if member.report is None and member.process.state == "elsewhere":
         return "away"
@@ -149,7 +151,7 @@ def _versions(view: ClusterView) -> dict[str, str]:
 
 
 def version_remarks(view: ClusterView) -> list[str]:
-    """Returns a note for each group whose log version cannot be upgraded yet. It names the members that block it."""
+    """Returns a note for each group that must keep an old log format, because some members lack the newest one."""
     remarks = []
     for group in dict.fromkeys(group for member in view.nodes for group in member.memberships):
         members = view.members(group)

@@ -14,7 +14,7 @@ from mufakat_server.services.launcher.errors import ClusterError, format_os_erro
 #: Maximum number of failures that the error message lists.
 NAMED_MAX = 3
 
-#: The names of the links to follow inside TOPOLOGY, NODE and data, in this order. None means all links.
+#: The symbolic links to follow, by depth: any link in TOPOLOGY (None), `data` in NODE, and group names in `data`.
 _FOLLOWED: tuple[frozenset[str] | None, ...] = (None, frozenset({"data"}), frozenset(GROUPS))
 
 

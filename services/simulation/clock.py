@@ -13,7 +13,7 @@ class ComputerClock:
     __slots__ = ("_local_us", "_rate_permille", "_suspended_us", "_true_us")
 
     def __init__(self, rate_permille: int = 1000, offset_us: int = 0) -> None:
-        #: The value of the monotonic clock at its last adjustment, and the true time of that adjustment.
+        #: At its last adjustment, the monotonic clock showed `_local_us`, and the true time was `_true_us`.
         self._local_us = BEGINNING_US + offset_us
         self._true_us = 0
         self._rate_permille = rate_permille
@@ -28,7 +28,7 @@ class ComputerClock:
         return self.monotonic_us(true_us) + self._suspended_us
 
     def true_us_at(self, monotonic_us: int) -> int | None:
-        """Returns the true time at which the monotonic clock reaches the value, or None if it stopped before that."""
+        """Returns the true time at which the monotonic clock shows `monotonic_us`, or None if it stopped earlier."""
         ahead_us = monotonic_us - self._local_us
         if ahead_us <= 0:
             return self._true_us

@@ -44,8 +44,8 @@ NO_THREADS = (
 
 
 class _World(World):
-    """A `World` with the node names of `mufakat.testing.cluster`. It uses loopback addresses, so that code outside
-    the simulation cannot reach a real host by connecting to them."""
+    """A `World` whose nodes are named node1, node2 and so on. Their addresses are loopback addresses, so code that
+    connects to them from outside the simulation cannot reach another host."""
 
     NAME = "node"
     NETWORK = "127.0.1."
@@ -183,13 +183,15 @@ def _failures_of(world: World) -> list[str]:
 
 @contextmanager
 def open_cluster(nodes: int, seed: int, now: datetime | None) -> Iterator[SimulatedCluster]:
-    """Starts a simulated cluster. Raises `ClusterFailed` in an event loop, and on exit if `World.failures` has any.
+    """Starts a simulated cluster.
+
+    Raises `ClusterFailed` if it is called in a running event loop, and on exit if a node or a task has failed.
     """
     if asyncio._get_running_loop() is not None:
         raise ClusterFailed(ELSEWHERE)
     with ExitStack() as stack:
-        # Turn off the one-second poll of waiting consumers, because its timer would prevent skipping idle time.
-        # The poll is needed only after a snapshot has replaced the queue.
+        # A waiting consumer checks its queue every second, and that timer would prevent skipping idle time. Turn
+        # the check off. It is needed only for messages that arrive in a Raft snapshot.
         stack.enter_context(replaced(consuming, RECHECK_S=RUN_SECONDS_MAX))
         stack.enter_context(replaced(mufakat.sync, Portal=_refuse))
         stack.enter_context(seeded_random(seed))

@@ -33,7 +33,7 @@ CAPACITY_BYTES = 1 << 30
 #: Interval at which a blocked operation checks whether the disk still hangs.
 HANG_STEP_SECONDS = 0.05
 
-#: The `generation` of a closed file or lock. It never equals `Disk.generation`, which starts at 0.
+#: The `generation` of a closed file or lock. A handle is valid only if its generation equals `Disk.generation`.
 CLOSED = -1
 #: Marks an exclusive lock in `Disk.locks`.
 EXCLUSIVE = -1

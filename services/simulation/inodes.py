@@ -22,7 +22,7 @@ TORN_PROBABILITY = 0.2
 #: A change of a file: (offset, data) for a write, or (size, None) for a new size.
 Change = tuple[int, bytes | None]
 Node = Union["Inode", "Directory"]
-#: A change of a directory: a name, its new node (None removes it), and the old name that a rename removes.
+#: A change of a directory: (name, node, old name). A node of None removes the name. Only a rename has an old name.
 Naming = tuple[str, Node | None, str]
 
 
@@ -73,7 +73,7 @@ class Inode:
         self.durable = durable if durable is not None else Content()
         #: The content that a process reads.
         self.cached = self.durable.copy()
-        #: The unsynced changes, in order. Changes are numbered, and `passed` is the number of the first one here.
+        #: The unsynced changes, in order. `changes[i]` has the sequence number `passed + i`.
         self.changes: list[Change] = []
         self.passed = 0
         #: Bytes of reserved space. Writes below this offset succeed on a full disk.
@@ -99,7 +99,7 @@ class Inode:
             durable.apply(self.cached.size, None)
 
     def sync_until(self, number: int) -> None:
-        """Makes the changes before this sequence number durable."""
+        """Makes the changes durable whose sequence number is below `number`."""
         count = max(0, number - self.passed)
         if count == len(self.changes):
             self.sync()
@@ -110,7 +110,7 @@ class Inode:
         self.passed += count
 
     def forget_until(self, number: int) -> None:
-        """Models a failed sync of the changes before this sequence number.
+        """Models a failed sync of the changes whose sequence number is below `number`.
 
         The written data stays readable, but no later sync writes it to the disk (Rebello et al., ATC'20). A size
         change is in the file system's journal, so a later sync still makes it durable.
@@ -138,8 +138,8 @@ class Directory:
         self.namings.append(naming)
 
     def sync(self, count: int) -> None:
-        """Makes the first `count` changes durable. If a concurrent sync has already removed some of them from the
-        list, later changes become durable too, which is safe."""
+        """Makes the first `count` changes durable. A concurrent sync may have shortened the list since the caller
+        counted. Then newer changes become durable too, which is safe."""
         for naming in self.namings[:count]:
             _apply(naming, self.durable)
         del self.namings[:count]
@@ -159,8 +159,7 @@ class PowerLoss:
         self._entries: dict[Directory, dict[str, Node]] = {}
 
     def survivor_of(self, directory: Directory) -> Directory:
-        """Returns a copy of the directory tree as it is after the power loss. Old references cannot change the
-        copy."""
+        """Returns the directory tree after the power loss. It is a copy, so files opened earlier cannot change it."""
         left = Directory()
         for name, node in sorted(self._entries_of(directory).items()):
             if isinstance(node, Directory):

@@ -77,7 +77,7 @@ class Timer(asyncio.TimerHandle):
                  context: Context) -> None:  # fmt: skip
         super().__init__(when, callback, arguments, process.loop, context)
         self.process = process
-        #: `creator` is the name of the coroutine function of the task that created this timer.
+        #: The name of the coroutine that created this timer, such as "Joining.run". Empty outside a task.
         task = asyncio.current_task(process.loop)
         self.creator: str = getattr(task.get_coro(), "__qualname__", "") if task is not None else ""
         self.has_fired = False
@@ -117,7 +117,7 @@ class Process:
         return self.clock.monotonic_us(self.loop.now_us) / 1_000_000
 
     def now_ms(self) -> int:
-        """Returns the clock for elections and leases (`common.clock.now_ms`). It does not count skipped idle time."""
+        """Returns the clock for Raft elections and leases. It stands still during `WorldLoop.skip`."""
         return (self.clock.boottime_us(self.loop.now_us) - self.loop.skipped_us) // 1000
 
     def call_soon(self, callback: Callable[..., Any], *arguments: Any) -> asyncio.Handle:
@@ -227,7 +227,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         #: Runs a call on a thread of a process: (process, call, future).
         self.run_on_thread: Callable[[Process, Callable[[], Any], asyncio.Future[Any]], None] | None = None
         self.after_round: Callable[[Process], None] = lambda process: None
-        #: The process for code outside the simulated computers, such as the test and the code that injects faults.
+        #: Runs the code that belongs to no simulated computer, such as the test itself and its fault injection.
         self.environment = Process(self, "outside", ComputerClock())
 
     @property
@@ -285,7 +285,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
             events._set_running_loop(None)
 
     def pending(self) -> Iterator[tuple[int, Timer | Callable[..., None]]]:
-        """Yields the true time of each pending event, with its timer or with its internal callback."""
+        """Yields (true time, event) for each pending event. An event is a `Timer`, or a call scheduled with `at`."""
         for at_us, _, call, arguments in self._queue:
             if call != self._on_due:
                 yield at_us, call
@@ -297,7 +297,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         amount."""
         self.now_us += by_us
         self.skipped_us += by_us
-        #: The timers to postpone, by id. A timer can be in the queue several times, but must be postponed once.
+        #: The timers to postpone. `reschedule_timers` can queue a timer twice, so collect them by id.
         late: dict[int, Timer] = {}
         for index, (at_us, number, call, arguments) in enumerate(self._queue):
             if call == self._on_due and arguments[0].is_awaited() and is_postponed(arguments[0]):
@@ -323,7 +323,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
             return
         due_us = timer.process.clock.true_us_at(round(timer.when() * 1_000_000))
         if due_us is None or due_us > self.now_us:
-            # This entry is stale: the clock was adjusted, and the timer has another entry in the queue.
+            # The clock was adjusted after this event was queued, and `reschedule_timers` has queued a new event.
             return
         timer.has_fired = True
         timer.process.when_running(lambda: timer.process.add(timer))

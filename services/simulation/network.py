@@ -232,7 +232,7 @@ class Network:
                 return
             theirs = Socket(to, listening.process, port=port)
             ours.join(theirs)
-            # Notify the server now and the client one delay later. A frozen server is notified when it resumes.
+            # Notify the server now, or when it resumes if it is frozen. Notify the client when the reply arrives.
             listening.process.when_running(partial(listening.process.call_soon, listening.on_connection, theirs))
             self.loop.after(back_us, done)
 

@@ -70,7 +70,7 @@ class Node:
         self.deaths_us: list[int] = []
         self._stop: asyncio.Event | None = None
         self._suspended_us: int | None = None
-        #: The limit of file descriptors at the last start. A node assumes this limit until it restarts.
+        #: The limit of file descriptors at the last start. The node uses this limit until it restarts.
         self._descriptors = 0
         #: The speed of the clocks while the computer is not suspended.
         self._rate_permille = 1000
@@ -117,7 +117,7 @@ class Node:
         self._stop = stop = asyncio.Event()
         environment = Environment(
             clock_ms=process.now_ms,
-            # Use a stopwatch that always returns 0 (`float()`), because computation takes no simulated time.
+            # `float()` returns 0.0, so every measured duration is 0. Computation takes no simulated time.
             stopwatch_s=float,
             wall_us=lambda: self.wall_beginning_us + self.clock.boottime_us(loop.now_us),
             random=Random(f"{self._seed} {self.name} {self.lives}"),

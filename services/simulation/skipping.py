@@ -2,11 +2,11 @@
 
     ...──requests──│╌╌╌╌╌╌╌╌ skipped ╌╌╌╌╌╌╌╌│──a short margin──│ the next event that is due ──...
 
-Skipped time counts for applications, for waiting requests, and for the cluster time of each Raft group. Cluster
-time is the replicated clock by which locks, message delays and cached values expire. Only the clock for elections
-and leases (`Environment.clock_ms`) stops. It stops on all nodes at once, so that no node misses a heartbeat.
+A skip advances the clocks of applications, the timeouts of waiting requests, and the cluster time of each Raft
+group. Cluster time is the replicated clock by which locks, message delays and cached values expire. A skip does not
+advance the clock for elections and leases (`Environment.clock_ms`) on any node, so no node misses a heartbeat.
 
-A skip postpones the timers in `TASKS` and `CALLS`. It ends before the first event of any other kind.
+The timers listed in `TASKS` and `CALLS` are postponed by the skipped time. Any other pending event ends the skip.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ CHECK_US = 10_000
 #: A skip ends this long before a lock, message delay or cached value expires, because the leader may notice the
 #: expiry this much later.
 BEFORE_END_US = 100_000
-#: A skip ends this long before a schedule or a message with `not_before` is due, because the leader checks the wall
-#: clock at about this interval.
+#: A skip ends this long before a scheduled message (a recurring schedule, or a `not_before` date) is due. The
+#: queue's leader compares these dates with the wall clock only at about this interval.
 BEFORE_DUE_US = 600_000
 #: No time is skipped for this long after a fault or an election, so that groups elect leaders and nodes catch up.
 SETTLE_US = 5_000_000
@@ -116,7 +116,7 @@ class Skipping:
         return min(dues, default=now_us)
 
     def _background_due_us(self) -> Iterator[int]:
-        """Yields the times of the queue leader's own work: moving messages, schedules and `not_before` dates."""
+        """Yields the times at which the queue's leader must move messages or release scheduled messages."""
         for node in self._world.nodes.values():
             context = node.context
             if context is None or node.is_frozen or "queue" not in context.nodes:
@@ -134,7 +134,7 @@ class Skipping:
     def _skip(self, by_ms: int) -> None:
         for leader in self._leading():
             leader.core.cluster_time.base_ms += by_ms
-            # Update the followers as heartbeats would have done, so that the next leader continues from this time.
+            # Advance the cluster time on the followers too, as heartbeats would. A new leader continues from it.
             for each in self._awake(leader.group):
                 if each.core.cluster_time.received_term == leader.core.state.term:
                     each.core.cluster_time.received_ms += by_ms

@@ -92,7 +92,7 @@ class Socket:
         self._stalled_since_us: int | None = None
         self._has_gap = False
         self.options: dict[tuple[int, int], int] = {}
-        #: Called with the data of each write by the process, until this socket learns that the peer has closed.
+        #: If set, called with the data of each write, until this socket learns that the peer has closed.
         self.on_written: Callable[[bytes], None] | None = None
         host.sockets[self] = None
 
@@ -161,7 +161,7 @@ class Socket:
         """Drops the socket without notifying the peer or the owner."""
         self.is_open = False
         self._unsent.clear()
-        # Mark a gap if stalled segments are dropped. They will never arrive, so later segments must not either.
+        # Dropped segments leave a gap in the byte stream. `_arrive` then discards all later segments, too.
         self._has_gap = self._has_gap or bool(self._stalled)
         self._stalled.clear()
         self.unsent_bytes = self._in_transit = 0
@@ -270,7 +270,7 @@ class Socket:
             self._loop.after(timeout_ms * 1000, self._give_up, since_us)
 
     def _give_up(self, since_us: int) -> None:
-        """Breaks the connection if the same stall has lasted for TCP_USER_TIMEOUT."""
+        """Breaks the connection after TCP_USER_TIMEOUT, if the stall that began at `since_us` has not ended."""
         if self._stalled_since_us == since_us:
             self._network.count("fault: a connection broke in silence")
             self.fail(os_error(errno.ETIMEDOUT))

@@ -30,7 +30,7 @@ class Thread(greenlet):  # type: ignore[misc]  # see the import of greenlet
         self.process = process
         self.name = name
         self.gr_context = process.context.copy()
-        #: Number of the current wait. A wake-up for an earlier wait is ignored.
+        #: Counts how often the thread was resumed. A wake-up carries this number, and is ignored if it is outdated.
         self.waits = 0
 
 
@@ -75,7 +75,8 @@ class SimulatedThreads:
         return woken
 
     def wake(self, thread: Thread, waits: int) -> None:
-        """Wakes a thread, unless it has already left the wait that has the number `waits`."""
+        """Wakes a thread. Does nothing if the thread was resumed after the caller read `waits` from `Thread.waits`.
+        """
         self._resume_after(thread, waits, self._loop.random.randint(*SWITCH_US))
 
     def _resume_after(self, thread: Thread, waits: int, delay_us: int, woken: bool = True) -> None:

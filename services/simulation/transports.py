@@ -120,7 +120,7 @@ class Server(asyncio.AbstractServer):
         Transport(accepted, self._process, self._protocol_factory(), None).begin()
 
     def _exceeds_limit(self, accepted: Socket) -> bool:
-        """Returns True if this socket, which is already among the host's sockets, exceeds the descriptor limit."""
+        """Returns True if `accepted` is over the descriptor limit. It is already counted in `host.sockets`."""
         own = [each for each in self._host.sockets if each.process is self._process]
         return own.index(accepted) >= self._host.descriptors_max
 

@@ -71,7 +71,7 @@ class World:
         settings: environment variables for all nodes.
     """
 
-    #: Prefixes of a node's number in its name and in its address.
+    #: Node 1 has the name NAME + "1" and the address NETWORK + "1".
     NAME = "n"
     NETWORK = "10.0.0."
 
@@ -95,7 +95,7 @@ class World:
         self.groups = groups
         self._settings = dict(settings or {})
         self._clients = 0
-        #: The active cuts, as (sender, receiver). They also apply to hosts that are added later.
+        #: The blocked directions, as (sender, receiver). A cut of "nodes" or "clients" also covers later hosts.
         self.cuts: list[tuple[str, str]] = []
         self._ended: list[str] = []
         #: Called with (node, process, failure) when a node exits without being killed.
@@ -211,7 +211,7 @@ class World:
     def heal(self) -> None:
         """Repairs all links, disks and clocks, and starts every node that is not running.
 
-        Use `until_all_serve` to wait for the nodes. A node that lost its disk serves only after it is a member
+        Use `until_all_serve` to wait for the nodes. A node that lost its disk must first be added to its groups
         again.
         """
         for link in self.network.links():
@@ -275,7 +275,8 @@ class World:
 
     def settings_of(self, name: str) -> Settings:
         """Returns the settings with which a node starts."""
-        # List the initial nodes and this node. As in a real deployment, other nodes do not list a joining node.
+        # MUFAKAT_CLUSTER lists the initial nodes and this node. As in a real deployment, it omits other added
+        # nodes.
         named = dict.fromkeys((*self._founders, name))
         return load_settings(
             {

@@ -1,7 +1,8 @@
-"""Maps SQS queue attributes to the settings and labels (key-value metadata) of a queue.
+"""Maps SQS queue attributes to the settings and labels (key-value metadata) of a Mufakat queue.
 
-An attribute that the queue itself enforces becomes a setting, so it applies to all clients. Other attributes are
-stored as labels such as `sqs/DelaySeconds`, which only the SQS protocol reads. Tags are labels without a prefix.
+An attribute that the queue itself enforces, such as VisibilityTimeout, becomes a setting, so it also applies to
+non-SQS clients. Other attributes are stored as labels such as `sqs/DelaySeconds`, which only the SQS code reads.
+SQS tags are stored as labels without the `sqs/` prefix.
 """
 
 import json
@@ -35,7 +36,7 @@ CHOICES = {
     "DeduplicationScope": ("queue", "messageGroup"),
     "FifoThroughputLimit": ("perQueue", "perMessageGroupId"),
 }
-#: Text attributes. They are stored, but have no effect: tokens control access, and the operator encrypts the disks.
+#: Attributes that are stored but have no effect. Auth tokens control access, and messages are stored unencrypted.
 TEXTS = ("Policy", "RedriveAllowPolicy", "KmsMasterKeyId")
 #: Size limit of each text attribute. They are stored as labels, which every snapshot includes.
 TEXT_BYTES_MAX = 8_192
@@ -101,7 +102,8 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
     labels: dict[str, str | None] = {MODIFIED: str(now_s)}
     for attribute, text in attributes.items():
         if attribute == "FifoQueue":
-            # Only check the value, because the queue name determines it. Tools resend it with each change.
+            # Do not store FifoQueue, because the `.fifo` suffix decides it. Accept it if it matches: tools resend
+            # it.
             if text != str(name.endswith(FIFO)).lower():
                 wanted = f"A FIFO queue has a name that ends with {FIFO}, and the attribute FifoQueue=true."
                 raise SqsError("InvalidParameterValue", wanted)

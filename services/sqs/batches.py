@@ -56,7 +56,8 @@ def check_range(name: str, value: int | None, highest: int, lowest: int = 0) -> 
 
 
 def visibility_ms_of(asked_s: int | None) -> int:
-    """Converts a VisibilityTimeout to ms. None becomes 0, which means the queue's default. So 0 s becomes 1 ms."""
+    """Converts a VisibilityTimeout to ms. None gives 0, which selects the queue's default. 0 s must then give 1 ms.
+    """
     if asked_s is None:
         return 0
     check_range("VisibilityTimeout", asked_s, NUMBERS["VisibilityTimeout"][1])

@@ -1,6 +1,6 @@
 """The SQS operations on received messages: DeleteMessage, ChangeMessageVisibility and their batch forms.
 
-A receipt handle is the message id and the receipt of the delivery, such as `17-42`.
+A receipt handle such as `17-42` is a message id and a receipt, the number that identifies one delivery.
 """
 
 import asyncio
@@ -44,8 +44,8 @@ async def _delete(call: SqsCall, queue: Queue, deliveries: Sequence[tuple[int, s
     """Deletes messages. Uses no idempotency key, because a retry is harmless and stored responses take memory."""
     check(await call.replicate_without_key(AckBatch(tuple(deliveries))))
     held = store_of(call.node()).messages
-    # The ack fails for a message whose visibility timeout has expired. If that message was not delivered again, its
-    # consumer may still delete it, so cancel the message.
+    # The ack fails if the visibility timeout has expired. SQS still lets the consumer delete the message, unless it
+    # was delivered again (then it has a new receipt). `Cancel` removes such a message without an ack.
     late = tuple(
         message_id
         for message_id, receipt in deliveries

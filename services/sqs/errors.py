@@ -13,8 +13,7 @@ from mufakat_server.services.api.errors import from_raft
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One row of `ERRORS`. If `query` or `json` is empty, that protocol uses the key in `ERRORS` as the error code.
-    """
+    """One row of `ERRORS`. `query` and `json` are the codes in the two protocols. The default is the row's key."""
 
     status: int = 400
     #: The code in the query protocol. SDKs that use the JSON protocol report this code, too.
@@ -74,7 +73,7 @@ ERRORS: dict[str, Kind] = {
     "SignatureDoesNotMatch": Kind(403, json="InvalidSignatureException"),
 }
 
-#: SQS codes for some `reason`s of an `ApiError`. For all other reasons, the HTTP status selects the code.
+#: SQS codes by the `reason` of an `ApiError`, Mufakat's own error type. For other reasons, its HTTP status decides.
 _CODES = {
     "forbidden": "AccessDenied",
     "internal": "InternalFailure",
@@ -104,7 +103,7 @@ class SqsError(Exception):
 
     @property
     def fault(self) -> str:
-        """The party at fault, as SQS names it."""
+        """"Sender" if the client caused the error, and "Receiver" if the server did."""
         return "Sender" if self.kind.is_sender_fault else "Receiver"
 
 

@@ -1,8 +1,8 @@
-"""Converts between SQS message attributes and the JSON headers that other clients see.
+"""Converts between SQS message attributes and a message's headers, the JSON object that non-SQS clients see.
 
 A String attribute is a JSON string and a Number is a JSON number, so both kinds of clients can read each other's
-messages. Other types (binary values, types with a custom label) are objects with SQS's member names. System
-attributes are stored in the same object under the prefix `AWS.`, which user attributes may not have:
+messages. Other types (`Binary`, or a custom type such as `String.label`) become objects with SQS's field names.
+System attributes are stored in the same object under the prefix `AWS.`, which user attributes may not have:
 
     {"color": "red", "size": 3, "icon": {"DataType": "Binary", "BinaryValue": "AQI="}, "AWS.SentTimestamp": 17}
 """

@@ -1,4 +1,4 @@
-"""The SQS operations that move dead letters. Each task is a native `queue.move`, and its handle is the move's id."""
+"""The SQS operations that move messages out of a dead letter queue. An SQS "task" is a `queue.move` in Mufakat."""
 
 from collections.abc import Mapping
 

@@ -2,8 +2,11 @@
 
     Action=SendMessage&MessageBody=hello&MessageAttribute.1.Name=size&MessageAttribute.1.Value.DataType=Number...
 
-Parameter names are derived from `services.sqs.shapes`. Lists and maps become numbered items. An item has the name
-of its struct type, or else of its field without the plural "s". Each item of a map has a name and a value.
+Parameter names are derived from the structs in `services.sqs.shapes`. Lists and maps become numbered items:
+
+    list of structs   named after the struct type           SendMessageBatchRequestEntry.1.Id
+    other list        named after the field, without "s"    AttributeName.1
+    map               the same, with a name and a value     Attribute.1.Name, Attribute.1.Value
 """
 
 from base64 import b64encode
@@ -90,8 +93,9 @@ def _tree(body: bytes) -> Tree:
 def _unescaped(text: bytes) -> str:
     """Decodes %-escapes with the quoted-printable decoder, which is fast because it is written in C.
 
-    The two encodings differ only in the escape character. Each valid escape shortens the text by two bytes, so any
-    other length means an invalid escape. A `%` before a line break needs its own check: the decoder drops both.
+    Quoted-printable writes `=20` for `%20`, so each `%` is replaced by `=`. The decoder reports no errors, so the
+    length is checked: a valid escape turns three bytes into one. The decoder also drops `=` with a following line
+    break. That removes two bytes as well, so it needs its own check.
     """
     if b"%" in text or b"+" in text:
         plain = a2b_qp(text.replace(b"+", b" ").replace(b"=", b"=3D").replace(b"%", b"="))

@@ -39,7 +39,7 @@ _LABEL = re.compile(r"[A-Za-z0-9_-]{1,80}")
 
 
 async def find_queue(call: SqsCall, url: str) -> Queue:
-    """Returns a queue from the local replica. If it is missing there, tries a linearizable read."""
+    """Returns a queue from this node's copy of the state, which may lag. If it is missing, reads linearizably."""
     name = queue_of_url(url)
     queue = store_of(call.node()).queues.get(name)
     return await _read_queue(call, name) if queue is None else queue
@@ -58,11 +58,11 @@ def _no_such_queue(name: str) -> SqsError:
 
 
 def check_queue_result(name: str, result: dict[str, Any]) -> None:
-    """Checks the result of a command with `begins=False`, which does not create a missing queue.
+    """Checks the result of a command that needs an existing queue (the command has `begins=False`).
 
     Raises:
-        ApiError: see `check`.
-        SqsError: the queue was deleted, although the local replica still had it.
+        ApiError: the state machine rejected the command.
+        SqsError: the queue was deleted, although this node's copy of the state still had it.
     """
     check(result)
     if result.get("reason") == "queue_gone":
@@ -118,7 +118,8 @@ async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
     if not result["deleted"]:
         raise _no_such_queue(name)
     # Deleting a large queue takes several log entries, and a message that is sent between them keeps the queue
-    # alive. Repeat the delete until the queue is gone, unless this request is a retry of a completed request.
+    # alive. So repeat the delete, without the idempotency key, until the queue is gone. Do not repeat it if the
+    # result is "replayed": then this request is a retry of a request that has already completed.
     call.key = None
     while "replayed" not in result and name in store_of(call.node()).queues:
         result = await run_sweep(call, command, "purged")

@@ -37,8 +37,8 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
     keeps_order = queue.name.endswith(FIFO)
     attempt = params.receive_request_attempt_id if keeps_order else None
     check_id("ReceiveRequestAttemptId", attempt)
-    # Use the attempt id as the idempotency key. Without one, a retry is a new request, and the messages of a lost
-    # response are redelivered after their visibility timeout.
+    # Use ReceiveRequestAttemptId as the idempotency key, so that a retry gets the same messages. Without it, a
+    # retry is a new request, and the messages of a lost response are redelivered after their visibility timeout.
     call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()
     command = Dequeue(
         queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=keeps_order,
@@ -55,9 +55,9 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
 
 
 async def _consume_with_retries(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, Any]:
-    """Like `consume`, but retries after a leader failure, because Celery workers exit on such an error.
+    """Waits up to `wait_s` for messages. Retries if the leader fails, because Celery workers exit on such an error.
 
-    If an attempt with an unknown outcome took messages, they are redelivered after their visibility timeout.
+    A failed attempt may have dequeued messages. They are redelivered after their visibility timeout.
     """
     now = asyncio.get_running_loop().time
     give_up = now() + wait_s

@@ -23,7 +23,7 @@ from mufakat_server.services.sqs.query_protocol import QueryRequest
 from mufakat_server.services.sqs.signatures import Signed, signer
 from mufakat_server.services.sqs.table import OPERATIONS, Row
 
-#: The `route` label in metrics for a request that does not name its operation in a header.
+#: The `route` label in metrics if no `X-Amz-Target` header names a known operation, as in the query protocol.
 ANY_OPERATION = "/{account}/{queue}"
 #: The `route` labels for all other requests, by operation.
 OF_OPERATION = {name: f"/{TARGET}{name}" for name in OPERATIONS}
@@ -37,7 +37,7 @@ Protocol = type[JsonRequest] | type[QueryRequest]
 
 
 class SqsResource(web.DynamicResource):
-    """Matches SQS requests, and leaves other requests for the same paths to other resources."""
+    """An aiohttp resource that matches only SQS requests. Other resources handle other requests to these paths."""
 
     def __init__(self, context: NodeContext, guard: Guard) -> None:
         super().__init__(ANY_OPERATION)

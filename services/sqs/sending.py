@@ -1,7 +1,8 @@
 """The SQS operations SendMessage and SendMessageBatch.
 
-A batch is one command. An invalid entry is reported individually, and the other entries are still enqueued. A retry
-must match the *fingerprint* stored with its idempotency key, so the fingerprint omits the send time.
+A batch is one Raft log entry. An invalid message in it gets its own error, and the others are still enqueued. A
+request with a repeated idempotency key must have the same content as the first request. The compared content is
+called the fingerprint. It omits the send time, which differs between retries.
 """
 
 import re
@@ -33,7 +34,7 @@ _ID = re.compile(rf"[!-~]{{1,{ID_MAX}}}")
 class PreparedMessage(NamedTuple):
     fields: NewFields
     more: More
-    #: `more` without the send time, which differs between retries.
+    #: The message group, deduplication id and headers, as in `more`, but without the send time.
     fingerprint: More
     size: int
     result: dict[str, Any]
@@ -82,7 +83,7 @@ def check_id(name: str, text: str | None) -> None:
 
 
 def uuid_of(call: SqsCall, message_id: str) -> str:
-    """Returns the `MessageId`: a hash of the cluster id, followed by the message's own id.
+    """Returns the SQS `MessageId`, a UUID made of a hash of the cluster id and the digits of `message_id`.
 
     Frameworks parse it as a UUID. It must differ between clusters, because consumers use it to detect duplicates.
     """

@@ -1,7 +1,7 @@
 """Request and response types of the SQS operations, following Amazon's published service model.
 
-Each name is written once. The JSON name is derived from the field name (`queue_url` is `QueueUrl`), and
-`query_protocol` derives its names from that. A field with an irregular name states it explicitly. Optional members
+The JSON name of a field is derived from its Python name: `queue_url` becomes `QueueUrl`. `query_protocol` derives
+its parameter names from the JSON names. A field with an irregular name states that name explicitly. Optional fields
 default to None.
 """
 

@@ -50,7 +50,8 @@ def signer(request: Signed, tokens: Sequence[tuple[str, str]], now_s: float) -> 
     key_id, *scope = parts.get("Credential", "").split("/")
     moment = request.headers.get("X-Amz-Date", "")
     signed = parts.get("SignedHeaders", "").split(";")
-    # The scope is date, region, service and `aws4_request`. Reject repeated header names, which multiply the work.
+    # `scope` is [date, region, service, "aws4_request"]. Reject a header name that is listed twice in `signed`,
+    # because each repetition would make the node hash that header again.
     is_whole = len(scope) == 4 and "host" in signed and len(set(signed)) == len(signed) and "Signature" in parts
     if not is_whole or not authorization.isascii():
         raise _incomplete("Authorization needs Credential, SignedHeaders with host, and Signature.")

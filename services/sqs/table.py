@@ -12,13 +12,13 @@ CarryOut = Callable[[Any, Any], Awaitable[Shape | None]]
 
 class Row(NamedTuple):
     asked: type[Shape]
-    #: The required role. It is the same as for the equivalent native queue operation.
+    #: The role that the caller's token needs. Mufakat's own HTTP API requires the same role for this action.
     right: Right
     carry_out: CarryOut
 
 
 def _rows(right: Right, *operations: CarryOut) -> dict[str, Row]:
-    """Builds rows from handlers. An operation has the name of the type of its handler's `params` parameter."""
+    """Builds rows from handlers. A handler with `params: SendMessage` serves the operation `SendMessage`."""
     asked = [get_type_hints(carry_out)["params"] for carry_out in operations]
     return {kind.__name__: Row(kind, right, each) for kind, each in zip(asked, operations, strict=True)}
 

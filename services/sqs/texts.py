@@ -19,7 +19,7 @@ def check_text(text: str) -> None:
 
 
 def as_xml(text: str) -> str:
-    """Escapes text for XML. Replaces characters that XML forbids, which messages from other protocols may have."""
+    """Escapes text for XML. A message from a non-SQS client may have forbidden characters, which become U+FFFD."""
     text = _NOT_IN_XML.sub("\ufffd", text).replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
     # An XML parser would turn CR LF into LF, which would break the checksum.
     return text.replace("\r", "&#xD;")
