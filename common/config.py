@@ -75,7 +75,7 @@ _REQUIRED_TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key",
 
 CLUSTER_SECRET_LENGTH_MIN = 16
 
-#: A variable with a wrong prefix is rejected if it is this similar to a setting (one wrong letter in eight).
+#: Minimum similarity (`difflib` ratio) at which a name counts as a misspelling: about one wrong letter in eight.
 SIMILARITY_MIN = 0.87
 #: Similarity above which an error suggests a setting, such as MUFAKAT_AUTH_TOKENS for MUFAKAT_TOKENS.
 HINT_SIMILARITY_MIN = 0.84
@@ -330,9 +330,9 @@ def check_names(variables: Iterable[str]) -> None:
         if variable in known or _is_for_commands(variable) or not _resembles_prefix(name[: len(VARIABLE_PREFIX)]):
             continue
         near = get_close_matches(name, known | COMMAND_VARIABLES, n=1, cutoff=SIMILARITY_MIN)
-        # Without the exact prefix, the variable may belong to a script. Reject it only if it resembles a setting.
+        # Without the exact prefix, it may be another program's variable. Reject it only if it is like a setting.
         if variable.startswith(VARIABLE_PREFIX) or known.intersection(near):
-            # Prefer to suggest a node setting. The CLI variable MUFAKAT_TOKEN, for example, would protect nothing.
+            # Prefer a node setting as the hint. The CLI's MUFAKAT_TOKEN, for example, does not protect a node.
             near = setting_near(name, known) or near
             hint = f"perhaps you mean {near[0]}" if near else "check the spelling"
             raise SettingsError(variable, f"there is no such setting; {hint}")

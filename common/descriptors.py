@@ -1,7 +1,7 @@
 """Raises the limit of open files and divides the file descriptors among clients, peers and the node itself.
 
-Clients get only the descriptors that remain. A node without free descriptors cannot create a file or reach a peer,
-so it must reject clients before it reaches the limit.
+A node without free descriptors cannot create a file or reach a peer. So descriptors for these purposes are reserved
+first, and clients get only the descriptors that remain.
 """
 
 from dataclasses import dataclass

@@ -5,9 +5,10 @@ response. That costs more than most operations of the API. `DirectHandler` skips
 returns a handler for the request. All other requests take aiohttp's normal path. Both paths use aiohttp's parser.
 
 During a fast-path request, the request loop sleeps, but the connection is marked as busy. So aiohttp's rules still
-apply: later requests wait, the idle timeout starts after the response, and a shutdown waits for the request. Many
-clients send the head (request line and headers) before the body. The fast path waits for the body until the
-listener's next periodic check calls `leave_to_aiohttp`.
+apply: later requests wait, the idle timeout starts after the response, and a shutdown waits for the request.
+
+Many clients send the *head* (request line and headers) first, and the body later. The fast path waits for the body,
+but only until `common.listener` calls `leave_to_aiohttp`, which it does about once a second.
 
 Clients often repeat the same head, so parsed heads are cached. The cache is used only at a *request boundary*,
 where the parser has consumed only complete requests and the next byte must start a new request.
@@ -49,8 +50,9 @@ class DirectHandler(RequestHandler):
 
     def __init__(self, *arguments: Any, find: Find | None = None, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        # Lower this handler's queue limit by one. aiohttp's parser pauses when too many requests are queued, and
-        # resumes only if the handler's queue was full, too. After a late body, the parser counts one too many.
+        # aiohttp's parser and this handler both count the queued requests. The parser pauses at its limit, and
+        # resumes only if the handler has reached its limit, too. If a body arrives after its head, the parser
+        # counts one request too many. So lower the handler's limit by one, or the parser would never resume.
         self._max_msg_queue_size -= 1
         self._find = find
         #: The future that aiohttp's request loop waits on. Set only while the fast path controls the connection.
@@ -59,8 +61,8 @@ class DirectHandler(RequestHandler):
         self._answering: asyncio.Task[None] | None = None
         #: Bytes passed to aiohttp's parser since the last request boundary. None if the boundary is unknown.
         self._parsed_bytes: int | None = 0
-        #: The head of the request that starts at that boundary. An oversized head is cut short to save memory. Its
-        #: length is then wrong, so no further boundary is found and the connection stops using the head cache.
+        #: The head of the request at the last boundary. If the head is too long or arrives in pieces, only its
+        #: first bytes are kept. `_mark_boundary` then never succeeds, so this connection stops using the cache.
         self._head = b""
 
     def data_received(self, data: bytes) -> None:
@@ -102,7 +104,7 @@ class DirectHandler(RequestHandler):
         return True
 
     def _dispatch_next(self, find: Find) -> None:
-        """Dispatches the first queued message, if any."""
+        """Starts the first queued request on the fast path, leaves it to aiohttp, or waits for more data."""
         if not self._messages:
             self._waiter, self._parked_waiter = self._parked_waiter, None
             return
@@ -204,7 +206,8 @@ class DirectHandler(RequestHandler):
 
 
 def _length_of(message: RawRequestMessage) -> int:
-    # Keep the last 20 digits, because `int` fails on thousands of leading zeros. The parser allows only 64 bits.
+    # `int` rejects a text with thousands of digits, even leading zeros. The parser has already checked that the
+    # value fits in 64 bits, so the last 20 digits contain all of it.
     return int(message.headers.get(_CONTENT_LENGTH, "0")[-20:])
 
 

@@ -25,9 +25,9 @@ def check_levels(text: bytes) -> None:
 def _levels_of(text: bytes) -> int:
     """Returns the nesting depth. Avoids a Python loop over the bytes, because there may be a million brackets."""
     without_escapes = text.replace(b"\\\\", b"").replace(b'\\"', b"")
-    # Keep only brackets and quotes, and drop the empty strings. Every second part is then inside a string.
+    # Keep only brackets and quotes, and split at the quotes. The parts 0, 2, 4 ... are then outside strings.
     parts = without_escapes.translate(_AS_LISTS, _NO_BRACKETS).replace(b'""', b"").split(b'"')
     begun = b"".join(parts[::2]).split(b"]")
-    # At each closing bracket, the depth is the count of opening brackets so far minus the earlier closing brackets.
+    # `begun[i]` has the "[" just before "]" number i. The depth there is the length of parts 0 to i, minus i.
     deepest: int = max(map(sub, accumulate(map(len, begun)), count()))
     return deepest

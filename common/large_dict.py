@@ -13,7 +13,7 @@ from typing import Generic, TypeVar
 
 Value = TypeVar("Value")
 
-#: The number of parts in a `TextDict`, minus one.
+#: Selects a part of a `TextDict` from the hash of a key. There are 256 parts.
 PART_MASK = 0xFF
 #: Keys in the same part of a `NumberDict` differ only in this many low bits.
 PART_BITS = 12

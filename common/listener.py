@@ -75,12 +75,14 @@ class Limits:
     bytes_per_second_min: int = 4_096
 
 
-#: A checkpoint of a transfer (a request body or a response): its identity, its byte count, and the time.
+#: A checkpoint of a transfer (a request body or a response): an object that identifies the transfer, its position
+#: in bytes, and the time.
 Progress = tuple[object, int, float]
 
 
 class ListenerRunner(web.AppRunner):
-    """Serves `app` with a `Listener`. `count_refused` is called with the reason for each rejection by the listener.
+    """Serves `app` with a `Listener`, which calls `count_refused(reason)` for each rejection.
+
     `find` selects the requests that bypass `app` (see `common.http_fast_path`).
     """
 
@@ -119,7 +121,7 @@ class Listener(web.Server):
         #: Connections above the limits, oldest first.
         self._spare: dict[HttpConnection, None] = {}
         self._check_seconds = min(CHECK_SECONDS, limits.body_timeout_s / 4)
-        #: Loop time of the last check, and the listener's total running time, excluding stalls of the event loop.
+        #: Loop time of the last check. `_watched_s` is the clock for transfer rates; it skips stalls of the loop.
         self._checked_at = self._loop.time()
         self._watched_s = 0.0
         self._timer: asyncio.Handle = self._loop.call_later(self._check_seconds, self._check_all)
@@ -138,7 +140,7 @@ class Listener(web.Server):
         return connection
 
     def connection_made(self, handler: RequestHandler, transport: asyncio.Transport) -> None:
-        """Registers a connection. A connection above the limits becomes a spare connection or is closed."""
+        """Registers a connection. Above the limits, it may serve only `spare_paths`, or is closed at once."""
         assert isinstance(handler, HttpConnection)
         super().connection_made(handler, transport)
         limits, address = self.limits, handler.address
@@ -175,7 +177,7 @@ class Listener(web.Server):
         connection, headers = request.protocol, request.headers
         assert isinstance(connection, HttpConnection)
         if connection._close:
-            # The node is stopping. Stop reading here, because `shutdown` skips requests that had not started yet.
+            # The node is stopping. `shutdown` calls `stop_reading` too early for a request that starts only now.
             connection.stop_reading()
         if _CONTENT_ENCODING in headers or _EXPECT in headers:
             self._check_headers(request)
@@ -206,7 +208,7 @@ class Listener(web.Server):
 
     def _check_all(self) -> None:
         now = self._loop.time()
-        # Do not count a stall of this node against its clients.
+        # A long gap between checks means that this node stalled. Count at most two intervals against the clients.
         self._watched_s += min(now - self._checked_at, 2 * self._check_seconds)
         self._checked_at = now
         self._check_batch(iter(tuple(self._open)))
@@ -238,8 +240,9 @@ class HttpConnection(DirectHandler):
         self._transport = cast(asyncio.Transport, transport)
         self.address = counted_address(transport.get_extra_info("peername"))
         super().connection_made(transport)
-        # Replace aiohttp's idle timer, because the first request has the header timeout. Set the timer to the
-        # shorter timeout, since it later serves as the idle timer, too. If it fires early, aiohttp restarts it.
+        # aiohttp has one timer, for the idle timeout. Restart it, because the header timeout applies before the
+        # first request. Use the shorter of the two timeouts: aiohttp postpones a timer that fires too early, but
+        # never moves a running timer to an earlier time.
         if self._keepalive_handle is not None:
             self._keepalive_handle.cancel()
         limits, now = self._listener.limits, self._loop.time()
@@ -306,12 +309,12 @@ class HttpConnection(DirectHandler):
         if transport.is_closing():
             return "the last response", -transport.get_write_buffer_size()
         if request is None and self.writing_paused:
-            # A response is blocked. The counts of received and queued requests serve as its identity.
+            # The client has not read a response yet. The two request counts identify this response.
             return (self._request_count, len(self._messages)), -transport.get_write_buffer_size()
         if request is None or self._reading_paused or request.content.is_eof() or request.content.exception():
             return None
         if self._messages:
-            # A new message in the middle of a body means that the parser found invalid data in the body.
+            # The parser queues a message before the body has ended only to report invalid data in the body.
             self._fail_body(request, bad_request("The body has invalid chunked encoding; send it again."))
             return None
         return request, request.content.total_bytes

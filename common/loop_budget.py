@@ -3,8 +3,9 @@
 import asyncio
 from collections import deque
 
-#: A request body above the first size waits for a `LoopBudget` of the second size before it is decoded. Otherwise a
-#: burst of large bodies would delay the node's heartbeats, and the node would lose leadership.
+#: A request body larger than `SHORT_BODY_BYTES_MAX` waits for a `LoopBudget`, so that the node decodes only about
+#: `BODY_BUDGET_BYTES` per loop iteration. Otherwise a burst of large bodies would delay the node's heartbeats, and
+#: the node would lose leadership.
 SHORT_BODY_BYTES_MAX, BODY_BUDGET_BYTES = 4 << 10, 128 << 10
 #: Maximum number of tasks to wake per loop iteration.
 WAKEUP_BUDGET = 64
@@ -41,7 +42,7 @@ class LoopBudget:
             self._used = None
 
     def _admit(self, used: int) -> int:
-        """Admits waiters while the budget lasts. Takes and returns the amount used in this iteration."""
+        """Admits waiters while the budget lasts. Returns the new value of `used`, this iteration's total."""
         while self._waiters and used < self._size_max:
             future, size = self._waiters.popleft()
             if not future.done():

@@ -18,7 +18,7 @@ RPC_OPERATIONS = ("request_vote", "append_entries", "install_snapshot")
 
 #: A sample: the metric, the label values and the number.
 Sample = tuple[GaugeFamily | CounterFamily, tuple[str, ...], float]
-#: A scrape callback. It receives the names of the queues for which the scrape requested separate series.
+#: A callback that returns samples for a scrape. Its argument names the queues that should get their own series.
 Read = Callable[[Collection[str]], Iterable[Sample]]
 
 
@@ -26,9 +26,9 @@ Read = Callable[[Collection[str]], Iterable[Sample]]
 class ServedCounts:
     """Counts the client operations that this node has served since it started, for `/metrics?format=json`."""
 
-    #: Successful acquires, counted per lock.
+    #: Locks that were granted. A request that acquires three locks counts three times.
     locks_acquired: int = 0
-    #: Acquires that failed because the lock was held, the wait timed out, or a deadlock was detected.
+    #: Acquire requests that were not granted, for example because of a timeout, a deadlock or a limit.
     locks_failed: int = 0
     locks_released: int = 0
     queue_push: int = 0

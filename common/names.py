@@ -1,9 +1,8 @@
 """Validates the names of locks, queues, cache keys and owners.
 
-Names are compared byte by byte. Two names that only look the same are different locks, so two jobs could run at
-once. Therefore the name of a new lock or queue is rejected if it starts or ends with a space, and invisible
-characters cause a warning. Cache keys are built from data, so they may have such spaces. Existing names always
-remain usable.
+Names are compared byte by byte. "job" and "job " look the same but are different locks, so two jobs could run at
+once. `check_spelling` therefore rejects such spaces in a request that may create a lock or a queue. Cache keys are
+not checked in this way, because applications build them from data.
 
 Some fields have an alias (`key` or `name`, `client_id` or `owner`). Every operation accepts both.
 """
@@ -21,7 +20,7 @@ from mufakat_server.common.logs import SparseLog, get_logger
 NAME_BYTES_MAX = 256
 
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
-#: The dogpile.cache adapter builds lock names from function arguments, so these names may end with a space.
+#: Prefix of dogpile.cache's locks. Their names contain function arguments, so they may end with a space.
 _DOGPILE_PREFIX = "dogpile:"
 
 _HIDDEN = r"\u0000-\u001f\u007f-\u009f\ufeff"
@@ -44,8 +43,8 @@ def check_name(value: str, field: str, bytes_max: int = NAME_BYTES_MAX, *, is_ne
     """Returns `value` if it is a valid name: 1 to `bytes_max` bytes, without control characters.
 
     Args:
-        is_new: the request may create the name, so U+FEFF is rejected, too. Release `fc3f489` allowed this
-            character, and the names that it created must remain usable.
+        is_new: True if the request may create the name. Only then is the byte order mark (U+FEFF) rejected. The old
+            release `fc3f489` allowed this character, and the names that it created must remain usable.
 
     Raises:
         ApiError: 400, with a message that names `field`.
@@ -59,13 +58,16 @@ def check_name(value: str, field: str, bytes_max: int = NAME_BYTES_MAX, *, is_ne
         if _CONTROL.search(value):
             raise bad_request(f"The field `{field}` contains a control character; remove it.")
         if is_new and "\ufeff" in value:
-            # A name read from a file can start with this invisible character, and then refers to another lock.
+            # Text from a file can start with this invisible character. The name would then refer to another lock.
             raise bad_request(f"The field `{field}` contains an invisible byte order mark (U+FEFF); remove it.")
     return value
 
 
 def check_spelling(name: str, field: str) -> None:
-    """Checks the name of a new lock or queue. Raises a 400 `ApiError` if it starts or ends with a space."""
+    """Checks the name of a new lock or queue. Warns if it has invisible characters or is not in Unicode NFC.
+
+    Raises a 400 `ApiError` if the name starts or ends with whitespace, unless it starts with `dogpile:`.
+    """
     if name != name.strip() and not name.startswith(_DOGPILE_PREFIX):
         raise bad_request(f"The field `{field}` begins or ends with a space; remove it.")
     if not name.isascii() and not (name.isprintable() and unicodedata.is_normalized("NFC", name)):

@@ -14,7 +14,7 @@ GROUPS = ("lock", "queue", "cache")
 ROLES = ("reader", "client", "admin")
 LOG_LEVELS = ("debug", "info", "warning", "error")
 LOG_FORMATS = ("auto", "json", "text")
-#: Eviction policies for the cache lines that a node keeps in memory.
+#: Eviction policies for the cache entries that a node keeps in memory.
 CACHE_POLICIES = ("lru", "w-tinylfu")
 
 TOKEN_LENGTH_MIN = 8

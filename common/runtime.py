@@ -20,7 +20,7 @@ from mufakat_server.common.logs import SparseLog, get_logger
 LAG_INTERVAL_SECONDS = 0.25
 
 #: How long a thread may hold the GIL while another thread waits. The event loop gives up the GIL at every system
-#: call. With Python's default, it would then wait 5 ms each time while another thread restores a snapshot.
+#: call. With Python's default, it would wait 5 ms each time while another thread loads a snapshot.
 SWITCH_INTERVAL_SECONDS = 0.001
 
 #: Arguments for `gc.set_threshold`. A node creates very few reference cycles, and with Python's default of 700 the

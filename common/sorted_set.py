@@ -1,7 +1,7 @@
 """Implements a sorted set as a list of short sorted lists (chunks), so that no operation pauses for long.
 
-Adding or removing an item moves at most `CHUNK_MAX` references, plus one per chunk. There are no tombstones and no
-deferred cleanup. So results depend only on the current items, and are the same on every replica.
+Adding or removing an item shifts at most one chunk (`CHUNK_MAX` items) and the list of chunks. There are no
+tombstones and no deferred cleanup. So results depend only on the current items, and are the same on every replica.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -17,7 +17,7 @@ Item = TypeVar("Item", bound=Ordered)
 
 #: A chunk that grows beyond this size is split.
 CHUNK_MAX = 1024
-#: To remove fewer items than this from a chunk, removing them one by one is faster than filtering the chunk.
+#: Removing at least this many items from a chunk rebuilds the chunk. Fewer items are faster to remove one by one.
 BULK_REMOVE_MIN = 32
 
 

@@ -4,7 +4,7 @@
                    └──otherwise──> listener without TLS, restricted unless `is_plain_served`
 
 The listener's limits apply only after the handshake, so this module limits the number and duration of handshakes.
-If too many are pending, it finds the client address with the most handshakes and drops that address's oldest.
+If too many are pending, the client address with the most handshakes loses its oldest handshake.
 """
 
 import asyncio
@@ -115,7 +115,7 @@ class TlsPort:
                 await asyncio.sleep(0)
 
     def _drop_oldest(self, address: str) -> None:
-        """Drops the oldest handshake of the busiest address, so that a flooding client displaces only itself."""
+        """Drops the oldest handshake of the address that has the most. A flooding client harms only itself."""
         busiest = Counter([*self._handshakes.values(), address]).most_common(1)[0][0]
         oldest = next(task for task, source in self._handshakes.items() if source == busiest)
         del self._handshakes[oldest]

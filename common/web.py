@@ -168,7 +168,8 @@ def is_hung_up(connection: Any) -> bool:
 
 def has_hung_up(client: web.BaseRequest | RequestHandler, ask: Callable[[Any], bool] = is_hung_up) -> bool:
     """Returns whether the client has disconnected, even if the event loop has not noticed it yet.
-    Use it for responses that must not be lost. `ask` queries the kernel, like `is_hung_up`.
+
+    Call it before sending a response that must not be lost. A simulation replaces `is_hung_up` through `ask`.
     """
     transport = client.transport
     if transport is None or transport.is_closing():

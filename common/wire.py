@@ -44,7 +44,7 @@ def pack(value: Any) -> bytes:
     if len(data) > MESSAGE_BYTES_MAX:
         raise WireError(f"packed value has {len(data)} bytes, over the limit of {MESSAGE_BYTES_MAX}")
     if len(data) > ITEMS_MAX:
-        # Test the result before it reaches the disk, because it may have more items than `unpack` accepts.
+        # Data of this size may have more than `ITEMS_MAX` items. Fail now, before unreadable data reaches the disk.
         unpack(data)
     return data
 
@@ -90,5 +90,5 @@ def unpacker(type: Any) -> Callable[[bytes | bytearray], Any]:
 
 
 def known_unpacker(type: Any) -> Callable[[bytes], Any]:
-    """Returns a faster `unpacker` for checksummed data that this program packed. The decoder raises `Unreadable`."""
+    """Like `unpacker`, but faster, and only for intact data that this program packed. Errors raise `Unreadable`."""
     return msgspec.msgpack.Decoder(type).decode

@@ -4,8 +4,10 @@
     serve(...)             serves the application until a stop request or a fatal error
     run_node(settings)     runs `serve` as a process until SIGTERM or SIGINT; this is `mufakat serve`
 
-One `Environment` provides clocks, randomness, files and threads, and a simulation replaces it. A stopping node
-first transfers leadership and responds to waiting requests, and then closes its listeners.
+The node gets clocks, randomness, files and its own threads from an `Environment`, which a simulation can replace.
+Some blocking calls, such as opening a log, use the event loop's executor instead of these threads.
+
+A stopping node first transfers leadership and responds to waiting requests, and then closes its listeners.
 """
 
 import asyncio
@@ -88,7 +90,7 @@ logger = get_logger("services.app")
 
 
 def create_app(settings: Settings | None = None, environment: Environment = SYSTEM) -> web.Application:
-    """Builds a node's client application. Without `settings`, as in `adev runserver`, reads them from `os.environ`.
+    """Builds a node's application for clients. If `settings` is None, they are read from `os.environ`.
 
     Raises:
         SettingsError: a setting, or a file that a setting names, is invalid.
@@ -117,7 +119,7 @@ async def run_node(settings: Settings, *, process_lock: str = "") -> int:
     """Runs a node. Returns the exit code: 0 after SIGTERM or SIGINT, `CANNOT_LISTEN_CODE`, or 1 for other errors.
 
     Args:
-        process_lock: the data directory lock inherited from the parent process (see `services.process_file`).
+        process_lock: the descriptor of the data directory's lock file, if inherited (see `services.process_file`).
     """
     try:
         _configure_logs(settings, file=settings.log_file)
@@ -262,7 +264,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
                 problem=damage.problem,
                 advice=damage.advice,
             )
-    # Write the cluster id only after the group directories are locked, so that a second process cannot write it.
+    # Write the cluster id only now. Opening the groups has locked their directories, so no other node uses them.
     await context.cluster.maybe_keep()
     context.nodes = nodes
     scrape.watch_host(context)
@@ -384,8 +386,9 @@ def _admission(
 
 
 async def _open_node(context: NodeContext, group: str, peers: Peers, on_fatal: OnFatal) -> tuple[RaftNode, str]:
-    """Reads a group's log, and returns its Raft node and the incarnation (unique id) of its data directory.
-    The node restores its state machine after it starts.
+    """Reads a group's log. Returns the Raft node and the incarnation (a unique id of the group's directory).
+
+    The node rebuilds its state machine from the snapshot and the log only after it starts.
 
     Raises:
         CorruptStorage: the data is damaged.
@@ -450,7 +453,8 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
             election_timeout_max_ms=settings.election_timeout_max_ms,
             lease_ms=settings.cache_lease_ms if SERVICES[group].has_leases else 0,
             lease_drift_percent=settings.cache_lease_drift_percent,
-            # Leave space for new writes: when a snapshot is sent, up to `snapshot_bytes` of log may follow it.
+            # A follower that gets a snapshot also needs the log after it, which may already have `snapshot_bytes`.
+            # The factor 2 leaves as much space again for writes that arrive during the transfer.
             catch_up_bytes_max=max(settings.catch_up_bytes_max, 2 * settings.snapshot_bytes),
         ),
         voters=() if settings.join else tuple(sorted(settings.cluster)),
@@ -468,7 +472,7 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
 async def _listen_to_peers(
     app: web.Application, nodes: Mapping[str, RaftNode], peers: Peers
 ) -> ListenerRunner:
-    """Returns the runner for the peer port. The port stays closed without a cluster secret, as there are no peers."""
+    """Opens the peer port and returns its runner. A node without a cluster secret has no peers and opens no port."""
     settings = app[CONTEXT].settings
     quotas = app[QUOTAS]
     listener = PeerListener(nodes, peers, settings.cluster_secret)

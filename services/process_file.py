@@ -1,11 +1,11 @@
 """Manages the lock file that shows which process runs a node on a data directory.
 
-    DATA_DIR/PROCESS    locked with flock by the node; contains one JSON record, padded with spaces
+The file is named `PROCESS`. The node locks it with flock, and writes one JSON record (`ProcessRecord`) into it.
 
-A node is running exactly if the file is locked; the record does not prove it. The kernel releases the lock when the
-process ends for any reason, and a copy of the directory is not locked. The launcher (the CLI code that starts
-nodes) takes the lock and the node inherits it, so the lock is held throughout startup even if the launcher is
-killed. The record has a fixed size and is overwritten in place, which also works on a full disk.
+Only the lock proves that a node is running; the record does not. The kernel releases the lock when the process ends
+for any reason, and a copy of the directory is not locked. When the CLI starts a node, the CLI takes the lock and
+the node inherits it. So the lock is held throughout startup, even if the CLI is killed. The record is padded to a
+fixed size and is overwritten in place, which also works on a full disk.
 """
 
 import contextlib
@@ -50,7 +50,7 @@ class ProcessRecord:
 class LockState:
     #: A process holds the lock.
     is_held: bool
-    #: The process that holds the lock or, if the lock is free, the process that crashed. None if the record is
+    #: The process that holds the lock. If the lock is free, the last process, which crashed. None if the record is
     #: unreadable, a process is just starting, or the last process exited cleanly.
     record: ProcessRecord | None
     #: A process was started but has not recorded its id.
@@ -177,7 +177,7 @@ def probe_lock(directory: Path) -> LockState:
 
 
 def probe_any_release(data_dir: Path) -> LockState:
-    """Like `probe_lock`, but also finds a node of the old release `fc3f489`, which takes no lock. Raises OSError."""
+    """Like `probe_lock`, but also finds a node of the old release `fc3f489` by its pid file. Raises OSError."""
     seen = probe_lock(data_dir)
     if seen.is_held or (recorded := recorded_process(data_dir)) is None:
         return seen
@@ -186,7 +186,7 @@ def probe_any_release(data_dir: Path) -> LockState:
 
 
 def runs_version0(data_dir: Path) -> bool:
-    """Returns whether a node of release `fc3f489` runs on this data directory. Raises OSError."""
+    """Returns whether a node of the old release `fc3f489` runs on this data directory. Raises OSError."""
     recorded = recorded_process(data_dir)
     return recorded is not None and recorded[2] and not probe_lock(data_dir).is_held
 

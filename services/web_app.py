@@ -24,8 +24,10 @@ STREAMS: web.AppKey[Streams] = web.AppKey("streams", Streams)
 
 
 def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_MAX) -> web.Application:
-    """Returns the application for the operations that this node hosts. `relays_max` limits the number of client
-    streams that this node forwards to other nodes."""
+    """Returns the application that serves the API operations in `table`, if this node hosts their Raft group.
+
+    `relays_max` limits the number of client streams that this node forwards to other nodes.
+    """
     settings = context.settings
     guard = Guard(settings, table, pages=(*pages.PAGES, pages.FILES, openapi.PATH), self_checking=sqs.ROUTES)
     middleware = request_middleware(

@@ -1,1 +1,1 @@
-"""Serves the operations over HTTP: routes, access control and listeners."""
+"""Serves the API over HTTP: routes, access control and listeners."""

@@ -1,11 +1,9 @@
-"""Sends the events of a streaming operation as server-sent events (WHATWG HTML, section 9.2).
+"""Sends a stream of events, such as cache changes, as server-sent events (WHATWG HTML, section 9.2).
 
     retry: 1000                              sent once, at the start
-
     id: 120-9223372036854775807
     event: ready
     data: {"position": ...}
-
     : heartbeat                              sent after a period without events
 
 A slow client blocks only its own response, and a client that stops reading is disconnected.
@@ -32,18 +30,18 @@ _HEADERS = {hdrs.CONTENT_TYPE: "text/event-stream", hdrs.CACHE_CONTROL: "no-stor
 
 
 async def stream_events(request: web.Request, events: AsyncIterator[list[Event]]) -> web.StreamResponse:
-    """Sends the events until they end or the client disconnects.
+    """Sends the batches of `events` until they end or the client disconnects. An empty batch sends a heartbeat.
 
     Raises:
-        ApiError: the operation failed before its first batch of events.
+        ApiError: `events` raised it before the first batch.
     """
     batch = await anext(events)
     response = web.StreamResponse(headers=_HEADERS)
     try:
         await response.prepare(request)
         await _send(response, b"retry: %d\n" % RETRY_MS + _encoded(batch))
-        # The status was already sent, so a later error only ends the stream. The last event explains why, and a
-        # browser reconnects automatically.
+        # The status 200 was already sent, so an `ApiError` can no longer become an error response. Just end the
+        # stream. `events` has yielded the reason as its last event, and a browser reconnects automatically.
         with suppress(ApiError):
             async for batch in events:
                 await _send(response, _encoded(batch) or b": heartbeat\n\n")

@@ -1,11 +1,11 @@
-"""Checks access tokens and their roles, and blocks requests from foreign web pages.
+"""Checks access tokens and their roles, and blocks requests from web pages of other sites.
 
-Each operation declares the role that it requires. A path without an operation also requires a token, so that no
-route is public by accident. Tokens are compared by digest, so timing reveals nothing about them.
+Each API operation declares the role that it requires. Other API paths also require a token, so that no route is
+public by accident. Tokens are compared by digest, so timing reveals nothing about them.
 
-A foreign page must not reach a node through a visitor's browser, even if authentication is off. Three headers are
-checked: `Origin` blocks cross-origin requests, `Host` blocks DNS rebinding, and `Sec-Fetch-Site` blocks cross-site
-GET requests that have no `Origin`, such as image loads.
+A page of another site must not reach a node through a visitor's browser, even if authentication is off. Three
+headers are checked: `Origin` blocks cross-origin requests, `Host` blocks DNS rebinding, and `Sec-Fetch-Site` blocks
+cross-site GET requests that have no `Origin`, such as image loads.
 """
 
 import binascii
@@ -34,7 +34,7 @@ _HOSTS_KEPT_MAX = 256
 #: Names for the local host, also from inside a container. They are safe, because `.internal` is not public DNS.
 _LOOPBACK_NAMES = frozenset({"localhost", "host.docker.internal", "host.containers.internal"})
 
-#: The `Sec-Fetch-Site` values of a non-browser client (no header), this node's own page, and a user's own action.
+#: Safe values of `Sec-Fetch-Site`. None: not a browser. "none": the user opened the URL, for example by typing it.
 _OWN_SITES = frozenset({None, "same-origin", "none"})
 
 _SEC_FETCH_SITE = istr("Sec-Fetch-Site")
@@ -181,7 +181,7 @@ def _token_of(headers: CIMultiDictProxy[str]) -> str:
     scheme, _, token = headers.get(_AUTHORIZATION, "").partition(" ")
     if scheme.lower() == "bearer":
         return token.strip()
-    # Try the subprotocols, which may span several headers. Other `Authorization` schemes are for a proxy.
+    # Look for the token in the subprotocols. Ignore another `Authorization` scheme, which is meant for a proxy.
     for offered in ",".join(headers.getall(_SUBPROTOCOLS, ())).split(","):
         name = offered.strip()
         if name.startswith(TOKEN_SUBPROTOCOL):

@@ -1,12 +1,12 @@
-"""Serves the operations over HTTP, with one route for each row of the operation table.
+"""Serves the API operations, such as `lock.acquire`, as HTTP routes.
 
-A returned value becomes a 200 response, and an exception becomes an error response. A client that disconnects cancels
-its operation. If the response cannot be sent, the undo hook of the call runs (`Call.undo`).
+A returned value becomes a 200 response, and an exception becomes an error response. A client that disconnects
+cancels its operation. An operation may set an undo hook (`Call.undo`), for example to release the lock that it
+acquired. The hook runs if the response cannot be sent.
 
 A request takes one of two paths, and both send the same bytes:
-
-- The fast path (`FastPath`) skips aiohttp's router and middleware. It takes short, complete, authorized requests for
-  operations that return JSON.
+- The fast path (`FastPath`) skips aiohttp's router and middleware. It takes short, complete, authorized requests
+  for operations that return JSON.
 - All other requests go through the middleware to the handlers of `routes_of`.
 """
 
@@ -156,7 +156,8 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
     response = encoded_response(content)
     if call.undo is not None:
         await deliver(call, partial(write, request, response))
-    # Count last, with no await until the middleware counts the request: a scrape subtracts the two counts.
+    # Do not await after this line. The middleware counts this request as a success, and a scrape subtracts the
+    # `"ok": false` responses from the successes. A scrape between the two counts would report too few successes.
     count_declined(operation, call.context, answer)
     return response
 
@@ -177,7 +178,7 @@ async def execute(operation: Operation, call: HttpCall, body: Any) -> tuple[Any,
 async def deliver(call: HttpCall, write: Callable[[], Awaitable[None]]) -> None:
     """Sends the response with `write`, and runs the undo hook if the response did not reach the client."""
     is_delivered = False
-    # Check the connection before writing, because a client may disconnect as soon as it has the response.
+    # Check before writing. A disconnect after the write proves nothing: the client may have read the response.
     was_connected = not call.is_disconnected()
     try:
         await write()

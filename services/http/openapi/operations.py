@@ -1,6 +1,6 @@
-"""Builds the OpenAPI description of each operation: its request, responses, errors and links.
+"""Builds the OpenAPI description of each API operation: its request, responses, errors and links.
 
-All details come from the operation table (`services.api.table`), except the links, which `NEXT` lists.
+The links come from `NEXT`. All other details come from the table of operations (`services.api.table`).
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -93,7 +93,7 @@ def _request(operation: Operation, schemas: Schemas) -> dict[str, Any]:
 
 
 def _query(operation: Operation, schemas: Schemas) -> Iterator[dict[str, Any]]:
-    """Yields the query parameters. OpenAPI cannot express rules between them, so their descriptions state these."""
+    """Yields the query parameters. OpenAPI cannot express "either A or B" here, so such rules are added as text."""
     kind = operation.body
     aliases = {word: alias for alias, word in aliases_in(kind).items()}
     fields = {field.encode_name: field for field in msgspec.structs.fields(kind)}
@@ -126,7 +126,8 @@ def _headers(operation: Operation) -> Iterator[dict[str, Any]]:
         text = "A unique string for this request. A retry with the same key is not executed again."
         yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": text, "schema": _IDEMPOTENCY_KEY}
     elif "idempotency_key_reused" in operation.refuses:
-        # Omit the pattern: only some requests of this operation use the key, and the others do not check it.
+        # This is a cache read, which checks the key only if it takes a fill lease (the right to load a missing
+        # value). Other reads accept any key, so the schema has no pattern.
         text = "Works as for a write, but only if the request takes a fill lease."
         yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": text, "schema": {"type": "string"}}
     if operation.kind is Kind.EVENTS:
@@ -195,7 +196,7 @@ def refusals_of(operation: Operation) -> dict[int, list[str]]:
 
 
 def shared_responses(table: Table) -> dict[str, Any]:
-    """Returns the reusable error responses by name. There is one for each list of reasons that a status can have."""
+    """Returns the shared error responses by name. Operations with the same reasons for a status use the same one."""
     shared = {tuple(reasons) for each in table for reasons in refusals_of(each).values()}
     return {_response_name(reasons): _response(reasons) for reasons in sorted(shared)}
 

@@ -23,8 +23,8 @@ _INTEGER_FORMAT = "int64"
 #: Matches Markdown links. They are removed, because they point to docs that a node does not serve.
 _LINK = re.compile(r"\[([^]]+)\]\([^)]+\)")
 
-#: Descriptions of request fields, keyed by `field` or `service.field`. If a struct has its own description of a
-#: field, that text is appended, so it should add only details that are specific to the struct.
+#: Descriptions of request fields, keyed by `field` or `service.field`. A struct may describe its field, too. The
+#: struct's text is then appended to the text from this table, so it should not repeat it.
 _FIELD_DOCS = {
     "add": "The server to add as a member",
     "address": "The client address of the server, as `host:port`",
@@ -136,7 +136,7 @@ def _with_nested(kinds: Iterable[type[Struct]]) -> set[type[Struct]]:
 
 
 def _normalized(schema: Any, names: Mapping[str, str]) -> Any:
-    """Returns a copy of a msgspec schema with the public names in references, and with explicit types and formats."""
+    """Returns a copy of a msgspec schema with our names in references, and with explicit types and formats."""
     if isinstance(schema, list):
         return [_normalized(each, names) for each in schema]
     if not isinstance(schema, dict):
@@ -154,7 +154,7 @@ def _normalized(schema: Any, names: Mapping[str, str]) -> Any:
         # Drop a null default. It only means "omitted", but code generators would treat the field as always present.
         del copy["default"]
     for each in copy.get("anyOf", ()):
-        # Move the description of a nullable field's non-null type to the field itself.
+        # For a field of type `X | None`, msgspec puts the description on `X`. Move it to the field.
         if "description" in each:
             copy.setdefault("description", each.pop("description"))
     return copy
@@ -195,7 +195,8 @@ def _rules(kind: type[Struct], properties: Mapping[str, Schema]) -> Iterator[Sch
 
 
 def _given(properties: Mapping[str, Schema], name: str) -> Schema:
-    """Returns a schema that requires the field to be set. Null, false and "" count as unset, except in raw JSON."""
+    """Returns a schema that matches if the field is set. Null, false and "" count as unset, except in a `Raw`
+    field."""
     schema = properties[name]
     if schema.get("type") == "boolean":
         return {"required": [name], "properties": {name: {"const": True}}}
@@ -253,12 +254,12 @@ def aliases_in(kind: type[Struct]) -> dict[str, str]:
 
 
 def choices_in(kind: type[Struct]) -> tuple[tuple[str, ...], ...]:
-    """Returns the sets of alternative fields: each field with its alias, and the sets in the struct's `ONE_OF`."""
+    """Returns the sets of fields that exclude each other, such as `("key", "name")`: aliases, and `kind.ONE_OF`."""
     return (*((word, alias) for alias, word in aliases_in(kind).items()), *getattr(kind, "ONE_OF", ()))
 
 
 def is_ignored(kind: type[Struct], field: Any) -> bool:
-    """Returns True if the field is accepted but ignored: it is optional raw JSON and is not in `choices_in`."""
+    """Returns True for an optional `Raw` field that is not in `choices_in`. Such a field is accepted but ignored."""
     is_anything = field.type is Raw and not field.required
     return is_anything and not any(field.encode_name in choice for choice in choices_in(kind))
 

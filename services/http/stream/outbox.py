@@ -1,8 +1,8 @@
 """Buffers the responses for one WebSocket client, and implements credit-based flow control for events.
 
 Responses from the same iteration of the event loop are sent in one frame, or in several frames if they are large.
-Adding a response never blocks, so a client is disconnected if more than `UNREAD_BYTES_MAX` is buffered for it. A
-response may have an undo hook, which reverts its operation. The hook runs if the response cannot be delivered.
+Adding a response never blocks, so a client is disconnected if more than `UNREAD_BYTES_MAX` is buffered for it. If a
+response cannot be delivered, its optional undo hook runs, for example to release a granted lock.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from mufakat_server.services.http.stream.frames import frame_of
 
 #: Maximum size of the buffered responses. The last response may exceed the limit.
 UNREAD_BYTES_MAX = 8 * 1024 * 1024
-#: Streaming operations pause while more than this many bytes are buffered.
+#: Requests that produce events pause while more than this many bytes are buffered.
 HIGH_WATER_BYTES = 64 * 1024
 #: Maximum total size of the responses in one frame. A larger response gets its own frame.
 FRAME_BYTES_MAX = 256 * 1024
@@ -105,7 +105,7 @@ class Outbox:
         undos = [undo for _, undo in self._answers[: len(answers)] if undo is not None]
         del self._answers[: len(answers)]
         is_delivered = False
-        # Check the connection before writing, because a client may disconnect as soon as it has the responses.
+        # Check before writing. A disconnect after the write proves nothing: the client may have read the responses.
         was_connected = not undos or not self._has_gone()
         try:
             await self._socket.send_frame(frame_of(answers), WSMsgType.TEXT)

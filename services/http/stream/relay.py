@@ -5,8 +5,9 @@ stream are forwarded in both directions, with backpressure and without inspectio
 relay passes the client's address to the target node for its logs, signed with the cluster secret.
 
 The relay accepts the client's WebSocket before it connects to the target, and reports a failure in a frame such as
-`[[0, 503, {...}]]`. There are two reasons: a slow handshake delays a browser's other WebSockets, and a browser does
-not show a page why a handshake failed.
+`[[0, 503, {...}]]`. There are two reasons:
+- While one handshake is pending, a browser delays its other WebSockets.
+- If a handshake fails, a browser hides the reason from the page's JavaScript.
 """
 
 import asyncio

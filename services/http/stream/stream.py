@@ -146,7 +146,7 @@ class StreamCall(Call):
             await quota.wait_for_slot(memoryview(self._asked.body).nbytes)
         try:
             if self.is_over:
-                # Do not propose the command: the request was cancelled while its operation was still running.
+                # The request was cancelled, but its operation is still running. Reject its further commands.
                 raise refused("cancelled")
             return await propose()
         except (NoLeader, NoQuorum) as error:
@@ -183,11 +183,11 @@ class Stream:
         self._tasks: dict[int, asyncio.Task[None]] = {}
         #: The credit of each streaming request, by request id.
         self._credits: dict[int, Credit] = {}
-        #: Per-connection state of operations.
+        #: State that operations keep between requests of this stream, such as its unacknowledged queue messages.
         self.kept: dict[type, Any] = {}
         #: Callbacks to run after the client disconnects.
         self._on_disconnect: list[Callable[[], None]] = []
-        #: Set while frames are being read. `leave` expires this timeout to stop the reading.
+        #: Set while frames are being read. This timeout has no deadline until `leave` sets one to stop the reading.
         self._listening: asyncio.Timeout | None = None
         self._pinging: asyncio.TimerHandle
 
@@ -245,7 +245,8 @@ class Stream:
         """Makes `run` send the last responses and close the stream. Called at shutdown, after Raft has stopped."""
         for credit in self._credits.values():
             credit.end()
-        # Skip the disconnect callbacks, because the client is still alive and can finish its work on another node.
+        # Skip the disconnect callbacks, which would requeue the client's unacknowledged messages. The client is
+        # still alive and can acknowledge them on another node.
         self._on_disconnect.clear()
         if self._tasks:
             await asyncio.wait(tuple(self._tasks.values()), timeout=LEAVE_SECONDS_MAX)
