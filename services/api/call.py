@@ -1,4 +1,4 @@
-"""Defines `Call`, the view that an operation has of one request, independent of the protocol.
+"""Defines `Call`, through which an API handler (an operation) accesses its request, independent of the protocol.
 
     result = await call.replicate(Release(...))
     machine = await call.linearizable()
@@ -6,10 +6,10 @@
 Each protocol has a subclass (see `services.http`). If the client disconnects, the operation's coroutine is
 cancelled. The effect depends on what the operation is doing:
 
-    replicate      the command continues without the client
-    linearizable   the read ends and leaves nothing behind
-    a wait         the service proposes a cancellation until it is confirmed (`services/*/local/`)
-    a cache hit    cannot be cancelled, because it never awaits
+    `replicate`               the command continues without the client
+    `linearizable`            the read ends and leaves nothing behind
+    waiting, e.g. for a lock  the service proposes a cancellation until it is confirmed (`services/*/local/`)
+    serving a cached value    cannot be cancelled, because it never awaits
 """
 
 import re

@@ -205,7 +205,7 @@ ALWAYS = (
 READ = ("no_leader", "no_quorum", "storage_failed", "stopping", "outcome_unknown")
 #: Additional errors of a replicated command.
 WRITE = (*READ, "idempotency_key_reused", "quota")
-#: Additional errors of a command that all nodes must be upgraded for (`SINCE` or `FIELDS_SINCE` of the command).
+#: Additional errors of a newer command, which is rejected until all nodes run a release that supports it.
 LATER = ("not_ready",)
 
 _REPLAYED = Annotated[bool, Meta(description="True if this repeats a stored rejection.")] | UnsetType

@@ -1,4 +1,4 @@
-"""Defines `Operation`, the description of one API operation and the source of its routes, role, metrics and docs.
+"""Defines `Operation`, which describes one API endpoint. Routes, access checks, metrics and docs are built from it.
 
     lock = Operations("lock")
 
@@ -10,7 +10,8 @@
         '''
 
 The type annotations of the function declare the request body and the responses. The first paragraph of its
-docstring is the summary in the API docs, and the rest is the description. There are three kinds of operations:
+docstring is the summary in the API docs, and the rest is the description. There is one decorator per kind of
+function:
 
     answers   a coroutine that returns one struct
     events    an async generator of lists of events; an empty list means that nothing happened for a while
@@ -199,6 +200,6 @@ class Operations:
 
 
 def _members(annotation: Any) -> tuple[type, ...]:
-    """Returns the structs of a union. Omits `Raw`, which stands for one of those structs in encoded form."""
+    """Returns the structs of a union. Omits `Raw`, which a handler uses to return an already encoded response."""
     members = get_args(annotation) if get_origin(annotation) in (Union, UnionType) else (annotation,)
     return tuple(member for member in members if member is not Raw)

@@ -15,14 +15,14 @@ if TYPE_CHECKING:
 
 
 def site_of(settings: Settings) -> Mapping[str, tuple[str, ...]]:
-    """Returns the addresses at which clients reach each group. The setting `site` overrides `cluster`."""
+    """Returns the client addresses of each group: from the setting `site`, or else the addresses of `cluster`."""
     members = tuple(settings.address_of(node) for node in settings.cluster)
     return {**dict.fromkeys(settings.groups, members), **settings.site}
 
 
 def members_of(context: NodeContext, statuses: Iterable["NodeStatus"]) -> dict[str, str | None]:
-    """Maps the id of each member of this node's groups to its address. Uses the configured nodes if no group knows
-    its members yet."""
+    """Returns `{node id: address}` for all members of this node's groups. Uses the configured nodes if no group
+    knows its members yet."""
     settings = context.settings
     addresses = {node_id: settings.address_of(node_id) for node_id in settings.cluster}
     members: set[str] = set()

@@ -1,8 +1,8 @@
 """Paginates lists that are sorted by a changing count, such as the number of waiters.
 
 Each page scans all items in small batches, and other tasks run between the batches. An item is therefore ranked by
-its count at the time it was read. The cursor is the sort key that the last item of the previous page had. An item
-is missed or listed twice only if a change of its count moves it past the cursor between two pages.
+its count at the time it was read. The cursor is the sort key of the previous page's last item. If an item's count
+changes between two pages, the item can move across the cursor. Only then is it missed or listed twice.
 """
 
 import re

@@ -19,7 +19,7 @@ WAIT_S_MAX = 3600
 SLOTS_MAX = 1000
 #: Maximum number of locks in one page of a list.
 LIST_MAX = 1000
-#: Maximum `limit` of edges per page of the wait-for graph. A page ends with a whole lock, so it can have more.
+#: Maximum `limit` of edges per page of the wait-for graph. A page never splits a lock, so it can exceed `limit`.
 EDGES_MAX = 1000
 
 Ttl = Annotated[float, Meta(gt=0, le=TTL_S_MAX)]

@@ -1,7 +1,7 @@
 """Builds the pages of the lock list.
 
-No page reads all locks. A page sorted by key stops after `LOOKED_AT_MAX` keys, even if no key matched the filter. A
-page sorted by wait list length reads all keys that have waiters, in small batches (see `services.api.ranking`).
+A page sorted by key stops after `LOOKED_AT_MAX` keys, even if no key matched the filter. A page sorted by wait list
+length reads all keys that have waiters, in small batches (see `services.api.ranking`).
 """
 
 from collections.abc import Iterator

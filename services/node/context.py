@@ -50,7 +50,7 @@ class NodeContext:
     node_id: str = field(init=False)
     #: Samples of this node's metrics from the last minutes.
     history: History = field(init=False)
-    #: The state that the flow control quotas of all clients have in common (`raft.flow_control`).
+    #: The state that the per-client limits on pending writes share (`raft.flow_control`).
     sharing: NodeQuotas = field(init=False)
     #: Tasks that outlive the request that started them.
     background: Background = field(default_factory=Background)
@@ -73,7 +73,7 @@ class NodeContext:
         return f"{self.settings.node_id}:{self.boot}:"
 
     async def wait_started(self, group: str) -> None:
-        """Waits until the group's replica has caught up after startup. Hot paths check `starting` before they call.
+        """Waits until the group's replica has caught up after startup. Returns at once if it already has.
 
         Raises:
             RaftError: see `StartGate.wait`.

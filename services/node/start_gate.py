@@ -54,14 +54,14 @@ class StartGate:
     async def run_when_open(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Runs `work` after the gate has opened. Use it for background tasks that read the state machine."""
         await self._opened.wait()
-        # Use a separate task, because `services.simulation.skipping` recognizes periodic work by a task's function.
+        # Use a separate task: the simulator (`services.simulation.skipping`) identifies tasks by their coroutine.
         await asyncio.create_task(work())
 
     def _release(self, _: object = None) -> None:
-        """Releases a limited number of requests in each iteration of the event loop.
+        """Lets a limited number of waiting requests start in each iteration of the event loop.
 
-        The gate opens only in an iteration that finds no request. Otherwise a new request could start before one
-        that was released but has not run yet.
+        The gate opens only in an iteration in which no request waits. Otherwise a new request could overtake a
+        request that was woken up but has not run yet.
         """
         if not self._waiting:
             self._opened.set()

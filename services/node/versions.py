@@ -24,7 +24,7 @@ from mufakat_server.services.replicated.versions import AFTER_VERSION_0, RaiseVe
 
 #: Interval at which a leader checks whether all members support a higher version.
 POLL_S = 0.5
-#: The interval while this node supports a higher version than the log. It is short, because starting nodes wait.
+#: The interval while an upgrade is pending. It is short, because starting nodes wait for the new version.
 UPGRADE_POLL_S = 0.05
 
 logger = get_logger("services.node.versions")
@@ -74,7 +74,8 @@ def maybe_raise(node: RaftNode) -> bool:
 
 
 def _let_agree(node: RaftNode) -> None:
-    """Allows `lease_ms` in Raft configurations only after log version 0, as release `fc3f489` cannot read it."""
+    """Allows the field `lease_ms` in Raft configurations once the log has left version 0. Until then, a member may
+    run the old release `fc3f489`, which cannot decode that field."""
     node.core.may_agree = machine_of(node).version > VERSION_0
 
 

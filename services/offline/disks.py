@@ -24,7 +24,7 @@ from mufakat_server.services.replicated.machine import ReplicatedMachine
 from mufakat_server.services.replicated.versions import UnknownCommand
 from mufakat_server.services.version0.detection import beginning_of
 
-#: Read limit for the PROCESS file, in which a node records its id. The limit is far above the real size.
+#: Each node writes its id to a small file named `PROCESS`. At most this many bytes of it are read.
 _PROCESS_BYTES_MAX = 64 << 10
 #: Errors that a state machine may raise for corrupt data.
 _DECODE_ERRORS = (ValueError, TypeError, KeyError, IndexError, StopIteration, Unreadable)
@@ -107,7 +107,7 @@ def _written_us(directory: Path) -> int:
 
 
 def recorded_node(directory: Path) -> str:
-    """Returns the node id from the PROCESS file in `directory` or its parent, or "" if there is none."""
+    """Returns the node id from the file `PROCESS` in `directory` or its parent, or "" if there is none."""
     for folder in (directory, directory.absolute().parent):
         try:
             with open(folder / PROCESS_NAME, "rb") as file:

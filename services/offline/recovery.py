@@ -1,15 +1,17 @@
-"""Creates a single-node group from one disk, after a majority of the disks is permanently lost.
+"""Turns one surviving disk into a single-node Raft group, after a majority of the disks is permanently lost.
 
-    step                      directories afterwards
-    write the new state       lock, lock.recovering-TIME
-    move the old one aside    lock.recovered-TIME, lock.recovering-TIME
-    rename the new one        lock.recovered-TIME, lock
+Recovery replaces the group's data directory in three steps. For a group whose directory is named `lock`:
 
-The group gets a new identity (`life`, see `raft.group_identity`), so it rejects the other old disks. Counters such as
-fencing tokens jump forward (`services.offline.restore`), because other nodes may have issued higher values.
+    1. Write the new state to `lock.recovering-TIME`.
+    2. Rename the old directory `lock` to `lock.recovered-TIME`.
+    3. Rename `lock.recovering-TIME` to `lock`.
 
-An interruption before the second step changes nothing. After that step, `finish_recovery` completes the recovery,
-and until then no node creates a new `lock` directory (`raft.storage.side_directories`).
+An interruption before step 2 changes nothing. After step 2, `finish_recovery` can do step 3. Until then, a starting
+node does not create an empty `lock` directory (`raft.storage.side_directories`).
+
+The group gets a new identity (`life`, see `raft.group_identity`), so it rejects nodes that still have the old data.
+Counters such as fencing tokens jump forward (`services.offline.restore`): the lost nodes may have issued higher
+values.
 """
 
 import secrets
@@ -54,7 +56,7 @@ def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
     Raises:
         RestoreRefused: the clock is wrong.
     """
-    # A restore puts the backup's checksum into the identity. Use a random value, so that no backup matches it.
+    # `restored_life` expects the checksum of a backup. There is no backup here, so pass a random number.
     life = restored_life(secrets.randbits(32))
     jump = CounterJump.since(disk.written_us, life)
     disk.machine.inner.skip_numbers(jump.skipped, jump.floor)
@@ -65,7 +67,7 @@ def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
 
 
 def carry_out(recovery: Recovery) -> Path:
-    """Replaces the group's directory and returns the new path of the old one. The caller must have locked it.
+    """Replaces the group's directory, and returns the old directory's new path. The caller must hold its file lock.
 
     Raises:
         DiskFull, OSError: either nothing has changed, or `finish_recovery` can complete the recovery.

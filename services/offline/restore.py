@@ -1,19 +1,19 @@
-"""Restores a group from a backup by writing the data directories of stopped nodes.
+"""Restores a Raft group from a backup by writing the data directories of stopped nodes.
 
 All nodes get the same initial snapshot, the same members and the same new group identity (`life`, see
 `raft.group_identity`). The whole backup is verified and loaded before the first write. No data is overwritten.
 
 A restored group must not reuse a counter value: a fencing token, message id, receipt, log index or version. Clients
 may have received such values from the original group or from an earlier restore. Each counter therefore jumps to a
-value that follows the wall clock, read when the group identity is created:
+value that is based on the wall clock time of the restore, which is recorded in `life`:
 
     floor      = microseconds since NUMBERS_SINCE_US
     next value = max(floor, value in the backup + NUMBERS_SKIPPED + microseconds since the backup was taken)
 
-A single-threaded state machine cannot sustain a million values per second, so a counter never overtakes the floor.
-A later restore thus starts above all earlier values, whichever backup it uses, without a record of earlier restores.
-The second argument of `max` covers a backup with counters above the floor, which a wrong clock can cause.
-The floor reaches `NUMBERS_MAX` in the year 2305.
+The floor grows by a million per second, which is faster than a state machine can issue values. So a later restore
+starts above all earlier values, whichever backup it uses, and needs no record of earlier restores. The second
+argument of `max` is for a backup whose counters are above the floor, which a wrong clock can cause. The floor
+reaches `NUMBERS_MAX` in the year 2305.
 """
 
 import os
@@ -44,8 +44,8 @@ NUMBERS_SKIPPED = 10_000_000
 NUMBERS_MAX = 2**53
 #: Maximum time by which this host's clock may be behind the timestamp of the backup.
 CLOCK_BEHIND_US_MAX = NUMBERS_SKIPPED // 2
-#: All nodes must be restored within one day. A later restore is rejected, because the empty node may have run in
-#: the meantime and lost its data.
+#: All nodes must be restored within one day. After that, a node with an empty directory may already have run in the
+#: restored group and lost its data. Restoring it again would make it forget its votes.
 LIFE_AGE_US_MAX = 86_400_000_000
 
 
@@ -74,7 +74,7 @@ class CounterJump:
 
     @classmethod
     def since(cls, taken_us: int, life: str) -> "CounterJump":
-        """Returns the jump from `taken_us` (the time of the state, microseconds since 1970) to the time in `life`.
+        """Returns the jump for a state saved at `taken_us` (microseconds since 1970) and restored as `life`.
 
         Raises:
             RestoreRefused: the clock is wrong.
@@ -220,6 +220,7 @@ def was_started(directory: Path) -> bool:
         StorageError, OSError: the directory cannot be read.
     """
     found = read_directory(directory)
-    # A starting node first writes the file INCARNATION. Check the log and term too, in case that file was deleted.
+    # A starting node first writes its random id to the file `INCARNATION`. That file may have been deleted, so also
+    # check for log entries and for a changed term or vote.
     beginning = found.snapshot is not None and found.hard_state == HardState(found.snapshot.term)
     return (directory / INCARNATION_NAME).exists() or bool(found.entries) or not beginning

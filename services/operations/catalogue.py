@@ -44,11 +44,11 @@ class Service:
     attach: Callable[[NodeContext, RaftNode], None]
     #: An optional background task that runs as long as the node does.
     chore: Callable[[NodeContext, RaftNode], Coroutine[Any, Any, None]] | None = None
-    #: True if nodes serve cached copies under read leases, so responses wait until old copies are invalidated.
+    #: True if nodes cache values locally. The response to a write then waits until the old copies are invalid.
     has_leases: bool = False
 
     def replicated(self, begins: int = FIRST_VERSION, known: int = KNOWN) -> ReplicatedMachine:
-        """Creates the replicated state machine. See `ReplicatedMachine` for `begins` and `known`."""
+        """Creates the state machine. `begins` is the log's first version, and `known` the highest supported one."""
         version0 = Version0Rules(self.version0_machine, Version0Table, apply_once)
         return ReplicatedMachine(self.machine, known, version0=version0, begins=begins)
 

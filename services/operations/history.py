@@ -100,7 +100,7 @@ class Requests:
         self._by_http = metrics.http_request_seconds.children()
         self._by_stream = metrics.mufakat_stream_request_seconds.children()
         self._table = table
-        #: The histograms by group, and their number when this dict was built. A new histogram causes a rebuild.
+        #: The histograms by group. `_known` is their number at the last rebuild of this dict.
         self._counted: dict[str, list[RequestSeries]] = {}
         self._known = 0
 

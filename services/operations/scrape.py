@@ -82,8 +82,8 @@ async def metrics(call: Call, body: MetricsQuery) -> Text | Counted:
         accept = _OPENMETRICS if wanted == "openmetrics" else ""
     encode, content_type = _encoder(accept)
     counted = call.context.metrics
-    # Encode one scrape at a time. Each scrape runs one time slice per iteration of the event loop, so a hundred
-    # concurrent scrapes would delay heartbeats.
+    # Encode one scrape at a time. Each running scrape adds work to every iteration of the event loop, so a hundred
+    # concurrent scrapes would delay Raft heartbeats.
     async with counted.scraping:
         return Text(content_type, await _encoded(counted.scrape(tuple(dict.fromkeys(body.queue))), encode))
 
@@ -197,7 +197,7 @@ def request_series(metrics: Metrics, table: Table) -> Iterator[RequestSeries]:
 def watch_requests(metrics: Metrics, table: Table) -> None:
     """Exports request counts by operation and outcome. They are derived from the latency histograms.
 
-    The histograms count `"ok": false` responses as successes (status 200). `Metrics.declined` corrects that.
+    A response with `"ok": false` can have status 200, so its count is moved from "done" to "declined".
     """
 
     def read(_: Collection[str]) -> Iterable[Sample]:

@@ -229,8 +229,8 @@ def _reasons_not_ready(context: NodeContext) -> dict[str, str]:
     reasons = {group: "has not started yet" for group in context.settings.groups}
     for group, node in _nodes(context):
         reason = node.status().not_ready_reason
-        # If another node has the same id (`namesake`), report that instead. The group's own advice, such as
-        # removing the member, would affect the other node.
+        # If another node has the same id, report that error (`namesake`) instead. The usual reason may advise
+        # removing this member id, which would also remove the other node.
         reasons[group] = reason and (context.namesake or reason)
     reasons.update((group, str(damage)) for group, damage in context.damaged.items())
     return {group: reason for group, reason in reasons.items() if reason}

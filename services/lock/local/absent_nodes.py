@@ -22,7 +22,7 @@ RETRY_S = 0.5
 
 
 async def drop_absent_waiters(context: NodeContext, node: RaftNode) -> None:
-    """Removes the requests of this node's earlier boots, then those of absent nodes. Runs until the node stops."""
+    """Removes waiting requests: first from this node's earlier boots, then from absent nodes. Runs forever."""
     await _drop_own(node, DropWaiters(context.node_id, context.boot))
     while True:
         await asyncio.sleep(LOOK_S)

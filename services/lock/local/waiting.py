@@ -8,7 +8,7 @@ A request that cannot be granted at once joins the lock's wait list. Then one of
 - The client disconnects, no decision arrives in time, or the node stops. The node cancels the request, and retries
   until the cancellation is confirmed (`services.replicated.cancellations`).
 
-If a request gets a hold (one grant of one key) but no longer waits at this node, the node releases that hold.
+A hold is one grant of one key. If a request gets a hold after its client has left, the node releases that hold.
 """
 
 import asyncio
@@ -51,13 +51,16 @@ class CancelledRequest(NamedTuple):
 
 
 def _cancel_all(requests: tuple[CancelledRequest, ...]) -> CancelWaits:
-    """Builds one command that cancels the requests. It lists every key of a request, because the hold on one key
-    may have ended already, and before log version 8 a cancellation ends only the holds on the listed keys."""
+    """Builds one command that cancels the requests. It lists every key of each request, for two reasons:
+
+    - The hold on a key may have ended already, and the request cannot be found through that key.
+    - Before log version 8, a cancellation ends only the holds on the listed keys.
+    """
     return CancelWaits(tuple((key, each.owner, each.waiter) for each in requests for key in each.keys))
 
 
 def _cancel_one(request: CancelledRequest) -> CancelWait:
-    """Builds the command for log version 0, in which each request has one key."""
+    """Builds the command for log version 0 (the oldest log format), in which each request has one key."""
     return CancelWait(request.keys[0], request.owner, request.waiter)
 
 
@@ -94,7 +97,7 @@ class Wait:
 
     @property
     def grant_or_cancelled(self) -> dict[str, Any]:
-        """The grant, if an event delivered one although the proposal failed. Otherwise `CANCELLED_ANSWER`."""
+        """The grant, if one has arrived as an event. Otherwise `CANCELLED_ANSWER`. Read after a failed proposal."""
         outcome = self.outcome
         if outcome.done() and not outcome.cancelled() and not outcome.exception() and outcome.result()["ok"]:
             return outcome.result()
@@ -199,14 +202,14 @@ class LockWaits:
             answer = await propose(self._node, wait.command)
         if answer.get("waiting"):
             return await self._decision(wait)
-        # Raise if this node has closed in the meantime, because it is then cancelling the request and its grant.
+        # If the Raft node has stopped in the meantime, this request is being cancelled. Do not report a grant.
         wait.check_not_failed()
         answer.pop("waiter", None)
         return answer
 
     def _was_cancelled(self, command: Acquire | AcquireMany, answer: dict[str, Any]) -> bool:
-        """Returns True if a stored result reports a grant that has ended. Log version 0 returns the stored grant to
-        a retry, even if the cancellation of an earlier attempt has released the lock."""
+        """Returns True if a replayed result reports a grant that has ended. This happens only in log version 0,
+        where a retry gets the stored grant even after a cancellation has released the lock."""
         if machine_of(self._node).version > VERSION_0 or "token" not in answer:
             return False
         return not self.machine.validate(command.key, answer["token"])["ok"]

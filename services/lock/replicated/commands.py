@@ -1,8 +1,8 @@
 """Defines the commands of the lock state machine. A hold is one grant of a key to an owner.
 
 `OP` and the order of the fields are stored on disk. Never rename or reuse an `OP`, and add new fields at the end,
-with a default. Durations are whole milliseconds of cluster time. The operations have already validated all names.
-`SINCE` and `FIELDS_SINCE` give the log version that added a command or a field; `ADDED` has the fields' defaults.
+with a default. Durations are whole milliseconds of cluster time. The API has already validated all names. `SINCE`
+is the log version that added a command. For added fields, `FIELDS_SINCE` has the version, `ADDED` the default.
 """
 
 from typing import Any, ClassVar

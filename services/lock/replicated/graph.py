@@ -1,10 +1,12 @@
 """Detects deadlocks by searching the wait-for graph for cycles.
 
-The nodes of the graph are owners. A waiter is an owner's entry in the wait list of a key. It has an edge to each
-holder and each earlier waiter that it conflicts with. Grants, releases and cancellations only remove edges, so only
-a new waiter can close a cycle. One check for each new waiter therefore keeps the graph acyclic. A request that
-would close a cycle either overtakes other waiters (`reordering`) or is rejected. An owner represents one thread of
-work. All its requests for a key use the same waiter, so cancelling one of them cannot add an edge.
+An owner is a client that holds or requests locks, and it represents one thread of work. A waiter is an owner's
+entry in the wait list of a key. All requests of one owner for one key share one waiter.
+
+The graph has an edge from owner A to owner B if a waiter of A conflicts with B, and B holds the key or waits ahead
+of A. Grants, releases and cancellations only remove edges, so only a new waiter can close a cycle. One check for
+each new waiter therefore keeps the graph acyclic. A request that would close a cycle either overtakes other waiters
+(`reordering`) or is rejected.
 
 On a lock with slots (a semaphore), any holder can free a slot. A cycle through such a lock is not always a
 deadlock, so the search also checks whether the owner would really wait forever.
@@ -20,15 +22,15 @@ from mufakat_server.common.large_dict import TextDict
 from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Maximum number of holders and waiters that one search visits. This is twice the default limits of one lock.
+#: Maximum number of holders and waiters that one search visits: enough for two locks with 10,000 of each.
 STEPS_MAX = 40_000
 #: Maximum number of holds and waiters that `may_be_waited_for` visits.
 LOOKED_BACK_MAX = 1_000
 #: Maximum number of steps of a cycle that a result lists.
 CYCLE_SHOWN_MAX = 16
 
-#: Records how far a search has scanned each wait list. The dict key is `(lock key, _conflicts_with_all(waiter))`.
-#: The value is that waiter's `arrived_index` (its order of arrival); the waiters ahead of it were scanned.
+#: Records how far a search has scanned each wait list. Example: `{("a", True): 17}` means that the blockers of an
+#: exclusive waiter for "a" were scanned, up to the `arrived_index` 17. The bool is `_conflicts_with_all(waiter)`.
 Looked = dict[tuple[str, bool], int]
 
 
@@ -99,7 +101,7 @@ class Search:
                 reached[owner] = waiter
                 for other in waits.get(owner, {}).values():
                     if blocks_all and other.key == key and other.arrived_index < waiter.arrived_index:
-                        # Skip this waiter, because the current scan also yields its blockers. Common in long lists.
+                        # `other` is ahead of `waiter` in the same list, so this scan finds the blockers of both.
                         continue
                     live = other if other.deadline_ms > now_ms else other.at(now_ms)
                     if live is not None:
@@ -137,7 +139,9 @@ class Search:
 
     def _waits_forever(self, request: Waiter) -> bool:
         """Returns True if the requester would never get its lock, even if each owner released as soon as it could.
-        All waiting owners start as blocked. Each round unblocks those that no blocked owner holds up."""
+
+        `remaining` starts with all waiting owners. Each round removes those that no owner in `remaining` blocks.
+        """
         wait_lists = self._wait_lists(request)
         remaining = {waiter.owner for wait_list in wait_lists.values() for waiter in wait_list}
         while True:
@@ -189,7 +193,7 @@ class Search:
 
 
 def _conflicts_with_all(waiter: Waiter) -> bool:
-    """Returns True if the waiter is exclusive or wants slots. The search treats both as conflicting with all."""
+    """Returns True if the waiter is exclusive or wants slots. The search assumes that any other owner blocks it."""
     return waiter.exclusive or waiter.slots > 0
 
 

@@ -16,16 +16,16 @@ from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import MODES, Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Maximum number of holders, and of waiters, shown per lock. If the query reached the lock through an owner, that
-#: owner is always shown, too.
+#: Maximum number of holders, and of waiters, shown per lock. If the query found the lock among the locks of an
+#: owner, that owner is always shown, too.
 SHOWN_PER_LOCK_MAX = 16
 #: Maximum number of holds and waiters that one query visits, shown or not. This takes a few milliseconds.
 VISITED_MAX = 20_000
 
 
 def page(tables: LockTables, after: str, edges_max: int) -> Answer:
-    """Returns the locks that have waiters, in key order, starting after the key `after`. The page ends with the
-    lock that brings it to `edges_max` edges. `next` in the result is the cursor of the next page."""
+    """Returns the locks that have waiters, in key order, starting after the key `after`. Adds whole locks until the
+    page has at least `edges_max` edges. `next` in the result is the cursor of the next page."""
     builder = GraphBuilder(tables, edges_max)
     last = after
     for key in tables.contended.after(after):
@@ -37,8 +37,8 @@ def page(tables: LockTables, after: str, edges_max: int) -> Answer:
 
 
 def around(tables: LockTables, key: str, owner: str, edges_max: int) -> Answer:
-    """Returns the part of the graph that is connected to a lock or an owner, nearest first, up to about `edges_max`
-    edges. It includes all locks that `owner` holds, but other owners' locks only if they have waiters."""
+    """Returns the part of the graph around a lock or an owner, nearest first, up to about `edges_max` edges. A lock
+    without waiters is included only if it is `key`, or if `owner` holds it."""
     builder = GraphBuilder(tables, edges_max)
     pending = deque([owner] if owner else builder.add(key))
     while pending:
@@ -120,7 +120,7 @@ class GraphBuilder:
         return list(found)
 
     def _positions(self, lock: Lock, key: str, reached_by: str) -> Iterator[tuple[int, Waiter]]:
-        """Yields `(position, waiter)` for the first waiters, and for the waiter of `reached_by` wherever it is."""
+        """Yields `(position, waiter)` for the first waiters. Also yields the waiter of the owner `reached_by`."""
         wait_list: Mapping[str, Waiter] = lock.queue or {}
         yield from islice(enumerate(wait_list.values(), 1), SHOWN_PER_LOCK_MAX)
         own = self._tables.waiter_of(key, reached_by)

@@ -43,8 +43,8 @@ LIMITS = (
 )  # fmt: skip
 #: Maximum number of locks in one `AcquireMany`.
 LOCKS_MAX = 32
-#: The fraction of `bytes_max` that records of finished work (`periods`) may use, so that space remains for locks.
-#: Above this quota, a request with a `period` is rejected, unless its key already has such a record.
+#: The fraction of `bytes_max` for done periods: the records that a run-once job has finished (see `periods`). Above
+#: this quota, a request with a `period` is rejected, unless its key already has such a record.
 PERIODS_QUOTA = 1 / 4
 
 

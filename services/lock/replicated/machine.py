@@ -5,23 +5,22 @@ owner's entry in the wait list of a key. A lock with slots is a semaphore. A per
 work that must run only once; a release can mark it as done. Each of these rules has its own test:
 
 - A request waits behind every earlier request that it conflicts with. While a key has waiters, even a shared
-  request cannot skip the wait list. A request overtakes others only to resolve a cycle (`reordering`).
-- An owner has at most one waiter per key. Its further requests join that waiter, and all are granted together. A
-  cancelled request leaves the waiter. If the waiter was already granted, cancelling its last request ends the hold.
-  This no longer applies once the owner has shown that it knows of the hold, for example by renewing it.
-- If a holder requests what its hold already covers, it gets the same token, and a given ttl starts again. An
-  exclusive hold covers both modes. A shared hold does not cover an exclusive request: that request conflicts with
-  the owner's own hold, so the result is `locked`, or `deadlock` if the request would wait.
-- Each hold and waiter has one period (or none) and one number of slots. An owner that requests a different period
-  or different slots also conflicts with itself.
+  request cannot skip the wait list. A request overtakes others only to avoid a deadlock (`reordering`).
+- An owner has at most one waiter per key. Its further requests join that waiter, and all are granted together.
+- A request is cancelled when its client disconnects. If all requests that got a hold are cancelled, the hold ends.
+  But once the owner has confirmed the hold, for example by renewing it, a cancellation no longer ends it.
+- If a holder requests the lock again, it gets the same token, and the request's ttl (if any) starts from now. But
+  an exclusive request conflicts with the owner's own shared hold. The result is then `locked`, or `deadlock` if the
+  request would wait.
+- An owner also conflicts with its own hold or waiter if it requests a different period or different slots.
 - A request for slots conflicts with all requests that have no slots or a different total. So clients that disagree
   about the total never exceed either total, and neither client starves the other.
 - After a period is done, the lock is not granted for that period, and its waiters get the result `done`. This lasts
   until another period is done. Current shared holders keep the lock.
-- Every grant, even a shared one, gets a unique token that is higher than all earlier tokens. The log index cannot
-  serve as the token, because one entry may grant a key, remove the hold and grant the key again.
-- All times are cluster time. A hold has ended from `expires_ms` on. A waiter is not granted from `deadline_ms` on,
-  even if the same entry finds that the blocking hold expired earlier.
+- Every grant, even a shared one, gets a unique fencing token that is higher than all earlier tokens. The log index
+  cannot serve as the token, because one entry may grant a key, remove the hold and grant the key again.
+- All times are cluster time (the clock in the log entries). A hold ends at `expires_ms`. A request is never granted
+  at or after its `deadline_ms`, even if the blocking hold expired earlier and no entry has removed it yet.
 - A ttl starts at the grant, not at the request.
 - One log entry removes only a bounded number of expired holds and requests, and later entries remove the rest.
   Expired items never affect a result, because each command first removes them from its own key (`_lock`).
@@ -66,8 +65,8 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 DROPPED_PER_ENTRY_MAX = 1_000
 #: From this log version on, cancelling a request by one of its keys ends its holds on all keys.
 CANCELLED_TOGETHER_SINCE = 8
-#: A command is batched with others in one log entry only if its key has at most this many waiters. Even eight times
-#: this many waiters would delay the Raft driver only briefly.
+#: A command is batched with others in one log entry only if its key has at most this many waiters. An entry has up
+#: to eight commands, and granting locks to 800 waiters blocks the node only briefly.
 SHORT_WAIT_LIST = 100
 DONE_WITHOUT_PERIOD = "The field `done` needs a lock that was acquired with a `period`; release this one without it."
 
@@ -114,8 +113,8 @@ class LockMachine(MultiLock):
         return self._handlers[type(command)](context, command)
 
     def can_batch(self, command: Any) -> bool:
-        """Returns True if the command may share a log entry: it must not be able to advance a long wait list. A
-        request that may wait needs its own entry, because `graph` distinguishes waiters by their log index."""
+        """Returns True if the command may share a log entry. A command on a long wait list may be too slow for
+        that. A request that may wait needs its own entry, because its log index is its sort key in the wait list."""
         if type(command) not in (Acquire, Release, Renew) or (type(command) is Acquire and command.wait_ms):
             return False
         lock = self._tables.locks.get(command.key)
@@ -131,8 +130,8 @@ class LockMachine(MultiLock):
             return self._repeat_many(context, command, stored)
         if stored.get("waiting"):
             waiter = self._live_waiter(context, command.key, command.owner)
-            # Apply the retry as a new command if the waiter was removed, or if it has only shared requests left.
-            # Joining it would make it exclusive, which could close a cycle without a deadlock check.
+            # Apply the retry as a new command if the waiter is gone, or if the retry is exclusive and the waiter is
+            # shared. Joining would make the waiter exclusive, which could cause a deadlock that no check detects.
             if waiter is None or (command.exclusive and not waiter.exclusive):
                 return None
             return self._join(context, command, waiter)
@@ -161,7 +160,8 @@ class LockMachine(MultiLock):
         self._tables.restore(records)
 
     def take_over(self, tables: LockTables) -> LockTables:
-        """Adopts the contents of `tables` in the upgrade from log version 0. Returns the tables now in use."""
+        """Takes over the lock state of the old state machine (log version 0) in an upgrade. Returns the new tables.
+        """
         self._tables = LockTables.of(tables)
         return self._tables
 
@@ -207,7 +207,7 @@ class LockMachine(MultiLock):
         hold = lock.hold_of(command.owner)
         is_other = waiter is not None and (waiter.also or _period_and_slots(waiter) != _period_and_slots(command))
         if is_other or (hold and _differs_from_hold(hold, command)):
-            # Reject here: the owner conflicts with itself, and `graph` misses this if only the periods differ.
+            # The owner would wait for itself. Reject here, because the cycle search does not compare periods.
             return refuse_deadlock(context, [new_waiter(context, command)])
         if waiter is not None and (waiter.exclusive or not command.exclusive):
             return self._join(context, command, waiter)
@@ -301,7 +301,7 @@ class LockMachine(MultiLock):
 
     def _granted_with(self, hold: Hold, waiter: str) -> list[Hold]:
         """Returns the holds that were granted together with `hold` and that the request `waiter` can still undo.
-        They have consecutive tokens, so the cost does not depend on how many locks the owner holds."""
+        One grant issues at most `LOCKS_MAX` consecutive tokens, so only the tokens near `hold.token` are checked."""
         tables = self._tables
         held = tables.held_by(hold.owner)
         near = range(hold.token - LOCKS_MAX + 1, hold.token + LOCKS_MAX)
@@ -309,8 +309,9 @@ class LockMachine(MultiLock):
         return [each for each in holds if each.waiter == hold.waiter and waiter in each.unheard]
 
     def _undo(self, hold: Hold, waiter: str) -> bool:
-        """Removes a request from `hold.unheard`, the requests that keep an unconfirmed hold alive. Returns True if
-        none is left. The hold has then ended, and the caller must call `_serve` for the lock."""
+        """Removes a cancelled request from `hold.unheard`, the granted requests whose responses may be undelivered.
+        If it was the last request, ends the hold and returns True. The caller must then call `_serve` for the lock.
+        """
         unheard = tuple(id for id in hold.unheard if id != waiter)
         if unheard:
             self._tables.change_hold(hold, expires_ms=hold.expires_ms, unheard=unheard)
@@ -340,7 +341,7 @@ class LockMachine(MultiLock):
         for waiter, removed in dropped:
             self._leave(waiter, removed)
         for key in dict.fromkeys(waiter.key for waiter, _ in dropped):
-            # Skip a lock that is gone. Advancing an earlier key may have removed a waiter that needed both locks.
+            # The lock may be gone: serving an earlier key can remove a waiter that needed both locks.
             if (lock := self._tables.locks.get(key)) is not None:
                 self._serve(context, key, lock)
         for waiter, removed in dropped:
@@ -405,7 +406,7 @@ class LockMachine(MultiLock):
 
 
 def with_later_fields(stored: Answer) -> Answer:
-    """Completes a stored result from release `fc3f489` with the fields that were added later."""
+    """Adds the fields that are missing in a result that the old release `fc3f489` has stored."""
     if "cycle" in stored:
         stored.setdefault("cycle_length", len(stored["cycle"]))
     if "dropped" in stored:
@@ -423,8 +424,8 @@ def _period_and_slots(asked: Acquire | Waiter) -> tuple[str, int, int]:
 
 
 def _differs_from_hold(hold: Hold, command: Acquire) -> bool:
-    """Returns True if the command names another period than the hold, or wants other slots than a shared hold has.
-    Taking fewer of the same slots is no difference."""
+    """Returns True if the command names a period that the hold does not have. For a shared hold, also returns True
+    if the command has a different `slots` or a higher `take`."""
     if command.period not in ("", hold.period):
         return True
     return not hold.exclusive and (command.slots != hold.slots or command.take > hold.take)

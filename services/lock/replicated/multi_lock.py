@@ -1,9 +1,9 @@
 """Implements `AcquireMany`, which grants several locks to one owner atomically.
 
-A request that must wait joins the wait lists of all its locks in one log entry. All wait lists therefore have the
-same order, and two such requests never wait for each other. A later request overtakes only to resolve a cycle
-(`reordering`). The request is granted when it is first in every list and conflicts with no holder. It then has one
-hold (grant) per key, each renewed and released separately. Cancelling the request ends all its holds in one entry.
+A request that must wait joins the wait lists of all its locks in one log entry. Two such requests therefore have
+the same order in every list, and cannot block each other mutually. A later request overtakes only to avoid a
+deadlock (`reordering`). A request is granted when it is first in every list and conflicts with no holder. It then
+has one hold (grant) per key, each renewed and released separately. Cancelling the request ends all its holds.
 """
 
 from mufakat_server.raft.state_machine import ApplyContext
@@ -23,7 +23,7 @@ class MultiLock(Waiters):
         tables, asked = self._tables, new_waiter(context, command)
         waiters = asked.per_key()
         for each in waiters:
-            # Remove expired items from all keys before reading any. Doing so for one key may grant another key.
+            # Remove expired items from all keys before reading any lock: cleaning one key may change another lock.
             self._lock(context, each.key)
         locks = [tables.locks.get(each.key) for each in waiters]
         held = [self._hold_in(lock, asked.owner) for lock in locks if lock is not None]

@@ -45,8 +45,7 @@ def _shown(first: Hold, more: dict[str, Hold] | None, count: int, time_ms: int =
 
 def refusal(reason: str, lock: Lock | None, time_ms: int, detail: str = "") -> Answer:
     """Returns the result of an acquire that was not granted. `current` is the holder with the lowest token, or
-    None. Other holds that have expired by `time_ms` but are not removed yet count in `holder_count`, but are not
-    listed."""
+    None. `holders` omits further holds that have expired by `time_ms`, but `holder_count` may still count them."""
     if lock is None or (first := lock.first) is None:
         return {
             "ok": False,

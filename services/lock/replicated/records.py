@@ -3,7 +3,8 @@
 `Hold` and `Waiter` are replicated and immutable; a change replaces the record. This makes snapshots cheap, because
 a shallow copy of their tables is a point-in-time copy. Snapshots store the fields in order, so add new fields at
 the end, with a default. The records use `gc=False`: they are never part of a reference cycle, and a million tracked
-objects would slow down each garbage collection. `Lock` is a mutable index that is rebuilt on restore.
+objects would slow down each garbage collection. `Lock` is a mutable index that is rebuilt when a snapshot is
+loaded.
 """
 
 from collections import OrderedDict
@@ -32,8 +33,9 @@ class Hold(Struct, frozen=True, gc=False):
     expires_ms: int | None
     #: The id of the `Waiter` that got this hold, as long as `unheard` is not empty. Otherwise "".
     waiter: str = ""
-    #: The ids of the granted requests whose responses may not have reached the client. If all of them are
-    #: cancelled, the hold ends. Empty if no cancellation can undo the grant.
+    #: The ids of the granted requests whose responses may not have reached the client. A node cancels such a
+    #: request if its client disconnects. If all are cancelled, the hold ends. Empty if no cancellation can end the
+    #: hold.
     unheard: tuple[str, ...] = ()
     #: A label, such as a date, for work that must run only once. "" if the request had no period.
     period: str = ""
@@ -84,7 +86,7 @@ class Waiter(Struct, frozen=True, gc=False):
     slots: int = 0
     take: int = 1
     #: Further `(key, exclusive)` pairs that must be granted atomically with `key`. The waiter joins all their wait
-    #: lists in one log entry, so two such waiters never wait for each other.
+    #: lists in one log entry, so two such waiters have the same order in every list.
     also: tuple[tuple[str, bool], ...] = ()
 
     @property

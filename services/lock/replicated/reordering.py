@@ -1,17 +1,19 @@
 """Resolves a cycle in the wait-for graph that exists only because of the order of the wait lists.
 
-Example: ann holds `a`, ben waits for `a` and `b` together, and ann requests `b`. The lock `b` is free, so ann may
-overtake ben. PostgreSQL treats its "soft edges" in the same way.
+Example: Ann holds lock `a`. Ben waits for `a` and `b` together. Now Ann requests `b`. Behind Ben, she would wait
+for him while he waits for her. But `b` is free, so Ann may overtake Ben. PostgreSQL reorders its lock queues in
+this way.
 
-A request that closes a cycle divides the waiting owners into three sets:
+The requester is the owner whose new request closes the cycle. The waiting owners form three sets:
+
 1. Owners that do not wait for the requester, directly or indirectly. They keep their positions.
-2. The requester, and the holders that must release a lock before it can continue. They overtake the third set. The
-   holders come first, in the order in which they can get their own locks.
+2. The requester, and the holders that must release a lock before the requester can continue. They overtake set 3.
+   The holders come first, in the order in which they can get the locks that they wait for.
 3. All other owners that wait for the requester. They keep their relative order.
 
 In this order, every owner can continue once the owners before it have released their locks, so no cycle is left.
-Only owners that had to wait for the requester anyway are overtaken. If the second set has no such order, the
-holders themselves form a cycle, which is a deadlock.
+Only owners that had to wait for the requester anyway are overtaken. If no order lets all owners of set 2 continue,
+they hold each other's locks, which is a real deadlock.
 
 This module does not change the tables. Its work counts against the step limit of the search that found the cycle.
 """
@@ -24,8 +26,8 @@ from mufakat_server.services.lock.replicated.graph import Search, path_to
 from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Costs in search steps, derived from measured instruction counts. These numbers decide which requests exceed the
-#: step limit, so they affect the results of log entries and must not change.
+#: The number of search steps charged per holder and per waiter, based on measured CPU cost. These numbers decide
+#: which requests exceed the step limit, so they affect the results of log entries and must not change.
 STEPS_PER_HOLDER = 6
 STEPS_PER_WAITER = 4
 
@@ -42,13 +44,13 @@ class Reordering:
         self._spend = search.spend
         #: The wait list entries by owner, for the requester and the holders that block it directly or indirectly.
         self._waiters: dict[str, list[Waiter]] = {}
-        #: The holds of those owners, by key and by owner. A holder that waits for nothing is left out, because it
-        #: cannot be part of a deadlock.
+        #: The holds of the owners in `_waiters`, by key and by owner. A holder that waits for nothing is left out,
+        #: because it cannot be part of a deadlock.
         self._blocking: dict[str, Lock] = {}
         self._holds: dict[str, list[Hold]] = {}
         #: The waiting owners that a holder blocks, by key.
         self._blocked: dict[str, list[str]] = {}
-        #: A cycle through holders only, if one exists, in the format of `Search.find_cycle`.
+        #: A cycle in which each owner needs a lock that the next owner holds. None if there is no such cycle.
         self.cycle: list[Waiter] | None = None
         self._follow_holders()
 
@@ -103,8 +105,9 @@ class Reordering:
         return self._waiters[owner]
 
     def _ranks(self) -> dict[str, int] | None:
-        """Simulates rounds in which each unblocked owner gets its locks and then releases all of them. Only holders
-        block. Returns the round of each owner of set 2, or None if the requester is never unblocked."""
+        """Simulates rounds in which each unblocked owner gets its locks and then releases all of them. The order of
+        the wait lists is ignored. Returns the round of each owner of set 2, or None if the requester stays blocked.
+        """
         ranks: dict[str, int] = {}
         candidates, rank = list(self._waiters), 0
         while candidates:

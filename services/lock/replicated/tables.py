@@ -1,10 +1,10 @@
 """Stores the state of the lock state machine: the replicated tables and the indexes over them.
 
 A hold is one grant of a key to an owner. A waiter is an owner's entry in the wait list of a key. To advance a wait
-list means to grant the lock to its first waiters. One log entry may do only a limited number of such steps.
+list means to grant the lock to its first waiters. The step limit caps the number of such grants per log entry.
 
-A snapshot is a shallow copy of the attributes that are marked as replicated. All other attributes are rebuilt from
-them on restore, and every method keeps them consistent. This module does not decide which owner gets a lock.
+A snapshot is a shallow copy of the attributes that are marked as replicated. All other attributes are rebuilt when
+a snapshot is loaded, and every method keeps them consistent. This module does not decide which owner gets a lock.
 """
 
 from collections import OrderedDict
@@ -67,15 +67,15 @@ class LockTables:
         self.waiters: dict[str, Waiter] = {}
         #: The last done period of each lock. A period is a label for work that runs only once. Replicated.
         self.periods = DonePeriods()
-        #: The keys (an ordered set) whose wait lists the step limit left for a later entry to advance. Replicated.
+        #: The keys whose wait lists a later entry must advance, because of the step limit. Ordered. Replicated.
         self.unmoved: dict[str, None] = {}
-        #: By key: the done periods whose waiters are not all rejected yet. Replicated.
+        #: By key: the periods that are done, but still have waiters that must be rejected. Replicated.
         self.done: dict[str, tuple[str, ...]] = {}
         #: The highest token ever issued. Replicated.
         self._last_token = 0
         #: The bytes that holds, waiters and periods count against `bytes_max`.
         self.bytes = 0
-        #: The cluster time of the last entry. Replicated, but a snapshot omits it (0) if nothing has expired.
+        #: The cluster time of the last entry. Replicated, but a snapshot stores it only if expired items remain.
         self.time_ms = 0
         #: The lock of each key that has holds or waiters, including expired ones that are not removed yet.
         self.locks: TextDict[Lock] = TextDict()
@@ -110,11 +110,11 @@ class LockTables:
         return owner in self._held or owner in self.waits
 
     def may_close_a_cycle(self, asked: Waiter) -> bool:
-        """Returns True if a new waiter needs a search for cycles.
+        """Returns True if a new waiter needs a search for cycles. That is the case if any of these is true:
 
-        A search is needed if another owner waits for a lock that the requester holds, or waits behind the
-        requester, or if the requester may block itself. Also returns True if the requester has too many locks to
-        check.
+        - Another owner waits for a lock that the requester holds, or waits behind the requester.
+        - The requester already holds or waits for a requested key.
+        - The requester has too many locks to check.
         """
         held, waiters, keys = self.held_by(asked.owner), self.waits.get(asked.owner, {}), asked.keys
         if len(held) + len(waiters) > LOOKED_AT_MAX:
@@ -134,7 +134,7 @@ class LockTables:
         return None if waiters is None else waiters.get(key)
 
     def add_hold(self, asked: Acquire | Waiter, waiter: str, unheard: tuple[str, ...]) -> Hold:
-        """Records a grant with the next token. `waiter` and `unheard` are as in `Hold`."""
+        """Records a grant with the next token. `waiter` and `unheard` become the `Hold` fields of the same names."""
         token = self._last_token = self._last_token + 1
         expires_ms = None if asked.ttl_ms is None else self.time_ms + asked.ttl_ms
         hold = Hold(
@@ -224,7 +224,7 @@ class LockTables:
         self.done.pop(key, None)
 
     def defer(self, key: str) -> None:
-        """Leaves it to a later entry to advance the wait list of `key`. Removes the lock if it is unused."""
+        """Marks the wait list of `key` for a later entry to advance. Removes the lock instead if it is unused."""
         lock = self.locks.get(key)
         if lock is None:
             return
@@ -379,7 +379,7 @@ class LockTables:
     # Snapshots
 
     def skip_numbers(self, count: int, floor: int) -> None:
-        """Skips the next `count` tokens and all below `floor`. Clients may have tokens newer than a backup."""
+        """Skips `count` tokens and all tokens below `floor`, because a restored backup lacks the newest tokens."""
         self._last_token = max(self._last_token + count, floor)
 
     def snapshot(self) -> Iterator[list[Any]]:
@@ -451,7 +451,7 @@ def _without_defaults(record: tuple[Any, ...], later: tuple[Any, ...]) -> tuple[
 
 
 def _decode_hold(fields: list[Any]) -> Hold:
-    """Decodes a hold from a snapshot. Version 1 has no `unheard`; its only such request is in the field `waiter`."""
+    """Decodes a hold. Snapshot version 1 has no field `unheard`, so the request id in `waiter` is used for it."""
     hold = Hold(*fields)
     unheard = tuple(hold.unheard) or ((hold.waiter,) if hold.waiter else ())
     return replace(hold, node=intern(hold.node), unheard=unheard)

@@ -1,8 +1,10 @@
 """Advances the wait lists: removes expired holds and requests, grants locks, and reports the outcomes as events.
 
-A hold is one grant of a key to an owner. A waiter is an owner's entry in a wait list, with one or more requests.
-Each log entry sweeps (removes) only a bounded number of expired items, but an expired item must never affect a
-result. Commands therefore read a key through `_lock`, `_hold_of` and `_live_waiter`, which first sweep that key.
+A hold is one grant of a key to an owner. A waiter is an owner's entry in a wait list, with one or more requests. To
+advance a wait list means to grant the lock to its first waiters. To sweep means to remove expired items.
+
+Each log entry sweeps only a bounded number of items, but an expired item must never affect a result. Commands
+therefore read a key through `_lock`, `_hold_of` and `_live_waiter`, which first sweep that key.
 """
 
 from itertools import takewhile
@@ -19,19 +21,19 @@ from mufakat_server.services.lock.replicated.records import MODES, Hold, Listene
 from mufakat_server.services.lock.replicated.tables import NEVER_MS, LockTables
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: Maximum number of expiries and resulting grants in one sweep. The last wait list of a sweep may exceed it.
+#: A sweep stops after this many expiries and resulting events, but first finishes the current wait list.
 SWEPT_PER_ENTRY_MAX = 1000
-#: The same maximum for an entry that has a command. It is more than one command can add, so the sweep keeps up. It
-#: is small, so that clients get their responses in time even while a million holds expire.
+#: The same maximum for an entry that has a command. A command adds at most 32 holds, so the sweep keeps up. The
+#: number is small, so that clients get their responses in time even while a million holds expire.
 SWEPT_PER_COMMAND_MAX = 32
 
 #: The step limit: the maximum number of waiters that one entry grants or removes, from log version `BOUNDED_SINCE`
 #: on. A waiter for several locks counts once per lock. This number affects results and must not change.
 STEPS_PER_ENTRY_MAX = 500
 
-#: The number of scanned waiters that count as one unit of work (`ApplyContext.spend`).
+#: Scanning this many waiters costs one work unit. After enough units, the node lets other tasks run.
 WAITERS_PER_WORK = 100
-#: The number of holds that count as one unit of work when they are removed from one lock together.
+#: Removing this many holds from one lock at once costs one work unit.
 HOLDS_PER_WORK = 8
 
 #: Topic of the `WaitOutcome` events. A request with an id gets an event when its wait ends or it gets a new hold.
@@ -73,8 +75,8 @@ class WaitLists:
         tables = self._tables
         timeouts: list[TimedOut] = []
         ended = 0
-        # Remove waiters first. This entry must not grant a waiter after its deadline, even if the blocking hold
-        # expired before that deadline.
+        # Remove timed-out waiters before expired holds. Otherwise the end of a hold could grant the lock to a
+        # waiter whose deadline has passed.
         while ended + len(context.events) < swept_max and not _is_out_of_steps(context):
             if tables.unmoved:
                 key = next(iter(tables.unmoved))
@@ -111,10 +113,10 @@ class WaitLists:
         return tables.locks.get(key)
 
     def _is_waited_for(self, context: ApplyContext, lock: Lock, asked: Acquire | Waiter) -> bool:
-        """Returns True if a waiter has priority over the request. Normally any waiter has.
+        """Returns True if a waiter has priority over the request. Normally every waiter has priority.
 
-        If the step limit has delayed this wait list, it can contain waiters that do not count: those that timed
-        out, those whose `period` is done, and shared waiters if the request is shared, too.
+        If an entry ran out of steps before it had advanced this list (`unmoved`), some waiters do not count:
+        waiters that timed out, waiters whose `period` is done, and shared waiters if the request is shared, too.
         """
         if not lock.queue or asked.key not in self._tables.unmoved:
             return bool(lock.queue)
@@ -131,8 +133,8 @@ class WaitLists:
         return None if hold is None or token not in (None, hold.token) else hold
 
     def _hold_in(self, lock: Lock, owner: str) -> Hold | None:
-        """Returns the owner's hold, or None. Removes the hold if it has expired. The wait list need not advance
-        then, because `_lock` has made sure that the first holder has not expired."""
+        """Returns the owner's hold, or None. Removes the hold if it has expired. That cannot unblock a waiter,
+        because `_lock` has made sure that the first holder has not expired, so the lock stays held."""
         hold = lock.hold_of(owner)
         if hold is None or not self._tables.has_expired(hold):
             return hold
@@ -150,7 +152,7 @@ class WaitLists:
         return self._tables.waiter_of(key, owner)
 
     def _refresh(self, context: ApplyContext, hold: Hold, ttl_ms: int | None, unheard: tuple[str, ...] = ()) -> Hold:
-        """Updates a hold that its owner has renewed or requested again. A given ttl starts again.
+        """Updates a hold that its owner has renewed or requested again. If `ttl_ms` is given, it counts from now.
 
         `unheard` lists the requests whose responses may be undelivered; cancelling all of them ends the hold. By
         default it is empty, because the owner now knows about the hold and a late `CancelWait` must not end it.
@@ -177,11 +179,11 @@ class WaitLists:
         self._leave(waiter, removed)
         context.steps += len(wanted)
         context.spend(len(wanted))
-        # Find the blocking key for the result now, before other owners get the locks reserved for this waiter.
+        # The timeout result names the blocking key. Find it now, before other owners get this waiter's locks.
         return replace(waiter, key=self._blocking_key(wanted)) if waiter.also else waiter, removed
 
     def _serve(self, context: ApplyContext, key: str, lock: Lock) -> None:
-        """Advances the wait list, and notifies the timed-out requests that it finds there."""
+        """Advances the wait list, and emits a timeout result for each timed-out request that it removes."""
         for waiter, requests in self._advance_wait_list(context, key, lock):
             self._notify_timeout(context, waiter, requests)
 
@@ -270,8 +272,8 @@ class WaitLists:
         del tables.done[key]
 
     def _notify(self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
-        """Emits the result for the given requests of a waiter. If they are all of its requests, the result also
-        becomes the stored response of their idempotency keys."""
+        """Emits the result for the given requests of a waiter. If the waiter has no other requests, the result is
+        also stored, so that a retry with the same idempotency key gets it."""
         for listener in listeners:
             context.events.append((OUTCOME_TOPIC, WaitOutcome(listener.id, waiter.key, waiter.owner, answer)))
         if len(listeners) == len(waiter.listeners):

@@ -33,7 +33,7 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 FEWER_SEARCHES_SINCE = 7
 #: From this log version on, a request overtakes other waiters if that resolves a cycle (`reordering`).
 REORDERING_SINCE = 8
-#: The number of search steps that count as one unit of work (`ApplyContext.spend`).
+#: This many search steps cost one work unit. After enough units, the node lets other tasks run.
 STEPS_PER_WORK = 8
 
 
@@ -113,10 +113,11 @@ class Waiters(WaitLists):
         return {"waiting": True} if waiter.id == command.waiter else {"waiting": True, "waiter": waiter.id}
 
     def _ask_again(self, context: ApplyContext, hold: Hold, command: Acquire | AcquireMany) -> Answer:
-        """Grants a request that the owner's hold already covers.
+        """Grants a request for a lock that its owner already holds.
 
-        `hold.unheard` lists the requests that undo the hold if all are cancelled. If it is not empty, a request
-        with an id is added. The result then has the field `waiter`, so an undo also updates its stored response.
+        `hold.unheard` lists the granted requests whose responses may be undelivered. The hold ends if all are
+        cancelled. If that list is not empty, this request is added to it (if it has an id). The field `waiter` then
+        links the stored result to the hold, so that the result can be updated if the hold is cancelled.
         """
         if command.waiter and command.waiter in hold.unheard:
             # This is a duplicate of the request that acquired the hold.
@@ -127,8 +128,8 @@ class Waiters(WaitLists):
 
     def _unheard_with(self, hold: Hold, waiter: str) -> tuple[str, ...]:
         """Returns `hold.unheard` plus one request, so that the hold survives if only the other requests are
-        cancelled. If the list is full (`listeners_max`), returns an empty tuple: the hold can then no longer be
-        undone."""
+        cancelled. If the list is full (`listeners_max`), returns an empty tuple, so that no cancellation can end
+        the hold."""
         return (*hold.unheard, waiter) if len(hold.unheard) < self._limit["listeners_max"] else ()
 
     def _full(self, reason: str, limit: str) -> Answer:
