@@ -268,7 +268,8 @@ def milliseconds(seconds: float | None) -> int:
 
 
 def times_of(request: NewMessage, wall_us: Callable[[], int], path: str = "") -> tuple[int, int]:
-    """Returns the delay and the TTL in milliseconds. The TTL must be longer than the delay."""
+    """Returns the delay and the TTL in milliseconds (0 for none). A `not_before` date is converted to a delay from
+    now. Raises ApiError 400 if a TTL is set and is not longer than the delay."""
     delay_ms, ttl_ms = milliseconds(request.delay), milliseconds(request.ttl)
     if request.not_before is not None:
         delay_ms = _delay_until(request.not_before, request.delay, wall_us() // 1000, path)

@@ -65,7 +65,7 @@ from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.replicated import commands, queries
 from mufakat_server.services.replicated.machine import machine_of
 
-#: The possible errors of a write with fields of a later log version, which are rejected until all nodes know them.
+#: The errors of a write that can use newer fields. It fails with `not_ready` until all nodes support these fields.
 _WRITE = (*WRITE, *LATER)
 _ONE = {"msg_id": "17", "receipt": "4"}
 
@@ -293,7 +293,7 @@ def _reason_of(call: Call, body: bodies.NackBody | bodies.RejectBody) -> str:
 
 
 async def _tracked(call: Call, command: Any) -> dict[str, Any]:
-    """Replicates a command that ends or extends deliveries, and updates the deliveries of the caller's connection."""
+    """Replicates an ack, nack, extend or reject. Then updates the connection's list of unacknowledged messages."""
     result = await call.replicate(command)
     update_unacked(call, command)
     return result

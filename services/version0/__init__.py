@@ -1,1 +1,1 @@
-"""Compatibility with release `fc3f489`, which wrote version 0 of the log."""
+"""Compatibility with the old release `fc3f489`, which wrote version 0 of the log."""

@@ -1,7 +1,8 @@
-"""Applies cache entries by the rules of log version 0 (release `fc3f489`). See `services.replicated.versions`.
+"""Applies cache entries by the rules of log version 0 (the old release `fc3f489`).
 
 In that version, the size of a cache line (one cached key) was only the length of its key, value and tags. A write
-evicted any number of lines. Every log entry swept up to `SWEPT_PER_ENTRY_MAX` lines, even if a client was waiting.
+evicted any number of lines. Every log entry removed up to `SWEPT_PER_ENTRY_MAX` outdated lines, even if a client
+was waiting. See also `services.replicated.versions`.
 """
 
 from mufakat_server.raft.state_machine import ApplyContext
@@ -35,8 +36,8 @@ class Version0CacheMachine(CacheMachine):
             super()._evict(context)
 
     def hand_over(self, context: ApplyContext, to: CacheMachine) -> None:
-        """Transfers all state to the current state machine `to`. Lines count for more bytes by the current rules,
-        so `bytes_max` is raised by the difference."""
+        """Transfers all state to `to`, which uses the current rules. These rules count more bytes per line, so
+        `bytes_max` is raised by the difference."""
         vars(to).update({name: value for name, value in vars(self).items() if name not in _OWN})
         to._bytes = sum(map(to._bytes_of, to._lines.values()))
         more = to.used()["bytes_max"] - self.used()["bytes_max"]

@@ -1,9 +1,9 @@
-"""Detects data directories that only release `fc3f489` has written. Their logs begin with log version 0.
+"""Detects data directories that only the old release `fc3f489` has written. Their logs begin with log version 0.
 
-`fc3f489` writes no version file. The next release, `a6f0564`, applies logs with later rules, but its Raft group
-folders can look the same until all members have met. The difference is the file PROCESS, which `a6f0564` and all
-later releases create in the data directory before they open anything. Creating PROCESS erases that difference. So
-any code that creates it must first call `mark_version0_logs`, which writes a version file next to each log.
+`fc3f489` writes no version file. The next release, `a6f0564`, applies logs with newer rules, but the folder of a
+Raft group can look the same in both. Only a file named PROCESS tells them apart: `a6f0564` and all later releases
+create it in the data directory before they open anything. Once the file exists, a directory of `fc3f489` cannot be
+recognized. So before you create it, call `mark_version0_logs`, which writes a version file next to each log.
 """
 
 from pathlib import Path
@@ -23,7 +23,7 @@ from mufakat_server.raft.storage.recovery import segment_sequences
 
 
 def mark_version0_logs(data_dir: Path, *, files: Files | None = None) -> None:
-    """Marks the logs of a data directory without PROCESS as beginning with version 0.
+    """Records that the logs begin with version 0. Call this only if the data directory has no file PROCESS.
 
     Raises:
         OSError: a disk operation failed. It is safe to call the function again.
@@ -57,8 +57,7 @@ def beginning_of(
     """
     files = files if files is not None else RealFiles()
     if snapshot is not None and is_restored(snapshot.configuration.life):
-        # Only later releases can restore a backup, so this log is not version 0, even if PROCESS does not exist
-        # yet.
+        # This log was restored from a backup, which `fc3f489` cannot do. So it is not version 0.
         return FIRST_VERSION
     if not has_process_file and _is_unmarked(files, directory):
         return VERSION_0

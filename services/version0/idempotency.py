@@ -1,4 +1,4 @@
-"""Implements idempotency keys with the rules of log version 0 (release `fc3f489`).
+"""Implements idempotency keys with the rules of log version 0 (the old release `fc3f489`).
 
 That release looks up a key before it advances the time. Only log entries with a key remove expired keys, and they
 remove all of them at once. Responses of any size are stored; only their number is limited.
@@ -44,8 +44,8 @@ class Version0Table(IdempotencyTable):
             self.forget(next(iter(self._rows)))
 
     def settle(self, waiter: str, answer: dict[str, Any]) -> None:
-        """Stores the result of a waiting lock request under its keys. A later cancellation does not remove the
-        keys."""
+        """Stores the final result of a waiting lock request under its idempotency keys, or removes the keys if it
+        was cancelled. A cancellation after that does not remove the keys."""
         for key in self._waiters.pop(waiter, ()):
             row = self._rows[key]._replace(waiter=None)
             self._put(key, row)

@@ -1,4 +1,4 @@
-"""Implements the lock state machine with the rules of log version 0 (release `fc3f489`).
+"""Implements the lock state machine with the rules of log version 0 (the old release `fc3f489`).
 
 A *hold* is a lock that was granted to an owner. A *waiter* is an entry in the wait list of a lock. The differences
 from the current rules are:
@@ -59,8 +59,7 @@ class Version0LockMachine(LockMachine):
     def __init__(self) -> None:
         super().__init__()
         self._tables = Version0Tables()
-        # Disable `bytes_max`, which `fc3f489` lacks. This copy cannot go stale, because version 0 never changes
-        # limits.
+        # Disable `bytes_max`, which `fc3f489` lacks. Copying the limits is safe: version 0 never changes them.
         self._limit = {**self._limit, "bytes_max": maxsize}
         #: Maps a waiter id to the ids of its retries with the same `Idempotency-Key`, which get the same result.
         #: This is not replicated: it matters only on the node at which the client waits.

@@ -1,11 +1,11 @@
-"""Reads the pid files that release `fc3f489` leaves in a cluster's folder.
+"""Reads the pid files that the old release `fc3f489` leaves in a cluster's folder.
 
-    cluster.json               {"mode", "topology", "port_offset"}. Exists from `up` to `down`. It has no cluster id
-                               and no settings, because each command read those from its environment.
-    separated/node1/pid.json   {"pid", "started"} of the node's process. `stop` deletes the file; a crash leaves it.
+Each node has a file such as `separated/node1/pid.json`, next to its data directory. The file has the process id and
+the start time: `{"pid", "started"}`. The `stop` command deletes the file; a crash leaves it.
 
-Nodes of that release do not lock the file PROCESS and do not report their cluster. Code that checks whether a node
-runs must also use this module, or it would treat such a node as stopped.
+Newer nodes lock a file named PROCESS while they run, and report which cluster they belong to. Nodes of `fc3f489` do
+neither. So code that checks whether a node runs must also use this module, or it would treat such a node as
+stopped.
 """
 
 import contextlib
@@ -25,7 +25,7 @@ class _PidFile(msgspec.Struct):
 
 
 def recorded_process(data_dir: Path) -> tuple[int, str, bool] | None:
-    """Returns `(pid, start time, is running)` for the process in pid.json, or None without that file."""
+    """Returns `(pid, start time, is running)` from pid.json, or None if the file is missing or unreadable."""
     if (recorded := _read_pid_file(data_dir)) is None:
         return None
     is_alive = _version0_start_mark(recorded.pid) == recorded.started

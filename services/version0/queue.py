@@ -1,4 +1,4 @@
-"""The queue state machine of log version 0 (release `fc3f489`); see `services.replicated.versions`.
+"""The queue state machine of log version 0 (the old release `fc3f489`); see `services.replicated.versions`.
 
 Version 0 differs from the current rules:
 
@@ -155,8 +155,9 @@ class Version0QueueMachine(QueueMachine):
     def hand_over(self, context: ApplyContext, to: QueueMachine) -> None:
         """Transfers the state to `to`, which uses the current rules.
 
-        The current rules count an overhead per message, so the byte limits are raised by that amount. Existing
-        queues still have no limit for their dead letters.
+        The current rules count an overhead per message, so the byte limits are raised by that amount. Dead letters
+        may take only half of `bytes_max`, so it is at least twice their size. Existing queues get no dead letter
+        limit.
         """
         store = QueueStore()
         vars(store).update(vars(self.store))

@@ -1,7 +1,7 @@
 """Dequeues messages for a request, immediately or by long polling.
 
-Taking a message needs a log entry. Reporting an empty queue needs only a linearizable read. One entry drops only a
-limited number of expired messages. If it finds no live message behind them, the command is proposed again.
+Taking a message needs a Raft log entry. Reporting an empty queue needs only a linearizable read. One entry skips
+only a limited number of expired messages, so the node may have to propose a dequeue several times.
 
 A long-polling consumer sleeps in a wait list of this node until a message is ready, the wait ends, or it
 disconnects.
@@ -29,7 +29,7 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.machine import machine_of
 
-#: A waiting consumer also polls at this interval, because messages that arrive in a snapshot wake no consumer.
+#: A waiting consumer also polls at this interval, because messages from a Raft snapshot cause no wake-up.
 RECHECK_S = 1.0
 #: Maximum number of entries that one request proposes in a row. This is enough to skip a million expired messages.
 ATTEMPTS_MAX = 1_500
@@ -52,8 +52,8 @@ def consumer_args(call: Call, consumer: str | None) -> dict[str, Any]:
 async def consume(call: Call, command: Dequeue | Pop, wait_s: float) -> dict[str, Any]:
     """Runs `command` until it delivers a message or `wait_s` is over, and returns the last result.
 
-    If no message arrives and the command has `waits`, the result is `{"waiting": True}`. Raises the errors of
-    `take` and `RaftNode.read_index`, and ApiError 429 if this node has too many waiting consumers.
+    If no message arrives and `command.waits` is set, the result is `{"waiting": True}`. Raises the errors of `take`
+    and `RaftNode.read_index`, and ApiError 429 if this node has too many waiting consumers.
     """
     if not wait_s:
         return await take_if_ready(call, command)
@@ -67,8 +67,7 @@ async def consume(call: Call, command: Dequeue | Pop, wait_s: float) -> dict[str
 
 
 async def take_if_ready(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
-    """Like `take`, but first checks whether the queue is empty. A linearizable read can then replace the log entry.
-    """
+    """Like `take`, but saves the log entry if a linearizable read shows that the queue is empty."""
     if not _may_find(call, command.queue):
         await call.linearizable()
         if not _may_find(call, command.queue):
@@ -77,7 +76,7 @@ async def take_if_ready(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
 
 
 def _may_find(call: Call, queue: str) -> bool:
-    """Returns True if a message is ready, or may become ready when the next entry processes an overdue deadline."""
+    """Returns True if a message is ready, or if an overdue timer (such as a delay) may still make one ready."""
     node = call.node()
     return queries.may_have_ready(store_of(node), queue, node.cluster_time_ms())
 
@@ -101,8 +100,8 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
 async def _find_nothing(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     """Returns the result for an empty queue.
 
-    A request with an idempotency key still goes through the log, because a response may already be stored. If not,
-    the empty response is stored. So an earlier attempt that arrives late cannot take a message and lose it.
+    A request with an idempotency key still goes through the log. It gets the response that is stored for the key,
+    or else stores its own. Otherwise, a delayed earlier attempt could take a message that no client receives.
     """
     return nothing_for(command) if call.given_key is None else await ask(call, command)
 
@@ -125,7 +124,8 @@ async def wait_ready(call: Call, node: RaftNode, queue: str, waiter: Waiter, giv
 
 
 async def ask(call: Call, command: Dequeue | Pop, original: Dequeue | Pop | None = None) -> dict[str, Any]:
-    """Like `Call.replicate_at`, but requeues the delivered messages if the client disconnects (`Call.undo`)."""
+    """Replicates `command` and returns its result. If the client disconnects, the messages are requeued, except for
+    a pop or a request with an idempotency key. Retries with that key are compared with `original`."""
     if isinstance(command, Pop) or call.given_key is not None:
         return await call.replicate_at(call.node(), command, original)
     undelivered = call.context.parts[UndeliveredMessages]

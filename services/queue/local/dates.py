@@ -1,4 +1,4 @@
-"""Replicates messages with a date (`not_before`, the earliest delivery time), and releases them at that date.
+"""Replicates messages that have a date (`not_before`, the earliest delivery time), and makes them ready on time.
 
 The state machine has no wall clock, so the leader proposes a `ReachDate` when its own clock reaches a date. The
 leader keeps no state here, so a new leader continues from the replicated dates.
@@ -25,7 +25,7 @@ from mufakat_server.services.replicated.machine import machine_of
 
 Send = Enqueue | EnqueueBatch | AckThen
 
-#: The response has a warning if a date is further in the past than this. Less may be clock skew or a slow client.
+#: A date that is further in the past than this gets a warning. The tolerance is for clock skew and slow clients.
 SKEW_MS_MAX = 60_000
 #: Replaces `SKEW_MS_MAX` for a retried request, because the date may have been in the future at the first attempt.
 REPEAT_MS_MAX = 86_400_000
@@ -41,10 +41,10 @@ async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessa
     """
     node, now_ms = call.node(), call.context.environment.wall_ms()
     dates_ms = [None if each.not_before is None else since_1970_ms(each.not_before) for each in messages]
-    # Build the command that identifies a retry. It has the dates, because the delays differ between retries.
+    # A retry must match `original`. A delay from now differs between attempts, so `original` has the dates instead.
     original = _with_delays(command, dates_ms)
-    # Do not store a past date. It would delay the message briefly, so later ones in its message group could pass
-    # it.
+    # Do not store a past date. The message would wait for a `ReachDate`, and later messages of its message group
+    # could overtake it.
     stored_ms = [0 if each is None or each <= now_ms else each for each in dates_ms]
     if machine_of(node).version >= ReachDate.SINCE and any(stored_ms):
         command = _with_dates(command, stored_ms)

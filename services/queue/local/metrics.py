@@ -25,8 +25,8 @@ QUEUES_COUNTED_MAX = 1_000
 class Deliveries:
     """Counts the messages that this node has delivered since it started.
 
-    The counters never decrease, because a delivery stays in its counter even if the queue is deleted. The sum
-    `other` can decrease only if two scrapes name different queues.
+    The counter of a queue never decreases, even if the queue is deleted. `other` is the total minus the queues that
+    a scrape shows. So `other` can decrease if two scrapes name different queues.
     """
 
     def __init__(self) -> None:
@@ -41,7 +41,8 @@ class Deliveries:
             self._by_queue[queue] = count
 
     def rows(self, named: Collection[str]) -> Iterator[tuple[str, int]]:
-        """Yields the count of each queue in `named` (if empty, of the first counted queues), and then of `other`."""
+        """Yields `(queue, count)` for `named` (default: the first `QUEUE_LABELS_MAX` queues), and last for `other`.
+        """
         for queue in named:
             self.add(queue, 0)
         left = self._total

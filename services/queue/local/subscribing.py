@@ -121,7 +121,7 @@ class Unacked:
                     self._has_ended.set()
 
     def unchanged(self) -> list[Delivery]:
-        """Forgets the deliveries that timed out or that another connection ended or extended. Returns the rest."""
+        """Returns the deliveries that are unchanged in the store. Forgets those that ended or were extended."""
         self._unacked = {each: unacked for each, unacked in self._unacked.items() if self._due_ms(each) == unacked[1]}
         return [(each, *unacked) for each, unacked in self._unacked.items()]
 
@@ -191,8 +191,7 @@ async def subscribe(
         with call.context.parts[WaitLists].waiter_in(queue) as waiter:
             messages: list[dict[str, Any]] = []
             while not messages:
-                # A stale local read is safe here: the waiter is woken for every message that this node applies
-                # later.
+                # A stale local read is safe: if this node applies a new message later, it wakes the waiter.
                 is_ready = queries.has_ready(store_of(node), queue)
                 if not is_ready and not await wait_ready(call, node, queue, waiter, inf):
                     return

@@ -8,10 +8,10 @@ from mufakat_server.services.api.call import Call
 
 
 async def run_sweep(call: Call, command: Any, counted: str) -> dict[str, Any]:
-    """Proposes `command` until it is finished. Returns the last result, with the total of the field named
-    `counted`.
+    """Proposes `command` until it is finished. Returns the last result, with `result[counted]` summed over all
+    steps.
 
-    If the request has an idempotency key, each entry gets its own key. A retry therefore replays the results of the
+    If the request has an idempotency key, each step gets its own key. A retry therefore replays the results of the
     finished steps and then continues.
     """
     count = step = 0

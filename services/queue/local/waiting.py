@@ -104,7 +104,7 @@ class WaitLists:
         self._node = node
         node.subscribe(CLOSED_TOPIC, self._wake_all)
         node.subscribe(LEADERLESS_TOPIC, self._wake_all)
-        #: Spreads wake-ups over event loop iterations, because one entry can wake 1,000 consumers that all propose.
+        #: Spreads wake-ups over event loop iterations, because one log entry can wake 1,000 consumers.
         self._waking = LoopBudget(WAKEUP_BUDGET)
         self._lists: dict[str, WaitList] = {}
         #: Number of consumers in all wait lists.
@@ -120,8 +120,7 @@ class WaitLists:
             wait_list = self._lists[queue] = WaitList(self._node, queue, self._waking)
         waiter = wait_list.join()
         if self._node.closed is not None:
-            # The node has closed, and `_wake_all` has already run. Wake this consumer, so that it gets the error,
-            # too.
+            # The node has closed, so `_wake_all` will not run again. Wake this consumer to give it the error.
             waiter.wake()
         self.waiting += 1
         try:

@@ -90,10 +90,9 @@ def _run_step(store: QueueStore, context: ApplyContext, before: MoveRecord, coun
 
 
 def _next(store: QueueStore, context: ApplyContext, queue: Queue) -> tuple[Lane, int, Message] | None:
-    """Returns the next message to deliver, with its id and its lane (the ready ids of one priority). Removes
-    nothing."""
+    """Returns `(lane, id, message)` for the next message to deliver. A lane has the ready ids of one priority."""
     if queue.ready == queue.held_up:
-        # All ready messages wait for their message groups. Release those whose predecessor this step has moved.
+        # Each ready message waits for an earlier one of its message group. Unblock those that are now first.
         store.activate_groups(context)
     for lane in queue.lanes:
         for message_id in lane.heads(store.messages.__contains__):
@@ -116,7 +115,7 @@ def _target_of(store: QueueStore, to: str, message: Message) -> Queue | FailureR
 
 
 def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:
-    """Returns the details that a message keeps in the queue `to`. Clears `source` if `to` is that source queue."""
+    """Returns the optional fields that a message keeps in `to`. Clears `source` if the message returns there."""
     details = message.details or NO_DETAILS
     source = "" if details.source == to.name else details.source
     dedup_id = details.dedup_id if context.version >= REQUEUE_SINCE else ""

@@ -23,7 +23,7 @@ class Step(NamedTuple):
     """The next batch of one move."""
 
     move_id: int
-    #: Number of messages moved before this step. If the move has a different count, the step is ignored.
+    #: The progress that the proposer saw. The step is ignored if the move has since moved more messages.
     moved: int
     #: Maximum number of messages in this step.
     count_max: int

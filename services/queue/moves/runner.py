@@ -1,5 +1,4 @@
-"""The leader task that drives moves (transfers of messages between queues). It proposes steps at the requested
-rate.
+"""The leader task that runs moves (transfers of messages between queues) by proposing steps at the given rate.
 
 The progress of a move is in the replicated state, so a new leader continues where the old leader stopped.
 """

@@ -13,7 +13,7 @@ from msgspec.structs import astuple
 from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.services.queue.moves.commands import Move
 
-#: Number of remembered moves per queue and in total. The oldest finished move is evicted first. Each takes 1 KB.
+#: Limits for remembered moves (1 KB each), per queue and in total. The oldest finished move is evicted first.
 MOVES_PER_QUEUE_MAX = 10
 MOVES_MAX = 10_000
 
@@ -28,8 +28,8 @@ class MoveRecord(Struct, frozen=True):
     #: The command that started the move.
     said: Move
     id: int
-    #: Number of messages to move: those ready at the start. Without this limit, a failing message could loop
-    #: forever.
+    #: Number of messages to move: those that were ready at the start. Without this limit, a dead letter that fails
+    #: again in the target queue would come back and be moved forever.
     count: int
     moved: int = 0
     state: MoveState = "running"
@@ -89,7 +89,7 @@ class Moves:
             del self._ids[queue]
 
     def records(self) -> Iterator[list[Any]]:
-        """Returns snapshot records of a copy of the moves: `["moves", last id]`, then one `["move", ...]` per move.
+        """Returns the snapshot records of the moves as of now: `["moves", last id]`, then `["move", ...]` for each.
         """
         return self._records(self._last_id, list(self._by_id.values())) if self._last_id else iter(())
 

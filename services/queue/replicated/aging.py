@@ -39,7 +39,7 @@ def advance(store: QueueStore, count_max: int) -> int:
 def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
     """Drops up to `count_max` dead letters while their total size exceeds `bytes_max`, and returns their number.
 
-    They are the oldest dead letters of the queue with the most dead bytes.
+    Picks the queue whose dead letters take the most bytes, and drops its oldest dead letters.
     """
     dropped = 0
     if store.dead_bytes > bytes_max and count_max > 0:
@@ -51,7 +51,8 @@ def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
 
 
 def forget_idle(store: QueueStore, count_max: int | None) -> None:
-    """Deletes up to `count_max` unconfigured queues that were empty for `IDLE_MS`. Keeps any `dead_letter_queue`."""
+    """Deletes up to `count_max` queues that have default settings and were empty for `IDLE_MS`. Keeps a queue that
+    is the `dead_letter_queue` of another queue."""
     plain = QueueSettings()
     before_ms = store.time_ms - IDLE_MS
     named = {queue.settings.dead_letter_queue for queue in store.queues.values()}

@@ -1,7 +1,7 @@
 """Enqueues messages that have a message group, a `dedup_id` or headers, or that are part of an `AckThen`.
 
-There are two phases. `check` checks the limits and changes nothing. After that, `enqueue` cannot fail. So `AckThen`
-can acknowledge its message between the two phases, and either both changes happen or neither.
+There are two phases. `check` checks the limits and changes nothing. After that, `enqueue` cannot fail. The command
+`AckThen` (an ack plus new messages) acknowledges between the two phases, so either both changes happen or neither.
 """
 
 from collections.abc import Sequence
@@ -76,7 +76,8 @@ class NewMessages:
         return {"ok": True, "msg_ids": msg_ids, **({"duplicates": duplicates} if duplicates else {})}
 
     def _add(self, store: QueueStore, context: ApplyContext, indexes: Sequence[int]) -> list[str]:
-        """Adds the messages at these indexes, in one batch per run of the same queue. Returns their ids."""
+        """Adds the messages at these indexes and returns their ids. Consecutive messages of one queue form a batch.
+        """
         ids: list[str] = []
         for name, run in groupby(indexes, lambda index: self._messages[index][0]):
             each = list(run)
@@ -98,8 +99,7 @@ class NewMessages:
         return str(store.add_one(context, queue, message))
 
     def _reserve_ids(self, store: QueueStore, context: ApplyContext) -> list[int | None]:
-        """Reserves the `dedup_id`s. Returns the id of the original for each duplicate, and None for other messages.
-        """
+        """Reserves the `dedup_id`s. Returns, per message, the id of the message that it duplicates, or None."""
         firsts = self._firsts
         taken: set[tuple[str, str]] = set()
         message_id = store.next_id
@@ -116,7 +116,8 @@ class NewMessages:
             if dedup_id and queue.dedup is not None:
                 store.free(queue, dedup_id)
             if group and not new[3]:
-                # Message groups are served in this order. `free` may have unblocked another one, which goes first.
+                # Message groups are served in the order of `changed_groups`. Insert this one now, to keep the order
+                # of the batch: `store.free` also inserts message groups. (`new[3]` is the delay.)
                 store.changed_groups[queue, group] = None
             if dedup_id and until_done:
                 queue.ids.reserve_until_done(dedup_id, message_id)
@@ -129,8 +130,7 @@ class NewMessages:
 def _details_of(new: NewFields, more: More, version: int) -> Details | None:
     group, dedup_id, until_done, headers = more
     if not until_done:
-        # Store the id in the message only for `until_done`. The queue stores ids that are reserved for
-        # `dedup_window`.
+        # A message stores its `dedup_id` only with `until_done`. Otherwise, the queue stores the id.
         dedup_id = ""
     if group and new[3] and new[0].endswith(FIFO) and version >= FIFO_SINCE:
         return Details(group, dedup_id, headers=headers, keeps_position=True)
@@ -140,8 +140,8 @@ def _details_of(new: NewFields, more: More, version: int) -> Details | None:
 def _first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -> int | None:
     """Returns the id of the message that has reserved `dedup_id` in this queue, or None.
 
-    Ignores an `until_done` message that has expired or was cancelled. It will never be delivered, so dropping the
-    new message as its duplicate would lose both.
+    Ignores `done_id`, and a message with `until_done` that has expired or was cancelled. Such a message is never
+    delivered. If the new message were dropped as its duplicate, neither of them would be delivered.
     """
     queue = store.queues.get(name)
     if queue is None or queue.dedup is None:

@@ -31,8 +31,7 @@ class Capacity:
         return min(self._limit["dead_bytes_max"], self._limit["bytes_max"] // 2)
 
     def check(self, wanted: Mapping[str, tuple[int, int]]) -> dict[str, Any] | None:
-        """Checks the space for `wanted`, which maps queue names to added (or, if negative, removed) `(messages,
-        bytes)`."""
+        """Checks the space for `wanted`: `{queue name: (added messages, added bytes)}`. Both can be negative."""
         store = self._store
         error = self.check_queues(wanted)
         if error is not None:

@@ -1,8 +1,8 @@
-"""Log commands of the queue service. They are pure data; `machine` applies them.
+"""Log commands of the queue service. They are pure data; the module `machine` applies them.
 
 A command is stored on disk as its `OP` and its fields in order. So add a field only at the end and with a default,
-and never reuse an `OP`. Also list a new field in `ADDED`, so that an `Idempotency-Key` from before the upgrade
-still matches its request. `SINCE` and `FIELDS_SINCE` give the log version that introduced a command or a field.
+and never reuse an `OP`. Also list a new field in `ADDED`, so that a request that is retried across an upgrade still
+matches its `Idempotency-Key`. `SINCE` and `FIELDS_SINCE` give the log version that introduced a command or a field.
 
 Times are in milliseconds. Message ids are integers (decimal strings in the API). Payloads are JSON text and are
 never parsed. A receipt identifies one delivery of a message; None means the current delivery.
@@ -148,8 +148,7 @@ class Nack(Struct, frozen=True):
 
 
 class GiveBack(Struct, frozen=True):
-    """Requeues the messages of disconnected consumers. The deliveries count towards `max_deliveries` only if
-    `seen`."""
+    """Requeues the messages of disconnected consumers. With `seen`, the deliveries count towards `max_deliveries`."""
 
     OP: ClassVar[str] = "give_back"
     SINCE: ClassVar[int] = 1
@@ -224,9 +223,9 @@ class Configure(Struct, frozen=True):
 
 
 class ChangeDelay(Struct, frozen=True):
-    """Gives the messages that were enqueued with the delay `old_ms` the delay `new_ms`, counted from their enqueue.
+    """Changes the delay of messages from `old_ms` to `new_ms`. Both delays count from the enqueue time.
 
-    One entry checks at most `DUE_ALONE_MAX` messages.
+    One log entry checks at most `DUE_ALONE_MAX` messages.
     """
 
     OP: ClassVar[str] = "change_delay"

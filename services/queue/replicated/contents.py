@@ -5,7 +5,8 @@ counts and the deadline calendar consistent. Nothing here reads a clock: time is
 
 A queue has one *lane* per priority, with the ids of the ready messages in delivery order. Only one message of each
 message group is in a lane: its *active* message. `activate_groups` adds the next one after the command, so that the
-lanes do not change while a command iterates over them. *Details* are the optional fields of a message.
+lanes do not change while a command iterates over them. *Details* are the optional fields of a message. A *redrive*
+makes dead letters ready again. An *entry* is a Raft log entry.
 """
 
 from collections.abc import Sequence
@@ -71,7 +72,7 @@ class QueueContents:
         self.forget_at_ms = 0
         #: True if the last entry did not delete all idle queues. The next entry continues.
         self.has_more_idle = False
-        #: Number of expired messages that this entry may still drop. Before `BOUNDED_SINCE`, the limit is per
+        #: Number of expired messages that this entry may still drop. In older log versions, the limit is per
         #: command.
         self.expiry_budget = 0
         #: Message groups that may need a new active message (a dict as an ordered set).
@@ -101,8 +102,8 @@ class QueueContents:
         if message.due_ms or message.expires_ms:
             self._set_deadlines(message_id, message)
             if context.version < REQUEUE_SINCE and message.state == READY and not message.deadline_ms:
-                # Release `34a1b20` sets the deadline 0 for a moved message that never expires (`ENDLESS_MS`), so
-                # the next entry drops it. Do the same at older log versions, because all replicas must agree.
+                # The old release `34a1b20` has a bug: a moved message that never expires gets the deadline 0, so
+                # the next entry drops it. Repeat the bug for older log versions, because all replicas must agree.
                 self.calendar.set(message_id, 0)
         if message.state == READY and (message.details is None or not message.details.group):
             self.announce_ready(context, queue, 1)
@@ -173,8 +174,7 @@ class QueueContents:
             self.dates.add((message.due_ms - DATED_MS, message_id))
 
     def move(self, queue: Queue, message_id: int, old: Message, new: Message) -> None:
-        """Replaces the record `old` with `new`. If `old` is ready, the caller must have popped its id from the
-        lane."""
+        """Replaces the record `old` with `new`. If `old` is ready, the caller must first pop its id from the lane."""
         deadline_ms = old.deadline_ms
         if deadline_ms:
             self.calendar.clear(message_id, deadline_ms)
@@ -206,7 +206,7 @@ class QueueContents:
             self.calendar.set(message_id, deadline_ms)
 
     def drop(self, queue: Queue, message_id: int, message: Message) -> bool:
-        """Removes a message, but not its id from the lane. Returns True if it was in a lane; see `remove`."""
+        """Removes a message, but leaves its id in the lane (unlike `remove`). Returns True if the id is in a lane."""
         deadline_ms = message.deadline_ms
         if deadline_ms:
             self.calendar.clear(message_id, deadline_ms)
@@ -253,7 +253,7 @@ class QueueContents:
             self.garbage += queue.dedup.forget_recent()
 
     def free(self, queue: Queue, dedup_id: str) -> None:
-        """Takes a `dedup_id` from the expired or cancelled message that has it. Removes that message unless in
+        """Frees a `dedup_id` whose message has expired or was cancelled. Also removes that message, unless it is in
         flight."""
         message_id = next(iter(queue.ids.holders_of(dedup_id)), None)
         message = None if message_id is None else self.messages.get(message_id)
@@ -293,8 +293,7 @@ class QueueContents:
         if message.state != DEAD and (dedup_id := message.details.reserved_id):
             queue.ids.reserve_until_done(dedup_id, message_id)
         if message.state == READY:
-            # Message groups are served in the order in which they are noted. So do not note one for a delayed
-            # message.
+            # Skip delayed messages: the order of these calls decides which message group is served first.
             self._note_group(queue, message)
 
     def _move_details(self, queue: Queue, message_id: int, new: Message) -> None:
@@ -352,8 +351,7 @@ class QueueContents:
             context.spend(old_max - left)
 
     def _announce(self, context: ApplyContext, queue: Queue, message: Message) -> None:
-        """Wakes a consumer for a ready message. For a message in a message group, `activate_groups` does that
-        later."""
+        """Wakes a consumer for a ready message, unless it has a message group: `activate_groups` handles those."""
         if not message.group:
             self.announce_ready(context, queue, 1)
 

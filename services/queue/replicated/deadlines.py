@@ -5,7 +5,7 @@ acknowledged in time. So future deadlines are kept in unsorted buckets of about 
 clearing are cheap. Only the current bucket is sorted. A large bucket is also kept sorted, because sorting 100,000
 deadlines at once would block the event loop.
 
-The calendar is not in snapshots. A restore rebuilds it from the messages.
+The calendar is not in snapshots. It is rebuilt from the messages when a snapshot is loaded.
 """
 
 from typing import Generic, TypeVar
@@ -88,8 +88,7 @@ class DeadlineCalendar(Generic[Id]):
         return first[1]
 
     def next_due_ms(self) -> int | None:
-        """Returns the next deadline, or None. If it is in a future bucket, returns the start of that bucket
-        instead."""
+        """Returns the next deadline, or None. For a deadline in a future bucket, returns the start of that bucket."""
         first = self._near.first()
         if first is not None:
             return first[0]
@@ -97,7 +96,7 @@ class DeadlineCalendar(Generic[Id]):
         return None if number is None else number << BUCKET_BITS
 
     def begin(self, now_ms: int) -> None:
-        """Makes the earliest bucket with deadlines current, or the bucket of `now_ms` if that comes first.
+        """Advances the current bucket to the first non-empty bucket, but not beyond the bucket of `now_ms`.
 
         `_near` must be empty.
         """

@@ -2,11 +2,12 @@
 
 An id is reserved in one of two ways:
 
-- Until done: while the message (the id's *holder*) is in the queue and is not a dead letter. A restore derives
-  these reservations from the messages.
+- Until done: while the message (the id's *holder*) is in the queue and is not a dead letter. Snapshots do not store
+  these reservations, because they can be derived from the messages.
 - For a window: for `dedup_window` after the enqueue, even if the message is done. Snapshots store these.
 
-A redrive or a move can add a second holder of an id. The id is then reserved until all holders are done.
+An id can get a second holder if a dead letter is requeued or a message is moved here from another queue. The id is
+then reserved until all holders are done.
 """
 
 from collections.abc import Sequence
@@ -33,7 +34,8 @@ class DedupIds:
     __slots__ = ("_by_age", "_queued", "_recent", "bytes")
 
     def __init__(self) -> None:
-        #: Maps a `dedup_id` to its holder's id, or to a set of ids. Ids in a set are negated, to sort newest first.
+        #: Maps a `dedup_id` to the message id of its holder, or to a set if there are several holders. The ids in a
+        #: set are negated, so that the newest comes first.
         self._queued: ShardedTable[int | SortedSet[int]] = ShardedTable()
         #: Maps a `dedup_id` to its window reservation.
         self._recent: ShardedTable[Recent] = ShardedTable()
@@ -43,7 +45,8 @@ class DedupIds:
         self.bytes = 0
 
     def recent_of(self, dedup_id: str, after_ms: int) -> int | None:
-        """Returns the message that reserved this id for a window that started after `after_ms`, or None."""
+        """Returns the id of the message that reserved `dedup_id` for a window that began after `after_ms`. Returns
+        None if there is no such message."""
         recent = self._recent.get(dedup_id)
         return None if recent is None or recent.since_ms <= after_ms else recent.message_id
 

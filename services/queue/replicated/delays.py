@@ -25,7 +25,7 @@ DATES_TOPIC = "queue.dates"
 def with_dates(
     context: ApplyContext, messages: tuple[NewFields, ...], dates_ms: tuple[int, ...]
 ) -> tuple[NewFields, ...]:
-    """Returns the new messages with their dates encoded as delays (see `DATED_MS`). Also emits `DATES_TOPIC`."""
+    """Encodes each date as a delay, so that the message gets `due_ms = DATED_MS + date`. Also emits `DATES_TOPIC`."""
     context.events.append((DATES_TOPIC, None))
     return tuple([
         (queue, payload, priority, DATED_MS + date_ms - context.time_ms if date_ms else delay_ms, ttl_ms)
@@ -46,7 +46,8 @@ def reach_date(store: QueueStore, capacity: Capacity, context: ApplyContext, com
 
 
 def change_delay(store: QueueStore, capacity: Capacity, context: ApplyContext, command: ChangeDelay) -> Answer:
-    """Runs one step of a `ChangeDelay`. The result reports the progress, as in `sweeps`."""
+    """Runs one step of a `ChangeDelay`. If the result has `"more": True`, the caller proposes the next step, with
+    the `before_id` and `after_id` of the result."""
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
     if queue is None:

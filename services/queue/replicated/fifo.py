@@ -2,7 +2,8 @@
 
 The ids are stored in append-only chunks, so a copy needs only the list of chunks and two indexes. If a message in
 the middle expires or is purged, its id remains as a *stale* id, which the caller of `pop` must skip. A chunk is
-compacted when more than half of it is stale, so a caller skips at most `CHUNK_IDS` ids in a row.
+compacted when more than half of it is stale. Two adjacent half chunks are thus the most that a caller skips at
+once.
 """
 
 from bisect import bisect_left
@@ -73,7 +74,7 @@ class Fifo:
         #: Index of the next id in the first chunk.
         self._head = 0
         self._greatest = 0
-        #: The chunk of each id that was appended after a greater id. Binary search finds the chunk of any other id.
+        #: Maps an id to its chunk if the id was appended after a greater id. Other ids are found by binary search.
         self._out_of_order: NumberDict[Chunk] = NumberDict()
 
     def __len__(self) -> int:

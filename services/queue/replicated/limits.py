@@ -9,10 +9,10 @@ from mufakat_server.services.replicated.limits import Limit
 
 # Limits of the Raft group
 
-#: Bytes that each message counts towards the limits in addition to its payload, for its record, deadline and table
-#: entries. Measured: 174 for a ready message, 294 with a delay and a TTL.
+#: Bytes that each message counts towards the limits, in addition to its payload. They cover the memory of its
+#: record, deadline and table entries. Measured: 174 for a ready message, 294 with a delay and a TTL.
 MESSAGE_OVERHEAD_BYTES = 300
-#: Bytes counted for a message group and for a `dedup_id`, without the text. Measured: 190 and 130 (mode `window`).
+#: Bytes counted for a message group (measured: 190) and for a `dedup_id` (measured: 130), in addition to the text.
 GROUP_OVERHEAD_BYTES = 200
 DEDUP_ID_OVERHEAD_BYTES = 300
 #: Accounted bytes of headers and other optional details, in addition to their text. Measured: 100.
@@ -40,7 +40,7 @@ LIMITS = (
     ),
 )  # fmt: skip
 
-#: Default `max_messages` and `max_bytes` of a queue. Never change them: the log does not record defaults.
+#: Default `max_messages` and `max_bytes` of a queue. Never change them, or old log entries would apply differently.
 MESSAGES_DEFAULT = 10_000_000
 BYTES_DEFAULT = 1 << 30
 
@@ -78,7 +78,7 @@ DELIVERIES_MAX_MAX = 1_000_000
 #: Maximum size of the headers of a message, as JSON.
 HEADERS_BYTES_MAX = 64 << 10
 
-#: Maximum size of the labels per queue and in total. Not in `LIMITS`: older nodes stop at an unknown limit.
+#: Maximum size of the labels per queue and in total. Not in `LIMITS`: an unknown limit would stop older nodes.
 LABEL_BYTES_PER_QUEUE_MAX = 128 << 10
 LABEL_BYTES_MAX = 64 << 20
 
@@ -117,15 +117,15 @@ FORGET_EVERY_MS = 3_600_000
 #: Further consumers still receive messages, but a peek does not show their names.
 CONSUMERS_MAX = 100_000
 
-#: One entry handles at most this many deadlines, and drops at most this many expired messages. The next continues.
+#: Maximum number of deadlines, and of expired messages, that one log entry handles. The next entry continues.
 DUE_PER_ENTRY_MAX = 2_000
 
 #: Maximum number of messages in one entry of a redrive, purge or delete. Further entries handle the rest.
 SWEEP_PER_ENTRY_MAX = 2_000
 
-# From log version `BOUNDED_SINCE` on, these stricter limits apply to one entry. They keep it below 20 ms.
+# From log version `BOUNDED_SINCE` on, these stricter limits keep the work of one entry below 20 ms.
 
-#: Deadlines in an entry without a command: up to 25 us each, if the message is moved to a dead-letter queue.
+#: Deadlines in an entry that only advances the time. Each takes up to 25 us (a move to a dead-letter queue).
 DUE_ALONE_MAX = 400
 #: Deadlines that are processed before the entry's command. This limit is lower because a client is waiting.
 DUE_BEFORE_COMMAND_MAX = 100
@@ -142,7 +142,7 @@ GARBAGE_PER_ENTRY = 8
 #: A dequeue of more messages than this does not share its log entry with other commands.
 SHARED_DELIVERIES_MAX = 100
 
-#: Messages, of any queue, that one entry of a purge or delete scans.
+#: Number of messages that one entry of a purge or delete scans. The scan includes the messages of other queues.
 SCANNED_PER_ENTRY_MAX = 20_000
 
 PEEK_MAX = 100

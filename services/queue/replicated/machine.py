@@ -120,7 +120,8 @@ class QueueMachine:
         return {"messages": [without_content(result) for result in answer["messages"]]}
 
     def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer:
-        """Returns a stored result for a retry. Leaves out deliveries that have ended or were cancelled in between."""
+        """Returns the stored result `kept` for a retry, without deliveries that have since ended or were cancelled.
+        """
         if "messages" not in kept:
             return kept
         current = []
@@ -195,8 +196,8 @@ class QueueMachine:
         self._capacity = Capacity(store, self._limit)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """Skips `count` ids and receipts, and all below `floor`. Clients may have seen numbers that a backup lacks.
-        """
+        """Advances `next_id` and `next_receipt` by `count`, and at least to `floor`. After a restore from a backup,
+        this avoids reusing numbers that clients saw after the backup was made."""
         store = self.store
         store.next_id, store.next_receipt = max(store.next_id + count, floor), max(store.next_receipt + count, floor)
 
@@ -263,8 +264,7 @@ class QueueMachine:
         due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
         consumer = self.store.consumers.named(command.consumer, command.node) if command.consumer else None
         messages: list[Answer] = []
-        #: With `several`: the message groups already in this batch. They supply more messages when no other is
-        #: ready.
+        #: With `several`: the message groups in this batch. Their next messages fill up the batch.
         groups: deque[str] = deque()
         size = 0
         for _ in range(min(command.max, free_slots)):

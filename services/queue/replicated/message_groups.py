@@ -5,10 +5,11 @@ here, sorted by position. The next message becomes active when the message group
 flight, or waiting for a retry). So message groups take turns regardless of their size, and a failing message blocks
 only its own message group.
 
-The position of a message is its id, unless it was redriven or moved (`Details.position`). Later messages overtake a
-message that was enqueued with a delay, unless that message has `Details.keeps_position`.
+The *position* of a message is its sort key. It is the id, unless the message was a dead letter or was moved here from
+another queue (`Details.position`). Later messages overtake a message that was enqueued with a delay, unless that
+message has `Details.keeps_position`.
 
-This state is not in snapshots. A restore derives it from the messages and the delivery order.
+This state is not in snapshots. It is derived from the messages and the delivery order when a snapshot is loaded.
 """
 
 from bisect import bisect_left
@@ -23,7 +24,7 @@ from mufakat_server.services.queue.replicated.sharded_table import ShardedTable
 
 #: A message group keeps up to this many positions in a tuple, which each change copies. More go into a sorted set.
 TUPLE_MAX = 64
-#: Maximum size of `_unsorted`. Sorting is deferred, because a new message often stops waiting in the same entry.
+#: Maximum size of `_unsorted`. Sorting is deferred, because a new message often becomes active immediately.
 UNSORTED_MAX = 1024
 
 
@@ -87,7 +88,7 @@ class MessageGroups:
         self._wait(group, position)
 
     def note_waiting(self, ids: Sequence[int]) -> None:
-        """Registers waiting messages during a restore. `enter_all` later adds them to their message groups."""
+        """Registers waiting messages from a snapshot. `enter_all` later adds them to their message groups."""
         self._unsorted.update(ids)
         if len(self._unsorted) > UNSORTED_MAX:
             self._sort()

@@ -6,8 +6,8 @@ split into copy-on-write segments by message id, so copying a million messages c
 `Message` has `gc=False`, because a million tracked objects would pause the event loop for many milliseconds at each
 full garbage collection. This is safe, because the record is never part of a reference cycle.
 
-All messages of a consumer refer to one `Consumer` object, which exists only while it has messages. The set of
-consumers is thus derived from the messages, and is the same on all replicas, even after a restore.
+All messages of a consumer refer to one `Consumer` object, which exists only while it has messages. So the consumers
+can be derived from the messages, and a replica that loads a snapshot has the same consumers as the others.
 
 Times are in cluster time (the clock that the leader writes into each log entry), unless stated otherwise.
 """
@@ -119,8 +119,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     source: str = ""
     #: Wall clock time of the first delivery that had a `Dequeue.wall_ms`, or 0.
     first_ms: int = 0
-    #: Position in the message group after a redrive or move. 0 means that the id is the position. Positions come
-    #: from the sequence of message ids, so the two can be compared.
+    #: The sort key in the message group; 0 means the message id. A message that is redriven (requeued as a dead
+    #: letter) or moved takes the next unused id as its position, so that it sorts last.
     position: int = 0
     #: If true, the message blocks later messages of its message group even during its initial delay.
     keeps_position: bool = False
@@ -141,19 +141,18 @@ class Details(msgspec.Struct, frozen=True, gc=False):
         if self.dedup_id:
             size += DEDUP_ID_OVERHEAD_BYTES + text_bytes(self.dedup_id)
         if self.failure is not None:
-            # Count only the texts. A dead letter has no deadline, so `MESSAGE_OVERHEAD_BYTES` has space for the
-            # rest.
+            # Count only the texts. `MESSAGE_OVERHEAD_BYTES` includes memory for a deadline, which a dead letter
+            # does not have. That covers the `Failure` object.
             size += text_bytes(self.failure.consumer) + text_bytes(self.failure.reason)
         return size
 
 
 NO_DETAILS = Details()
-#: After this many deliveries that end in a timeout or disconnect, a message is *suspect*: it may crash consumers,
-#: so they process it alone. A limit of 1 would slow down harmless messages after every failure of a consumer's
-#: host.
+#: After this many deliveries in a row that end in a timeout or disconnect, a message is *suspect*: it may crash
+#: consumers, so they process it alone. With 1, every failure of a consumer's host would slow down harmless
+#: messages.
 SUSPECT_UNANSWERED = 2
-#: Shared `Details` objects, one per value of `unanswered`. They save memory for messages that have no other
-#: details.
+#: Shared `Details` objects, one per value of `unanswered`. They save memory if a message has no other details.
 _ONLY_UNANSWERED = (None, *(Details(unanswered=count + 1) for count in range(SUSPECT_UNANSWERED)))
 
 
@@ -220,7 +219,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         )  # fmt: skip
 
     def first_delivered(self, wall_ms: int) -> "Message":
-        """Returns the message with `wall_ms` as the time of its first delivery, unless that time is already set."""
+        """Sets `Details.first_ms` to `wall_ms`, unless this is a redelivery and the time is already set."""
         details = self.details or NO_DETAILS
         if details.first_ms and self.deliveries > 1:
             return self

@@ -1,11 +1,11 @@
 """Read-only queries of the queue state.
 
-`now_ms` is cluster time (the clock in the log entries), and `wall_ms` is the wall clock of this node. The cost of a
-query should be proportional to the size of its result.
+`now_ms` is cluster time (the clock in the log entries), and `wall_ms` is the wall clock of this node.
 
-`peek` scans a limited number of messages and bytes, and returns a cursor for the next page. A message can be missed
+`peek` lists a limited number of messages and bytes, and returns a cursor for the next page. A message can be missed
 or listed twice only if its position changes between two pages. Ready messages are listed in delivery order,
-followed by those that wait for their message group. Messages in other states are listed by id.
+followed by those that wait for their message group. Messages in other states are listed by id. Each page of
+in-flight messages scans all in-flight ids of the queue, because they are not stored in order.
 """
 
 import json
@@ -21,14 +21,14 @@ from mufakat_server.services.queue.replicated.messages import DATED_MS, ENDLESS_
 from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings, iter_sorted
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: Maximum number of ids that one peek scans, including stale ids of removed messages.
+#: Maximum number of ids that one peek scans. Ids of removed messages count, too, if the queue still lists them.
 SCANNED_MAX = 10_000
-#: The reason that a peek shows after a visibility timeout.
+#: The failure reason that a peek shows for a message whose visibility timeout expired.
 TIMED_OUT = "it was not acknowledged in time"
 #: The state names in the API.
 STATES = tuple(state.name.lower() for state in State)
 
-#: `Cursor.priority` of a ready message that waits for its message group. It sorts after all real priorities.
+#: A ready message that waits for its message group has this `Cursor.priority`, so it is listed after the others.
 HELD_UP = -1
 
 _CURSOR = re.compile(r"(?:([0-9])\.([01])\.)?([1-9][0-9]{0,18})")
@@ -51,7 +51,8 @@ def has_ready(store: QueueStore, name: str) -> bool:
 
 
 def may_have_ready(store: QueueStore, name: str, now_ms: int) -> bool:
-    """Returns True if a message is ready, or if a deadline has passed by `now_ms` that no entry has processed yet."""
+    """Returns True if a message is ready, or if a timer of any queue (such as a delay) is overdue at `now_ms`. The
+    next log entry processes that timer, which may make a message ready."""
     due_ms = store.calendar.next_due_ms()
     return has_ready(store, name) or (due_ms is not None and due_ms <= now_ms)
 
@@ -145,7 +146,7 @@ class Cursor(NamedTuple):
     priority: int = 0
     #: True if the message was requeued. Requeued messages come before those that were never delivered.
     requeued: bool = False
-    #: The position in the message group, if the message waits for its message group.
+    #: Set only if the message waits for its message group: its sort key among all such messages of the queue.
     position: int = 0
 
     def as_text(self, state: str) -> str:

@@ -1,8 +1,8 @@
 """Rebuilds the messages and their delivery order from a snapshot.
 
-A starting node serves no client until the restore is finished, so speed matters: a million messages take two
-seconds. Most messages were never delivered, and these have a fast path. Message groups are built at the end, when
-all their messages are known. Only the *active* message of a message group is in the delivery order.
+A starting node serves no client until this is finished, so speed matters: a million messages take two seconds. Most
+messages were never delivered, and these have a fast path. Message groups are built at the end, when all their
+messages are known. The delivery order has only one message of each message group, the *active* message.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,8 +21,8 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 #: Indexes in the snapshot row of a message. Index 0 is the id. The last two fields are optional.
 QUEUE, PAYLOAD, PRIORITY, ENQUEUED_MS, EXPIRES_MS, STATE, _, RECEIPT, DELIVERIES, CONSUMER, DETAILS = range(1, 12)
 
-#: At most this many message groups are collected per queue, because resizing a larger dict would block for too
-#: long.
+#: If `_groups` has more message groups than this for a queue, they are flushed early. Resizing a larger dict would
+#: block for too long.
 GROUPS_MAX = 200_000
 
 
@@ -35,8 +35,8 @@ class Restorer:
         self._orders: dict[tuple[str, int], Fifo] = {}
 
     def restore_messages(self, rows: Sequence[list[Any]], stamped_ms: dict[str, int]) -> None:
-        """Restores messages in id order. `stamped_ms` has, by queue, the TTL that an old release copied into
-        messages."""
+        """Restores messages in id order. `stamped_ms` maps a queue to its `message_ttl` if an old release wrote the
+        snapshot. That release copied this TTL into each message, and the copy is removed here."""
         for name, run in groupby(rows, itemgetter(QUEUE)):
             queue = self._store.queues[name]
             for row in self._restore_fresh(queue, run):
@@ -133,7 +133,8 @@ class Restorer:
                 queue.held_up -= 1
 
     def _activate_requeued(self) -> None:
-        """Activates a requeued message in each message group that has none active, in flight or awaiting a retry."""
+        """Activates the first requeued message of each message group, unless the message group already has a
+        message that is active, in flight or waiting for a retry."""
         store = self._store
         for queue, group in store.changed_groups:
             ready = None if queue.groups is None else queue.groups.ready_of(group)

@@ -1,5 +1,4 @@
-"""A table with string keys. It starts as one dict and later becomes a `TextDict` (many dicts), to keep resizes
-short."""
+"""A table with string keys. When it grows large, it is split into many dicts, so that each resize stays short."""
 
 from typing import Generic, TypeVar
 

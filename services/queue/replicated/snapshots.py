@@ -33,7 +33,7 @@ from mufakat_server.services.queue.replicated.restoring import Restorer
 from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: Maximum number of messages and payload bytes per record, so that a record takes less than a millisecond.
+#: Maximum number of messages and payload bytes per record, so that building a record takes less than a millisecond.
 MESSAGES_PER_RECORD = 256
 BYTES_PER_RECORD = 256 << 10
 
@@ -132,7 +132,8 @@ def _without_end(fields: list[Any], always: int, plain: Sequence[Any]) -> list[A
 def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
     """Fills an empty `store` from snapshot records. Raises ValueError for an unknown record."""
     restorer = Restorer(store)
-    #: An old release copied the `message_ttl` into each message. This has that TTL by queue, to undo the copying.
+    #: Maps a queue to its `message_ttl` if an old release wrote the snapshot. That release copied the TTL into each
+    #: message, and the restorer removes the copy.
     stamped: dict[str, int] = {}
     for record in records:
         match record:

@@ -34,7 +34,7 @@ from mufakat_server.services.queue.replicated.message_groups import MessageGroup
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY, Message
 from mufakat_server.services.replicated.limits import text_bytes
 
-#: Maximum number of times that the retry backoff is multiplied.
+#: Maximum number of times that `pause_ms` multiplies the retry delay by `retry_factor`.
 GROWTHS_MAX = 1_000
 
 #: Pairs of `(name, value)`, sorted by name.
@@ -206,7 +206,7 @@ class Queue:
 
     @property
     def shown_bytes(self) -> int:
-        """The size of all messages in the unit of `max_bytes`, as the statistics report it."""
+        """The `bytes` that the statistics report. The subclass for log version 0 counts only the payloads."""
         return self.bytes
 
     def exceeded_limit(self, count: int, size: int) -> str | None:
@@ -274,7 +274,7 @@ class Queue:
         return self.groups
 
     def hold_up(self, ids: Sequence[int]) -> None:
-        """Marks ready messages as held up during a restore. The caller adds them to their message groups later."""
+        """Marks ready messages from a snapshot as held up. The caller adds them to their message groups later."""
         self.held_up += len(ids)
         self._known_groups().note_waiting(ids)
 

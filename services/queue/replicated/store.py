@@ -43,10 +43,10 @@ class QueueStore(QueueContents):
         self.drop(queue, *self.oldest_dead(queue))
 
     def take(self, queue: Queue) -> tuple[int, Message] | None:
-        """Pops the next message from the delivery order. The caller must then call `move` or `drop` for the
-        message.
+        """Pops the next message from the delivery order. The caller must then pass it to `move` or `drop`.
 
-        Returns None if no message is ready, or if this entry has used up its `expiry_budget` on expired messages.
+        Returns None if no message is ready, or if this log entry may drop no more expired messages
+        (`expiry_budget`).
         """
         if not queue.ready:
             return None
@@ -59,8 +59,8 @@ class QueueStore(QueueContents):
                 may_expire = message.expires_ms or queue.settings.message_ttl_ms
                 if not may_expire or not self.is_expired(queue, message):
                     return message_id, message
-                # Drop an expired message that `aging` has not reached. `aging` drops a limited number per entry,
-                # and only at the head of the queue.
+                # The periodic cleanup (`aging`) has not dropped this expired message yet. It drops only a limited
+                # number per entry, and only at the head of the queue.
                 self.drop(queue, message_id, message)
                 queue.counters.expired += 1
                 self.expiry_budget -= 1
@@ -105,8 +105,8 @@ class QueueStore(QueueContents):
         if not unseen and context.version >= UNANSWERED_SINCE:
             before, count = 0 if back.details is None else back.details.unanswered, 0
             if is_late or is_abandoned:
-                # Mark the message as suspect before its last delivery. Consumers process a suspect message alone,
-                # so a crash that another message causes cannot make this one a dead letter.
+                # Always mark a message as suspect before its last allowed delivery. Consumers process a suspect
+                # message alone, so it cannot become a dead letter because another message crashed the consumer.
                 is_last = deliveries + 1 == settings.max_deliveries
                 count = SUSPECT_UNANSWERED if is_last else min(before + 1, SUSPECT_UNANSWERED)
             if count != before:
@@ -149,8 +149,8 @@ class QueueStore(QueueContents):
         details = Details(before.group, dedup_id, before.failure, before.headers, source=queue.name)
         if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes):
             return False
-        # A TTL counts from the original enqueue time. Add the age, so that the message gets the new queue's full
-        # TTL.
+        # The moved message keeps its enqueue time, and its TTL counts from then. Add its age, so that it gets the
+        # full TTL of the new queue.
         ttl_ms = to.settings.message_ttl_ms
         if ttl_ms:
             ttl_ms += context.time_ms - dead.enqueued_ms

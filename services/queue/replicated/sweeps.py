@@ -1,8 +1,9 @@
-"""Applies the commands that process a whole queue in limited steps (sweeps): redrive, purge and delete.
+"""Applies the commands that process a whole queue in steps: purge, delete, and redrive (requeue the dead letters).
 
-Each entry does one step and returns its progress, and the operation proposes the next step with that progress. The
-first entry fixes `before_id`, so messages that are enqueued during the sweep are not affected. The state machine
-keeps nothing between steps. If the caller stops, the sweep stays unfinished.
+Each log entry does one step. If its result has `"more": True`, the caller proposes the command again, with the
+`before_id` and `after_id` of that result. The first step sets `before_id` to the next unused message id, so
+messages that are enqueued later are not affected. The state machine keeps nothing between steps. If the caller
+stops, the command stays unfinished.
 """
 
 from itertools import islice, takewhile
@@ -24,15 +25,15 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 Answer = dict[str, Any]
 
-#: Scanning this many messages counts as one unit of work. `context.spend` uses the units to limit a batch of
-#: entries.
+#: Scanning this many messages is one unit of work for `context.spend`. After enough units, the node lets other
+#: tasks run.
 SCANNED_PER_WORK = 8
 
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
 
 
 def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answer:
-    """Requeues dead letters at the end of the queue, in id order. The result has `more` if another step is needed."""
+    """Requeues dead letters at the end of the queue, in id order. `more` is true if another step is needed."""
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
     if queue is None:
@@ -40,8 +41,8 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
     ttl_ms = queue.settings.message_ttl_ms
     ids = [each for each in sorted(set(command.ids)) if each in queue.dead] if command.ids else queue.dead
     moved = list(islice(takewhile(before_id.__gt__, ids), _most(context)))
-    #: Number of messages without a message group, each of which wakes a consumer. `activate_groups` handles the
-    #: rest.
+    #: Number of consumers to wake: one per message without a message group. For messages with a message group,
+    #: `activate_groups` wakes the consumers later.
     alone = 0
     for message_id in moved:
         dead = store.messages.get(message_id)

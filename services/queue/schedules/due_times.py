@@ -87,8 +87,9 @@ class Cron:
             self._known = [time_ms, due_ms]
 
     def back_from(self, time_ms: int) -> Iterator[int]:
-        # CronSim searches backwards in local time. If it starts in the second occurrence of a repeated hour, it
-        # misses due times of the first. So start the search later, by the length of the repeated period.
+        # When daylight saving time ends, an hour occurs twice. CronSim searches backwards in local time: from the
+        # second 02:10, it would miss the first 02:30. So start the search later, by the length of the repeated
+        # period.
         before = self._moment(time_ms + 1_000)
         again_ms = _ms(before) - _ms(before.replace(fold=0))
         found = map(_ms, CronSim(self._expression, self._moment(time_ms + 1_000 + again_ms), reverse=True))
@@ -99,7 +100,7 @@ class Cron:
 
 
 class Every:
-    """Due times every `every_ms`, both after and before `since_ms`, which may come from a clock that was ahead."""
+    """Due times at `since_ms + n * every_ms`. `n` can be negative, because the clock may have jumped back."""
 
     def __init__(self, every_ms: int, since_ms: int) -> None:
         self._every_ms, self._since_ms = every_ms, since_ms
@@ -116,7 +117,7 @@ def due_times_of(spec: Schedule) -> DueTimes:
 
 
 class SharedTimes:
-    """Shares one `Cron` between schedules with the same expression and zone, because a search takes about 50 us."""
+    """Shares one `Cron` between schedules with the same expression and zone. Each cache hit saves 50 us."""
 
     def __init__(self) -> None:
         self._cron = lru_cache(EXPRESSIONS_KEPT)(Cron)

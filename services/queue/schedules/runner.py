@@ -30,10 +30,11 @@ MISSED_AFTER_MS = 60_000
 CATCH_UP_MAX = 1_000
 #: Retry delay if a queue is full or this node cannot compute the due times.
 RETRY_MS = 10_000
-#: If a schedule is settled this far into the future, it restarts from the current time. The limit is lower for
-#: intervals: they are not tied to a time of day, so waiting would only pause them.
+#: If `settled_ms` is this far in the future, the clock has jumped back, and the schedule restarts from now. The
+#: limit is lower for schedules with an interval: they are not tied to a time of day, so waiting would only pause
+#: them.
 CLOCK_WRONG_MS, CLOCK_WRONG_FOR_INTERVALS_MS = 3_600_000, 60_000
-#: The wall clock counts as changed if it shifts by more than this against `clock_ms`, a clock that cannot be set.
+#: The wall clock counts as changed if its offset from `clock_ms` (which cannot be set) shifts by more than this.
 CLOCK_SET_MS = 1_000
 #: Interval at which the leader reads its clocks and other nodes check for leadership.
 POLL_S = 0.5
@@ -132,8 +133,8 @@ def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTim
         # The node that accepted the schedule had a newer release or a newer time zone database.
         log.warning("schedule postponed: cannot compute its due times", schedule=spec.name, error=str(error))
         return Firing(spec.name, schedule.revision, (), 0, schedule.settled_ms, now_ms + RETRY_MS)
-    # Measure lateness at the time when the leader should have checked the schedule, not now. So a due time does not
-    # count as missed only because the leader was busy.
+    # Due times up to `missed_ms` count as missed. Measure from the time at which an idle leader would have checked
+    # the schedule: `next_ms`, but not before `since_ms`. So no due time is missed only because the leader was busy.
     missed_ms = min(now_ms, max(schedule.next_ms, since_ms)) - MISSED_AFTER_MS
     missed = _missed(schedule, due_times, missed_ms)
     due = [*islice(_following(due_times, max(schedule.settled_ms, missed_ms), now_ms), most)]
@@ -167,7 +168,8 @@ def _following(times: DueTimes, after_ms: int, until_ms: int) -> Iterator[int]:
 
 
 async def review_schedules(context: NodeContext, node: RaftNode) -> None:
-    """Recomputes all due times after an election or a clock change, because another clock or zone data set them."""
+    """Recomputes all due times after an election or a clock change. The stored times may be based on a different
+    clock or time zone database."""
     known_ms: int | None = None
     while True:
         ahead_ms = context.environment.wall_ms() - context.environment.clock_ms()

@@ -112,11 +112,12 @@ class Schedules:
             yield self._by_name[name]
 
     def named(self, prefix: str, after: str) -> Iterator[Scheduled]:
-        """Yields, by name, the schedules with this prefix that follow `after`. Do not change any while iterating."""
+        """Yields the schedules whose name starts with `prefix` and sorts after `after`, in name order. Do not
+        change any schedule during the iteration."""
         return (self._by_name[name] for name in self._names.begins_with(prefix, after))
 
     def records(self) -> Iterator[list[Any]]:
-        """Returns snapshot records of a copy: `["schedules", last revision]`, then one `["schedule", ...]` each."""
+        """Returns the current snapshot records: `["schedules", last revision]`, then `["schedule", ...]` each."""
         if not self._last_revision:
             return iter(())
         return self._records(self._last_revision, list(self._by_name.values()))
