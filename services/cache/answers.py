@@ -89,8 +89,8 @@ class NoLine(NotDone, kw_only=True):
 
 
 class Miss(NotFound, kw_only=True):
-    """The key does not exist. Has the fields of a failed read; also, `hit` is false, `val` is null and `state` is
-    `I`."""
+    """The key does not exist. The response has the fields of a `not_found` response. In addition, `hit` is false,
+    `val` is null and `state` is `I`."""
 
     hit: bool = False
     val: None = None

@@ -196,7 +196,7 @@ async def invalidate(call: Call, body: bodies.InvalidateBody) -> answers.Invalid
     command = Invalidate(bodies.key_of(call.context, body.tag, "tag"))
     node = call.node()
     call.context.parts[WriteBatcher].close()
-    # Until all nodes support `exact`, the count includes expired and invalidated lines that are still in memory.
+    # Set `exact` only if all nodes support it. Otherwise the count may include expired and invalidated lines.
     exact = machine_of(node).version >= Invalidate.FIELDS_SINCE["exact"]
     return done_of(await call.replicate_at(node, replace(command, exact=exact), command), answers.Invalidated)
 

@@ -41,7 +41,7 @@ FILL_RETRIES_MAX = 3
 RETRY_S_MAX = 1.0
 
 _ABSENT = {"hit": False, "val": None, "state": "I"}
-#: A placeholder result, passed to `_count_reads` once for each local hit.
+#: The result that `_count_reads` gets for a local hit.
 _HELD = {"hit": True}
 
 
@@ -96,8 +96,8 @@ async def read_many(call: Call, asked: KeysBody) -> list[Item]:
 
 
 class SupersededLine(Struct, frozen=True):
-    """The value that a fill returned, if the line was changed or removed before the result arrived here. The result
-    has no expiry time, so the expiry of this value is unknown."""
+    """The value that a fill returned, if the line was changed or removed before the result arrived here. A fill
+    does not return the expiry time, so this object has no `expires_at`."""
 
     value: bytes
     version: int
@@ -133,11 +133,10 @@ async def _read_through_log(call: Call, coherence: Coherence, keys: list[str]) -
 
 
 async def existing_keys(call: Call, keys: list[str]) -> list[str]:
-    """Returns those `keys` that exist, for a listing. Before it omits a key, no other node may still serve that
-    key.
+    """Returns the `keys` that exist, for a listing. Omits a key only if no other node can still serve it.
 
-    Another node may serve a key that it has not yet seen removed or expired. In that case this function replicates
-    a `Barrier`, whose result arrives only after all nodes have stopped serving such keys.
+    Another node may not know yet that a key was removed or has expired. If that is possible, this function
+    replicates a `Barrier`. Its result arrives only after all nodes have stopped serving such keys.
     """
     node = call.node()
     coherence: Coherence = call.context.parts[Coherence]

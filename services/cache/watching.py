@@ -60,7 +60,8 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
     key = None if query.key is None else key_of(context, query.key)
     since = position_of(query.since)
     changes = context.parts[Changes]
-    # Let resuming watches take turns. Each scans the history for about 1 ms, and many may reconnect at once.
+    # A resuming watch scans the history for about 1 ms, and many clients may reconnect at once. So it requests the
+    # whole budget of one event loop iteration, which makes such watches start one after another.
     await changes.turns.wait(0 if since is None else EVENTS_PER_SLICE_MAX)
     watcher = changes.watch(key=key, prefix=query.prefix or "", since=since)
     checking = None
@@ -105,7 +106,7 @@ async def _is_current(call: Call) -> bool:
 
 
 async def _check_position(call: Call, watcher: Watcher) -> None:
-    """Sends a gap if the client's start position is not in the log, so that this node would never reach it.
+    """Sends a gap if the client's start position is not in the log, because this node would never reach it.
 
     The check is retried until there is a leader. The watch stays open, because no changes arrive without a leader.
     """

@@ -28,7 +28,7 @@ BATCH_BYTES_MAX = 32 << 10
 async def write(call: Call, command: Any) -> dict[str, Any]:
     """Replicates a write command and returns its result, or raises an error of `Call.replicate`. This node may then
     serve the written values locally."""
-    # Fail early if the group's data on this node is damaged, because `WriteBatcher` does not exist in that case.
+    # `call.node()` raises if this node's cache data is damaged. Call it first: there is no `WriteBatcher` then.
     call.node()
     write_batcher: WriteBatcher = call.context.parts[WriteBatcher]
     is_plain = type(command) is Put and command.if_version is None and command.lease is None

@@ -38,12 +38,12 @@ from mufakat_server.services.redis.staging import CHANGED, RowNotRead, StagedCha
 
 #: Maximum number of small commits in progress. Two keep the nodes busy; more would only make the batches smaller.
 COMMITS_MAX = 2
-#: Maximum number of additional commits above `CHANGED_BYTES_MAX` (large commits). Small ones do not wait for them.
+#: Maximum number of large commits (above `CHANGED_BYTES_MAX`) in progress, in addition to the small commits.
 LARGE_COMMITS_MAX = 8
 #: Maximum number of retries of a command after conflicts with other nodes.
 TRIES_MAX = 200
 #: Limits of a batch: commands, bytes changed, bytes read or written, and CPU time of scripts (in steps of 0.1 us).
-#: A command that changes more bytes gets its own batch.
+#: A command that changes more than `CHANGED_BYTES_MAX` gets its own batch.
 COMMANDS_MAX = 500
 CHANGED_BYTES_MAX = 32 << 10
 VALUES_BYTES_MAX = 512 << 10
@@ -63,7 +63,7 @@ class _Request(Struct, eq=False):
 
     runs: Sequence[Run]
     answered: asyncio.Future[list[Any]]
-    #: A request with this callback gets its own batch.
+    #: Called when the request has succeeded. A request that has `on_done` gets its own batch.
     on_done: OnDone | None
     #: For each command that has run: its reply or error, the versions that it read, and its undo log.
     outcomes: list[Any] = []
@@ -101,7 +101,7 @@ class Batches:
         #: Requests that need a script which this node does not know. They wait until this node has caught up with
         #: the log, because the script may have been loaded at another node.
         self._behind: list[_Request] = []
-        #: Number of commands that must each run in a separate batch, because their shared batch exceeded a quota.
+        #: Number of upcoming commands that each get their own batch. Set when a batch exceeds a storage quota.
         self._singles = 0
         self._interpreter = Interpreter(context.environment.random.getrandbits(31))
         #: Local script cache, used while a group member runs a release that does not replicate scripts.
@@ -156,7 +156,7 @@ class Batches:
         return len(self._senders) - len(self._idle) - self._large
 
     async def _work(self, sender: Sender) -> None:
-        """Runs and replicates batches until no waiting command can run on this sender."""
+        """Runs and replicates batches until no waiting command can run or too many commits are in progress."""
         batch: list[_Request] = []
         try:
             if self._context.starting:
@@ -294,7 +294,7 @@ class Batches:
             if all(map(self._is_current, batch)):
                 return 0
             if not all(request.has_read for request in batch):
-                # Read the keys linearizably, so that this node caches them. The next run may then need no entry.
+                # Read the keys linearizably, so that this node caches them. The retry may then need no log entry.
                 await read_rows(self._call, versions)
                 for request in batch:
                     request.has_read = True
@@ -303,7 +303,7 @@ class Batches:
         answer = await sender.send(versions, staged)
         if answer["ok"]:
             index: int = answer["version"]
-            # Before log version 8, the result has no `time_ms`. Use the earlier time at which the commands ran.
+            # Old log formats have no `time_ms` in the result. Then use the time at which the commands ran.
             late = LateReplies(self._node, staged.changes, index, answer.get("time_ms", staged.now_ms))
             if await late.find_expired(self._node.now_ms() - sent_ms):
                 for request in batch:
@@ -321,7 +321,8 @@ class Batches:
     def _is_current(self, request: _Request) -> bool:
         """Returns whether the replies of read-only commands are current, so that they need no log entry.
 
-        A command that read several keys always needs an entry, which proves that it saw an atomic snapshot.
+        A command that read several keys always needs an entry. Only the entry's version check proves that all the
+        values existed at the same time.
         """
         for versions in request.versions:
             if len(versions) > 1:

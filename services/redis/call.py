@@ -1,4 +1,4 @@
-"""Adapts a Redis connection to the `Call` interface of the operations."""
+"""Adapts a Redis connection to `Call`, the request object that the cache's read and write functions expect."""
 
 import asyncio
 from collections.abc import Coroutine

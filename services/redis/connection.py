@@ -182,9 +182,9 @@ class RedisConnection(asyncio.Protocol):
             self.transport.abort()
 
     def progress(self) -> tuple[object, int] | None:
-        """Reports progress for slow-client detection. Returns `(activity, counter)`: the server waits for the
-        client to send a "command" or to read "replies", and the counter rises as it does. Returns None for other
-        clients."""
+        """Returns `(activity, counter)` for slow-client detection, or None if the server is not waiting for the
+        client. `activity` is "command" while the client must send the rest of a command, and "replies" while it
+        must read replies. The counter rises when the client makes progress."""
         if self.transport is None or self.session is None:
             return None
         if self._drained is not None or self.transport.is_closing():
@@ -223,8 +223,8 @@ class RedisConnection(asyncio.Protocol):
         return held.redis_answer or held.keep("redis_answer", encode(from_json(held.line.value), 2))
 
     def _reply_local_hits(self, session: Session, arguments: Arguments | None) -> Arguments | None:
-        """Replies to consecutive `GET`s that are local hits, until writing is paused or the client has reached
-        `COMMANDS_PER_TURN`. Returns the first command that it did not handle."""
+        """Replies to consecutive `GET`s that are local hits. Stops if writing is paused or `COMMANDS_PER_TURN` is
+        reached. Returns the first command that has no reply yet, or None."""
         while arguments is not None and not session.is_ending:
             if (
                 len(arguments) != 2
@@ -280,7 +280,7 @@ class RedisConnection(asyncio.Protocol):
 
     def _collect_batch(self, session: Session, first: Arguments) -> tuple[list[ClientCommand], Arguments | None]:
         """Collects the commands from `first` on that can run in one batch. Returns them and the next command. The
-        list is empty if `first` must run by itself."""
+        list is empty if `first` must run by itself, for example because it only reads."""
         batch: list[ClientCommand] = []
         if not session.can_write_directly:
             return batch, first

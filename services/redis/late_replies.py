@@ -12,7 +12,7 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.cache.replicated.commands import Change
 from mufakat_server.services.redis.replies import OK, RedisError
 
-#: A reply counts as late after this time, however short the time to live is. Networks cause short delays anyway.
+#: A reply is late if it takes at least this long. Shorter delays are normal, even if they exceed the time to live.
 LATE_MS = 250
 
 _EXPIRED = RedisError("ERR the command was carried out, but its key expired before this reply")
@@ -36,7 +36,7 @@ class LateReplies:
         self._is_late = waited_ms >= LATE_MS
         keys = self._keys_expired_after(waited_ms)
         if keys and self._is_late:
-            # Catch up first. After a pause, a node reads old messages, so its cluster time and replica are stale.
+            # Catch up first. After a pause, this node's replica and its estimate of the cluster time are outdated.
             try:
                 await self._node.read_index()
             except RaftError:
@@ -55,7 +55,7 @@ class LateReplies:
             is_replaced = self._expired[key]
             is_pinned = self._changes[key][4]
             if outcome == OK and is_pinned and (is_replaced or self._is_late):
-                # The key was set with `NX` and an expiry, as a lock is. Reply nil, so that lock libraries retry.
+                # The key was set as a lock (`NX` with an expiry pins it). Reply nil, so that lock libraries retry.
                 return None
             if is_replaced and self._is_late:
                 # Reply with an error, not nil, to avoid an automatic retry. A script may have had other effects.

@@ -5,7 +5,7 @@ from functools import lru_cache
 
 from mufakat_server.services.redis.replies import RedisError
 
-#: Maximum length of a pattern. Keys are usually at most a quarter as long.
+#: Maximum length of a pattern.
 PATTERN_BYTES_MAX = 1024
 
 

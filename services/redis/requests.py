@@ -32,7 +32,7 @@ PIPELINE_LINES_MIN = 14
 #: Line prefixes of HTTP requests. They are rejected, because a web page can make a browser send HTTP to any port.
 _HTTP_PREFIXES = (b"POST ", b"GET /", b"HOST:")
 
-#: `key_of_read` is only called for input with this prefix (a command like `GET key`) and at most this size.
+#: `key_of_read` gets only input that starts with `GET_PREFIX`, as `GET key` does, and fits in `READ_BYTES_MAX`.
 GET_PREFIX = b"*2\r\n$3\r\n"
 READ_BYTES_MAX = 512
 #: Cache size of `key_of_read`.
@@ -53,7 +53,8 @@ class Requests:
         #: The unparsed input starts at `_at`.
         self._data = b""
         self._at = 0
-        #: Pieces of an incomplete argument, their total size, and the total size that parsing waits for.
+        #: The received pieces of an incomplete argument. `_waiting` is their total size. Parsing continues when
+        #: that size reaches `_needed`.
         self._pieces: list[bytes] = []
         self._waiting = 0
         self._needed = 0
@@ -94,8 +95,8 @@ class Requests:
             self._pieces, self._waiting, self._needed = [], 0, 0
 
     def next(self) -> list[bytes] | None:
-        """Returns the next command, or None until more input arrives. Raises `ProtocolError` for invalid input. An
-        empty list is always `TOO_LARGE`."""
+        """Returns the next command, or None until more input arrives. Returns `TOO_LARGE` (an empty list) for a
+        discarded command. Raises `ProtocolError` for invalid input."""
         if self._parsed:
             return self._parsed.pop()
         while self._command is None:

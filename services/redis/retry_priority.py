@@ -1,9 +1,9 @@
 """Prevents starvation when several nodes change the same key.
 
 A node replicates Redis writes as a commit, which fails if another node changed one of its keys. The node retries,
-but nodes closer to the leader would always win again. So when a failed commit appears in the log, its sender gets
-priority: other nodes delay their commits on that key until the retry succeeds. This affects only fairness; the
-version checks of each commit protect the data.
+but nodes closer to the leader would always win again. So when a failed commit appears in the log, its sender (the
+object that sent it) gets priority: other nodes delay their commits on that key until the retry succeeds. This
+affects only fairness; the version checks of each commit protect the data.
 """
 
 import asyncio
@@ -40,8 +40,8 @@ class RetryPriority:
         return has_waited
 
     def _ends(self, names: Set[str]) -> float | None:
-        """Returns when another node's priority for one of these keys ends. Returns None if no other node has
-        priority, or if a commit of this node failed earlier."""
+        """Returns the time at which another node's priority for one of these keys ends, or None if there is no such
+        priority. Priorities count in order of failure: this node ignores those that began after its own failure."""
         if self._failed:
             now = asyncio.get_running_loop().time()
             for sender, (key, until) in self._failed.items():

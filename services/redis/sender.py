@@ -53,7 +53,7 @@ class Sender:
             except OutcomeUnknown as error:
                 unknown = error
             except RaftError as error:
-                # This attempt was not applied. Report that only if no earlier attempt may have been applied.
+                # This attempt was not applied. Raise its error only if no earlier attempt had an unknown outcome.
                 if unknown is None:
                     raise
                 if isinstance(error, NoQuorum):

@@ -40,8 +40,8 @@ class PushTarget(Protocol):
 
 @dataclass(slots=True)
 class QueuedBytes:
-    """Total memory of the commands that this node's clients have queued with `MULTI`. It may stay in use for hours.
-    """
+    """Total memory of the commands that this node's clients have queued with `MULTI`. It is limited, because a
+    client may leave a transaction open for hours."""
 
     count: int = 0
 
@@ -81,7 +81,7 @@ class Session:
 
     @property
     def can_read_directly(self) -> bool:
-        """True if reads may bypass `answer`: the client is authorized and uses no `MULTI`, tracking or Pub/Sub."""
+        """True if reads may skip `answer`: the client is authorized and uses no `MULTI`, tracking or Pub/Sub."""
         return (
             self.queue is None
             and self.tracked is None
@@ -124,7 +124,8 @@ class Session:
             reply = command.on_session(self, arguments)
             return await reply if isawaitable(reply) else reply
         if command.is_read and (len(keys := command.keys_of(arguments)) <= 1 or command.name == "mget"):
-            # Read without a batch. `MGET` reads each key separately; other multi-key reads must be atomic.
+            # A read of one key needs no batch. Neither does `MGET`, which reads each key separately. Other reads of
+            # several keys must be atomic, so they run in a batch.
             try:
                 return await self._read(command, arguments, keys)
             except RowNotRead:

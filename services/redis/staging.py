@@ -100,8 +100,8 @@ class StagedChanges:
         self.script_steps = 0
         #: True if the command needed a script that this node does not know.
         self.misses_script = False
-        #: Undo log of the command: the earlier change of each key that it changed, the keys that it added to
-        #: `names`, and the value of `loaded` before it.
+        #: Undo log of the command. `replaced` has the previous change of each key that the command changed.
+        #: `_new_names` has the keys that it added to `names`. `_loaded_before` is the previous value of `loaded`.
         self.replaced: list[tuple[str, Change | None]] = []
         self._new_names: list[str] = []
         self._loaded_before = self.loaded
@@ -119,7 +119,7 @@ class StagedChanges:
         self._values_bytes_max = self.values_bytes + VALUES_BYTES_MAX
 
     def mark(self) -> int:
-        """Returns a savepoint for `undo`. The value stays the same until the next change."""
+        """Returns a savepoint for `undo`. Two savepoints are equal if nothing was changed between them."""
         return len(self.replaced)
 
     def undo(self, mark: int = 0) -> None:

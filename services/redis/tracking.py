@@ -20,7 +20,7 @@ from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.redis.replies import Push, RedisError
 from mufakat_server.services.replicated.limits import text_bytes
 
-#: Maximum memory of a node's tracking table, and overhead per key and client.
+#: Maximum memory of a node's tracking table, and the overhead for each pair of key and client.
 TRACKED_BYTES_MAX = 64 << 20
 NOTE_OVERHEAD_BYTES = 400
 #: Maximum memory of one client's unsent invalidations. Beyond it, one message invalidates the client's whole cache.
@@ -45,7 +45,8 @@ class TrackedClient:
         self.prefixes: tuple[str, ...] = ()
         #: `optin`, `optout` or empty.
         self.choice = ""
-        #: True if `CLIENT CACHING` reverses the default of `choice`: for the current command, and for the next one.
+        #: True if `CLIENT CACHING` has reversed the default of `choice`. `_is_overridden` applies to the current
+        #: command, and `is_next_overridden` to the next command.
         self._is_overridden = self.is_next_overridden = False
         #: `NOLOOP`: the client gets no invalidations for its own changes.
         self.skips_own = False
@@ -57,7 +58,8 @@ class TrackedClient:
 
     @property
     def keeps(self) -> bool:
-        """True if the client caches the reads of the current command."""
+        """True if the keys that the current command reads must be tracked. With `optin`, that needs `CLIENT CACHING
+        YES`. Otherwise it is the default. `BCAST` clients need no tracking of reads."""
         return not self.prefixes and self._is_overridden == (self.choice == "optin")
 
     def on_command(self, name: bytes) -> None:

@@ -1,8 +1,8 @@
 """Implements the checks of `WATCH` for transactions.
 
 The log entry of `EXEC` compares the version of each watched key. That is not enough for a missing key, which may be
-created and removed again. So this node checks each entry that it applies for changes of such keys. The state
-machine checks the remaining entries, up to the entry of `EXEC` (`services.cache.replicated.removals`).
+created and removed again. So this node looks for writes of such keys in each log entry that it applies. The state
+machine checks the entries that this node had not applied when `EXEC` ran (`services.cache.replicated.removals`).
 """
 
 from collections.abc import Callable, Iterable

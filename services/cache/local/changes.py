@@ -70,7 +70,7 @@ class Watcher:
         self.prefix = prefix
         #: The watch starts after this position. The client has the earlier changes or did not request them.
         self.after = after
-        #: `offer` ignores changes up to this position. They were offered already, or the watch starts after them.
+        #: `offer` ignores changes up to this position. Such a change was offered already, or precedes the watch.
         self.offered = after
         #: The error that ended the watch.
         self.ended: RaftError | None = None
@@ -92,7 +92,7 @@ class Watcher:
 
     def offer(self, change: Change) -> None:
         if change.position <= self.offered:
-            # Skip a duplicate. The change came from the history, or the client got it from a node further ahead.
+            # Skip a duplicate. The client already got this change, from the history or from another node.
             return
         self.offered = change.position
         self._waiting.append(change)
@@ -147,7 +147,7 @@ class Changes:
     def __init__(self, node: RaftNode, gaps: Counter) -> None:
         self._node = node
         self._gaps = gaps
-        #: Recent changes, in runs. A run is `(number of its first change, consecutive changes of one entry)`.
+        #: Recent changes, in runs. A run is `(change number of changes[0], changes)`, all from one log entry.
         self._history: deque[tuple[int, Sequence[Transition]]] = deque()
         self._history_changes = 0
         #: The history contains every change after this position.
@@ -219,7 +219,7 @@ class Changes:
     def is_ahead(self, watcher: Watcher) -> bool:
         """Returns whether the watch starts at a position that this node has not applied.
 
-        The client may have got the position from another node, or from an earlier log that no longer exists.
+        The position may come from a node that is further ahead, or from a log that no longer exists.
         """
         return watcher.after > self.now()
 
@@ -268,7 +268,8 @@ class Changes:
             self._queue([*_changes(number, transitions, self._is_watched)])
 
     def _forget_oldest(self) -> None:
-        """Trims the history to `HISTORY_MAX` changes. A run stays in memory until all of its changes are too old."""
+        """Trims the history to `HISTORY_MAX` changes. If only part of a run is too old, the whole run stays in
+        memory, and only `_kept_after` advances."""
         while (past := self._history_changes - HISTORY_MAX) > 0:
             number, oldest = self._history[0]
             self._kept_after = oldest[0].index, number + min(past, len(oldest)) - 1

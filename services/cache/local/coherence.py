@@ -30,15 +30,15 @@ from mufakat_server.services.cache.replicated.line import Line, Transition
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 
-#: Maximum number of recently removed keys that are tracked individually. After an overflow, the oldest removal is
-#: forgotten. Every missing key then counts as removed at the time of that removal, which is the safe assumption.
+#: Maximum number of keys in `_removed` (recently removed keys). After an overflow, the oldest key is forgotten. To
+#: be safe, every missing key then counts as removed at the same time as the forgotten key.
 REMOVED_MAX = 100_000
 #: Maximum number of old removals that one call discards.
 FORGOTTEN_PER_CALL_MAX = 100
 
 
 class Coherence:
-    """Tracks the lines that one node may serve locally. `held` stores them; by default it has the default limits."""
+    """Tracks the lines that one node may serve locally. `held` stores these lines; None means default limits."""
 
     def __init__(self, node: RaftNode, metrics: Metrics, *, held: LocalLines | None = None) -> None:
         self.node_id = node.id
@@ -49,9 +49,10 @@ class Coherence:
         self._removed: OrderedDict[str, int] = OrderedDict()
         #: Every missing key that is not in `_removed` counts as removed at this time.
         self._all_removed_ms = node.now_ms()
-        #: Number of removals that this node has applied. The node's start counts as one, and so does a snapshot.
+        #: Number of removals that this node has applied. Starting the node and installing a snapshot each add 1,
+        #: because any key may have been removed before.
         self.removals = 1
-        #: Number of these removals whose keys no node can serve any longer, as a `Barrier` has confirmed.
+        #: The value of `removals` at the last `Barrier`. No node can serve a key that was removed before then.
         self._settled_removals = 0
         count = metrics.cache_transitions_total
         #: `(from state, to state)` -> counter, with the labels bound in advance.
@@ -83,7 +84,7 @@ class Coherence:
             granted.line = line
             granted.get_answer = granted.read_answer = granted.redis_answer = b""
         if line.expires_at is not None and line.expires_at <= self._node.cluster_time_ms():
-            # The line has expired by this node's estimate. Read through the log, where the entry's time decides.
+            # The line has expired by this node's clock estimate. Read through the log, so that the leader decides.
             return None
         if not self._node.may_serve_locally():
             return None
@@ -101,8 +102,8 @@ class Coherence:
     def is_surely_absent(self, key: str) -> bool:
         """Returns whether a miss on `key` may be reported without a log entry. Call this after a ReadIndex round.
 
-        If the key was removed recently, a holder that has not applied the removal may still serve the key. The read
-        must then go through the log, so that the leader delays the response until that holder has stopped.
+        For `removal_unknown_ms()` after a removal, another node may still serve the key. During that time the read
+        must go through the log, so that the leader delays the response until that node has stopped.
         """
         if self.machine.has(key):
             return False

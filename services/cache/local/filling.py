@@ -5,18 +5,19 @@ value. Only the leases are replicated. The wait lists are local, so a caller tha
 once, and the lists of a crashed node disappear.
 
 The log command `Fill` reads a key, and takes the lease if the key is missing. This node has at most one `Fill` in
-progress per key. All callers that arrived before it was proposed share its result. So even a stampede costs each
-node only one log entry per round trip. A caller's claim is the `Idempotency-Key` of its request.
+progress per key. All callers that arrived before it was proposed share its result. So any number of callers cost
+each node only one log entry per round trip. A caller's claim is the `Idempotency-Key` of its request.
 
-A lease that was granted to this boot (process run) of the node is always in one of three states: a caller has it, a
-`Fill` is in progress that may pass it to a caller, or it is queued to be returned. This node looks up its leases in
-the state machine and does not rely on the result of the `Fill`. So a lost result, caller or connection cannot leak
-a lease (`_return_if_unused`).
+A lease is granted to one boot (process run) of a node. A lease of this boot is always in one of three states:
+- A caller has the lease.
+- A `Fill` is in progress, and may pass the lease to a caller.
+- The lease is queued to be returned (`_return_if_unused`).
+This node looks up its leases in the state machine. So a lease cannot leak if the result of a `Fill` is lost.
 
 When a lease ends for any reason, this node proposes a new `Fill` for the waiting callers. Its result is the value,
 a lease for the next caller, or `filling` (another node got the lease). Callers never get the value directly from
-the write event, because another node may still serve an older value. The leader delays a `Fill` result until no node
-can serve such a value.
+the write event, because another node may still serve an older value. The leader delays a `Fill` result until no
+node can serve such a value.
 """
 
 import asyncio
@@ -102,7 +103,7 @@ class HeldLease(Struct, eq=False):
     """A lease that callers at this node hold."""
 
     token: int
-    #: Number of callers that got the lease and did not disconnect first. A retried request counts once per attempt.
+    #: Number of callers that got the lease, minus the calls of `undo`. A retried request counts once per attempt.
     callers: int = 0
 
 
@@ -157,7 +158,7 @@ class FillCoordinator:
         if self.waiting >= WAITING_MAX:
             raise refused("quota", f"{WAITING_MAX} reads already wait at this node; try another node or retry later.")
         if self._node.machine.version < Fill.FIELDS_SINCE["claim"]:
-            # Ignore the claim. In older log versions, a lease belongs to the node and not to a request.
+            # Ignore the claim. In older log versions (log formats), a lease belongs to the node, not to a request.
             claim = ""
         caller = Caller(lease_ms, claim, asyncio.get_running_loop().time() + wait_s)
         wait_list = self._wait_lists.setdefault(key, WaitList())
@@ -246,7 +247,7 @@ class FillCoordinator:
             self._return_if_unused(key)
 
     def _claimant(self, key: str, callers: tuple[Caller, ...]) -> Caller:
-        """Chooses whose claim the next `Fill` carries: the caller that took the current lease, or else the first."""
+        """Picks the caller for the next `Fill`: the caller with the current lease's claim, or else the first."""
         lease = self._node.machine.inner.fill_lease(key)
         if lease is not None and lease.claim:
             for caller in callers:
@@ -259,11 +260,12 @@ class FillCoordinator:
         `RaftError`."""
         needed = Fill.FIELDS_SINCE["beside" if caller.claim else "claim"]
         if self._node.machine.version < needed:
-            # Catch up first. A node that has just started may not have applied the current log version yet.
+            # Catch up first. After a start, this node may not have applied the entry that raised the log version.
             await self._node.read_index()
         version = self._node.machine.version
         claim = caller.claim if version >= Fill.FIELDS_SINCE["claim"] else None
-        # An earlier attempt may have got the lease at another node. `beside` lets that node keep the lease, too.
+        # An earlier attempt of this request may have got the lease through another node. With `beside`, that node
+        # keeps the lease, and this node gets it, too.
         beside = bool(caller.claim) and version >= Fill.FIELDS_SINCE["beside"]
         return Fill(key, self._node.id, caller.lease_ms, self._asker, claim, beside)
 
@@ -326,7 +328,7 @@ class FillCoordinator:
 
     def _on_lease_granted(self, lease: FillLease) -> None:
         if lease.asker == self._asker:
-            # Return the lease if no caller wants it. The caller may have given up after an unknown outcome.
+            # Return the lease if no caller wants it. The caller may have given up before this grant was applied.
             self._to_return.forget(lease.key)
             self._return_if_unused(lease.key)
         elif lease.grant_index_of(self._asker) is None:

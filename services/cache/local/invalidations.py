@@ -1,27 +1,27 @@
 """Tracks pending invalidations on the leader, and withholds responses until no node can serve an older value.
 
-A line is a key with its value, and its holders are the nodes that may serve it from their own memory. A write,
-deletion, expiry or eviction makes every previous holder "pending": the holder may still serve the old value. It
-stays pending until it has applied that entry or its read lease has expired. Each write of a key adds its own
+A line is a key with its value, and its holders are the nodes that may serve it from their own memory. When a log
+entry writes or removes a line, every previous holder becomes "pending": the holder may still serve the old value.
+It stays pending until it has applied that entry or its read lease has expired. Each write of a key adds its own
 pending holders. The leader is never pending, because it has already applied the entry.
 
-The response to entry i is withheld while one of its keys has a holder that is pending for an index <= i. A writer's
-response does not wait for the writer's own node, because that node responds only after it has applied the entry.
-The writer's node must still be recorded as pending. Otherwise a read at another node could return the new value
-while the writer's node still serves the old one.
+The response to entry i is withheld while a node is pending for one of its keys because of an entry <= i. The
+response to a write does not wait for the writer's own node, which responds only after it has applied the entry. The
+writer's node must still be recorded as pending. Otherwise a read at another node could return the new value while
+the writer's node still serves the old one.
 
 A tag invalidation is tracked under a special key (`tag_key`). Its response waits for all holders of lines with the
 tag, and for all nodes that are already pending. A node that has applied that entry serves no line with the tag,
-even if the line is still in memory. Later entries need not wait on the special key. The first entry that touches an
-invalidated line removes the line, which makes its holders pending for the line's own key.
+even if the line is still in memory. A later entry for such a line need not wait on the special key: the first such
+entry removes the line, and the removal makes the holders pending for the line's own key.
 
 Each withheld response is filed under one blocker: a pending `(key, node)` pair. The response is checked again only
 when that pair is no longer pending. (With a stopped node under load, thousands of responses wait on one key, and
 checking all of them at each step took seconds.) A pair never blocks the same response twice, because later
 invalidations block only later responses.
 
-The leader tracks invalidations from the first entry of its term. To cover earlier invalidations, a new leader waits
-before it releases any response (`raft.core.leases.is_open`). Other nodes query the leader with `pending_of`.
+The leader tracks invalidations from the first entry of its term. Earlier invalidations are unknown, so a new leader
+sends no response while an old read lease may be valid (`raft.core.leases.is_open`).
 """
 
 from collections import deque
@@ -38,7 +38,7 @@ from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC, TR
 
 #: Transition causes that invalidate the copies at the holders of a line.
 INVALIDATING = frozenset({"write", "delete", "expire", "evict", "invalidate"})
-#: Maximum number of pending invalidations that are completed in one turn (batch of work) of the Raft driver.
+#: Maximum number of pending invalidations that one call of `waiting` completes.
 SETTLED_PER_TURN_MAX = 10_000
 
 #: `(key, node)`: the node may still serve an old value of the key.
@@ -46,7 +46,7 @@ Blocker = tuple[str, str]
 
 
 class Invalidations:
-    """Implements `raft.withheld.Withheld` for the cache."""
+    """Tracks the cache's pending nodes and withheld responses. Implements `raft.withheld.Withheld`."""
 
     def __init__(self, node: RaftNode, wait_seconds: Histogram) -> None:
         self._node = node
@@ -172,7 +172,8 @@ class Invalidations:
         return next(self._blockers(answer), None) is not None
 
     def _blockers(self, answer: ResultKeys) -> Iterator[Blocker]:
-        """Yields each `(key, node)` that is pending for this entry or an earlier one, checked only when requested.
+        """Yields each `(key, node)` that is pending because of this entry or an earlier entry. The check is lazy: a
+        pair is checked only when the caller requests the next item.
 
         Invalidations by later entries are ignored. Otherwise repeated writes of one key by several nodes could
         withhold the first response forever.

@@ -22,12 +22,12 @@ from mufakat_server.services.cache.replicated.line import Line
 CACHED_RESPONSE_BYTES_MAX = 16 << 10
 #: Number of cached responses per line: one each for `/cache/get`, `/cache/read` and Redis.
 CACHED_RESPONSES = 3
-#: Number of hits that are reported to the policy in one call. A call per hit would cost more than the hit.
+#: Number of hits that are reported to the W-TinyLFU policy in one call. A call per hit would be too slow.
 USES_MAX = 64
 
 
 class LocalLine(Struct, eq=False, gc=False):
-    """A line that this node may serve while its read lease is valid and its replica lists it as caching the line."""
+    """A line that this node may serve from memory, if the checks in `Coherence.hit` pass."""
 
     version: int
     #: Bytes that count against the limit of the table.

@@ -12,8 +12,8 @@ from typing import Generic, TypeVar
 
 Value = TypeVar("Value")
 
-#: When a chunk has this many keys, the next log entry starts a new chunk. Small chunks keep `first` fast, because a
-#: dict skips all emptied slots to find its first key.
+#: When a chunk has this many keys, the next log entry starts a new chunk. Small chunks keep `first` fast: to find
+#: its first key, a dict must skip the slots of all keys that were deleted before it.
 CHUNK_MAX = 2_048
 
 
@@ -61,7 +61,7 @@ class ChunkedDict(Generic[Value]):
     def first(self) -> Value:
         """Returns the oldest value. The collection must not be empty."""
         while not self._chunks[0]:
-            # Remove the empty chunk. Keep `_starts[0]`, so that the next chunk also covers the removed range.
+            # Remove the empty chunk. Keep `_starts[0]`, so that the new first chunk also starts at index 0.
             del self._chunks[0], self._starts[1]
         return next(iter(self._chunks[0].values()))
 

@@ -1,7 +1,8 @@
 """Defines the commands of the cache's Raft log, as immutable structs.
 
 Commands are stored on disk, so an `OP` never changes its meaning. Add a new field at the end, with a default. Also
-list it in `ADDED`, so that an `Idempotency-Key` from before the upgrade still matches its request.
+list it in `ADDED`, so that an `Idempotency-Key` from before the upgrade still matches its request. `SINCE` and
+`FIELDS_SINCE` give the log version (the version of the log format) that introduced a command or field.
 
 Values are raw JSON bytes, exactly as the client sent them. A line is a key with its value. `node` is the id of the
 node that serves the client. That node becomes a holder of the line, which means that it may cache the line.
@@ -30,11 +31,12 @@ PutItem = (
 #: `KEEP_VALUE` changes only the expiry, and does nothing if the key is missing. A `ttl_ms` of None means no expiry.
 #: A pinned line is never evicted. Only a line with an expiry can be pinned.
 Change = tuple[str, bytes | None, int | None, tuple[str, ...], bool]
-#: This marker cannot be confused with a value, because JSON is never empty.
+#: `value` of a change that keeps the current value. A real value is JSON, so it is never empty.
 KEEP_VALUE = b""
 #: `ttl_ms` of a change that keeps the current expiry.
 KEEP_EXPIRY = -1
-#: `ttl_ms` that marks the removal of a key written earlier in the same commit. `WATCH` must see that as a change.
+#: `ttl_ms` of a removal if the same commit also wrote the key. The key may be missing both before and after the
+#: commit, but Redis's `WATCH` must see a change.
 TRANSIENT = 0
 
 
@@ -57,7 +59,7 @@ class Put(Struct, frozen=True):
 
 
 class PutMany(Struct, frozen=True):
-    """Writes several values atomically. The keys are distinct, because the operation rejects duplicates."""
+    """Writes several values atomically. The keys are distinct, because the API rejects duplicates."""
 
     OP: ClassVar[str] = "mput"
     items: tuple[PutItem, ...]
@@ -93,11 +95,11 @@ class Fill(Struct, frozen=True):
     `asker` identifies the current process of the serving node.
 
     `claim` is the request's `Idempotency-Key`, or empty. A retry with the same claim gets the same lease, through
-    any node. `claim` is None in entries of log version 0 (the oldest format). In that version, granting a lease
-    again changed no state, so replaying such an entry must not change the state either.
+    any node. If the retry comes through another node, the lease moves to `asker`. With `beside`, the previous node
+    also keeps the lease until that node returns it.
 
-    If the retry comes through another node, the lease moves to `asker`. With `beside`, the previous node also keeps
-    the lease until that node returns it.
+    `claim` is None in entries of log version 0. That version did not record a repeated grant of a lease. So a
+    repeated grant with `claim=None` changes no state, and an old log still replays to the same state.
     """
 
     OP: ClassVar[str] = "fill"

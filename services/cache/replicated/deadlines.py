@@ -14,7 +14,8 @@ from mufakat_server.services.cache.replicated.chunked_dict import KeySet, add_ke
 
 #: The narrowest bucket spans 2**4 ms.
 _WIDTH_BITS_MIN = 4
-#: A bucket's width has this many fewer bits than the time to live, so it spans at most 1/32 of that time.
+#: Example: a time to live of 1,024 to 2,047 ms has 11 bits. Its bucket spans 2**(11 - 6) = 32 ms, which is at most
+#: 1/32 of the time to live.
 _PRECISION_BITS = 6
 
 
@@ -63,5 +64,5 @@ class Deadlines:
         due = self.next_due_ms()
         if due is None or due > now_ms:
             return None
-        # Take the newest key. Taking the oldest key of a dict has to skip all slots that were emptied before.
+        # Take the newest key, which is fast. To find its oldest key, a dict must skip the slots of deleted keys.
         return pop_last_key(self._buckets[due])

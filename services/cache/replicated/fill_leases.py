@@ -19,10 +19,11 @@ import msgspec
 
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 
-#: A retried request can get its lease through this many additional nodes. After that, it gets `filling` (wait).
+#: Maximum number of extra nodes through which a retried request can get its lease. After that, it must wait.
 EXTRA_GRANTS_MAX = 16
 
-#: Maximum number of remembered tag invalidations. After an overflow, older leases cannot write values with tags.
+#: Maximum number of remembered tag invalidations. After an overflow, the oldest invalidation is forgotten. To be
+#: safe, a lease that was taken before that invalidation cannot write a value with any tag.
 INVALIDATED_MAX = 10_000
 
 
@@ -43,14 +44,14 @@ class FillLease(msgspec.Struct, frozen=True, gc=False):
     #: `Idempotency-Key` of the request that took the lease, or empty.
     claim: str = ""
     #: `(asker, told)` of other node boots that got the lease earlier and have not returned it, oldest first. The
-    #: request reached each of them, so any of them may have passed the lease to the client. Requires `Fill.beside`.
+    #: client sent its request to each of these nodes, so any of them may have passed the lease to the client.
     beside: tuple[tuple[str, int], ...] = ()
 
     def belongs_to(self, asker: str, claim: str) -> bool:
         """Returns whether the lease belongs to the requester. `claim` is the request's `Idempotency-Key`, or empty.
 
-        Without a claim, the same node boot may get the lease again. The first result may have been lost, and only
-        that node knows whether a caller has received the lease.
+        Without a claim, the lease belongs to the node boot `asker`, which may get it again because the first result
+        may have been lost. That node must ensure that only one of its callers receives the lease.
         """
         return claim == self.claim and (claim != "" or asker == self.asker)
 

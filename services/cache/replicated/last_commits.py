@@ -14,7 +14,7 @@ from msgspec import Struct
 #: Maximum number of senders. Each node process creates about ten. The least recently active sender is evicted.
 SENDERS_MAX = 1000
 
-#: The result of a commit that is older than its sender's last commit. The sender no longer waits for it.
+#: The result for a commit whose number is lower than its sender's last number. The sender no longer waits for it.
 _LATE = {"ok": False, "reason": "overloaded", "detail": "This commit was replaced by a later one."}
 
 #: Event topic: one `Committed` for each commit that has a sender.

@@ -34,7 +34,7 @@ class Line(msgspec.Struct, frozen=True, gc=False):
     value: bytes
     #: Log index of the last write.
     version: int
-    #: Log index of the last write or fill (read through the log). The line with the lowest is evicted first.
+    #: Log index of the last write or fill (read through the log). Eviction starts with the lowest `touched`.
     touched: int
     #: Cluster time at which the line expires, in milliseconds, or None.
     expires_at: int | None
@@ -75,8 +75,8 @@ class Transition(msgspec.Struct, frozen=True, gc=False):
 
 
 class ResultKeys(msgspec.Struct, frozen=True, gc=False):
-    """Event: an entry produced a result about `keys`. The leader delays the response while a node may serve old
-    values.
+    """Event: the result of an entry concerns `keys`. The leader delays the response while a node may still serve an
+    old value of these keys.
 
     `writer` is the node that wrote the keys. The leader need not wait for that node, which responds only after it
     has applied the entry. `writer` is empty if the command was a read or a deletion, or was rejected.

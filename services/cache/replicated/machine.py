@@ -107,13 +107,13 @@ class CacheMachine(LineStore):
         return answer
 
     def repeat(self, context: ApplyContext, command: Any, kept: dict[str, Any]) -> dict[str, Any]:
-        """Returns the stored result of a retried command. The response is withheld for the same keys as originally.
-        """
+        """Returns the stored result of a retried command. Like the first response, it is delayed while a node may
+        serve an old value of the command's keys."""
         context.events.append((RESULT_TOPIC, ResultKeys(context.index, keys_of(command), "")))
         return kept
 
     def advance(self, context: ApplyContext, command: Any = None) -> None:
-        """Advances cluster time and frees expired and invalidated lines. Frees fewer if a command follows."""
+        """Advances cluster time and frees expired and invalidated lines. With `command`, frees as many as `apply`."""
         self._sweep(context, SWEPT_PER_ENTRY_MAX if command is None else len(keys_of(command)))
 
     # Writing
@@ -180,9 +180,9 @@ class CacheMachine(LineStore):
         for text in command.scripts:
             self.scripts.load(text)
         answer = self._commit(context, command)
-        # Add the time. The sender may get this result much later, and must find the keys that expired in between.
+        # Add the time. If the result arrives late, the sender needs the time to find the keys that have expired.
         answer["time_ms"] = context.time_ms
-        # Store the result without `state`, because a repeated result does not give the sender state M again.
+        # Store the result without `state`, so that a retry does not give the sender's node the MESI state M again.
         kept = {name: value for name, value in answer.items() if name not in ("state", "found")}
         self._last_commits.keep(command.sender, command.number, kept)
         context.events.append((COMMITTED_TOPIC, Committed(command.sender, answer.get("key", ""))))

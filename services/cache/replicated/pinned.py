@@ -1,7 +1,7 @@
 """Stores pinned cache lines, which are never evicted. Clients rely on them until they expire, for example as locks.
 
-Pinned lines have their own table outside the LRU order, so eviction never has to skip them. They may use only part
-of the store, because a write must always find a line to evict.
+Pinned lines have their own table outside the LRU order, so eviction never has to skip them. They may use only half
+of the store, so that a full store always has other lines to evict.
 """
 
 from collections.abc import Iterable, Mapping

@@ -8,13 +8,13 @@ from mufakat_server.services.cache.replicated.line import Line
 
 
 class RecentLines(ChunkedDict[Line]):
-    """The evictable lines of one store, least recently used first. Only writes and reads through the log are uses."""
+    """The evictable lines, least recently used first. A line is used when a log entry writes or reads it."""
 
     __slots__ = ("parts",)
 
     def __init__(self) -> None:
         super().__init__()
-        #: The lines by key, sharded as in `TextDict`.
+        #: The lines by key, split by key hash into many small dicts (see `TextDict`).
         self.parts = TextDict[Line]().parts
 
     def get(self, key: str) -> Line | None:

@@ -1,15 +1,16 @@
 """Records recently removed keys, to support Redis's `WATCH` on a missing key.
 
 A missing key always has version 0, so its version does not show whether the key was created and removed after
-`WATCH`. A node checks the entries that it has applied. This table covers only the later entries, up to the commit
-of `EXEC`. If the table does not reach back far enough, the commit fails and the node runs the transaction again.
+`WATCH`. The client's node checks for this in the log entries that it has applied when `EXEC` arrives. This table is
+needed only for the entries between that point and the entry of `EXEC`. If the table has already forgotten some of
+these entries, the commit fails and the node runs the transaction again.
 """
 
 from collections.abc import Iterator
 from typing import Any
 from zlib import crc32
 
-#: When the newer of the table's two dicts (generations) has this many keys, the older dict is discarded.
+#: The table has two dicts (generations). When `_recent` has this many keys, it replaces `_older`.
 GENERATION_KEYS_MAX = 1024
 #: The log version from which removals are recorded.
 REMOVALS_SINCE = 8
@@ -18,7 +19,7 @@ TRANSIENT_TOPIC = "cache.transient"
 
 
 class Removals:
-    """The last version of each removed key, by key checksum. With checksums, long keys need no extra memory."""
+    """Maps the checksum of each removed key to the key's last version. Checksums save memory for long keys."""
 
     def __init__(self) -> None:
         self._recent: dict[int, int] = {}

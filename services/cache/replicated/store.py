@@ -50,23 +50,24 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 #: Maximum number of items that one entry sweeps, per kind: expired lines, invalidated lines, expired leases.
 SWEPT_PER_ENTRY_MAX = 1000
-#: Items that a command sweeps for each of its keys. Sweeping thus removes more than the commands add, but responses
-#: stay fast even after a million lines have expired.
+#: Number of items that a command sweeps for each of its keys. This is more than the command adds, so sweeping keeps
+#: up. It is also small enough that responses stay fast after a million lines have expired.
 SWEPT_PER_KEY = 16
-#: Maximum evictions per entry. An entry cannot write more lines than this, so the line count stays within its
-#: limit.
+#: Maximum evictions per entry. An entry writes at most as many lines, so eviction keeps up with the line count.
 EVICTED_PER_ENTRY_MAX = 1000
-#: Work budget of one entry from log version 8 on, in steps of about 4 us. Sweeping stops at `SWEEP_STEPS_MAX`, and
-#: eviction stops at `STEPS_MAX`. The command's own writes also use steps, but always complete.
+#: Work budget of one entry, in steps of about 4 us. Sweeping stops when the entry has used `SWEEP_STEPS_MAX`, and
+#: eviction at `STEPS_MAX`. The command's own writes use steps, too, but always complete. Before log version 8 (the
+#: version of the log format), there is no budget.
 SWEEP_STEPS_MAX, STEPS_MAX = 1_000, 2_500
-#: Number of tags that cost one step, and that cost one unit of `context.work` (the Raft driver's own budget).
+#: Adding or removing 2 tags costs one step. Adding or removing 8 tags costs one unit of `context.work`, a separate
+#: count by which the node decides when to yield to the event loop.
 TAGS_PER_STEP, TAGS_PER_WORK = 2, 8
-#: Maximum lines that a tag invalidation inspects for an exact count (a few ms). The first value applies before log
-#: version 8, and the second from that version on.
+#: Maximum number of lines that a tag invalidation inspects for an exact count (a few ms). `COUNTED_PER_ENTRY_MAX`
+#: applies before log version 8, and `COUNTED_MAX` from that version on.
 COUNTED_PER_ENTRY_MAX, COUNTED_MAX = 10_000, 2_000
 #: Number of inspected lines that cost one unit of `context.work`.
 COUNTED_PER_WORK = 16
-#: While eviction is behind, the store may exceed a limit by the limit divided by this number.
+#: While eviction is behind, the store may exceed each limit by `limit // OVERSHOOT_DIVISOR`.
 OVERSHOOT_DIVISOR = 16
 
 #: Event topic: a list of consecutive `Transition`s.
@@ -328,8 +329,8 @@ class LineStore:
         """Evicts lines in LRU order until the store is within its limits or the entry's budget is used up.
 
         Never evicts the newest line or a pinned line. Even with no steps left, eviction continues until it has
-        removed as many lines as the entry added. Otherwise a few heavy writers could leave no space for other
-        clients.
+        removed as many lines as the entry added. Otherwise a few clients with large writes could overfill the
+        store, and the writes of all other clients would be rejected.
         """
         while self._is_over():
             self._is_spent = not self._evictable or self._steps_left <= 0
@@ -350,7 +351,7 @@ class LineStore:
 
     def _is_eviction_behind(self) -> bool:
         """Returns whether eviction is too far behind to accept writes. Call this only if `_is_spent` is true."""
-        # Before log version 8 (unlimited steps), eviction always kept up with the line count, so allow no margin.
+        # Before log version 8 (unlimited steps), eviction keeps up with the line count, so no margin is needed.
         spare_lines = 0 if self._steps_left == inf else self._limit["lines_max"] // OVERSHOOT_DIVISOR
         return self._is_over(self._limit["bytes_max"] // OVERSHOOT_DIVISOR, spare_lines)
 
@@ -441,11 +442,11 @@ class LineStore:
         self._restore_orders(lines, dead)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """Does nothing. Versions and lease tokens are log indexes, and restoring a backup already skips log
-        indexes."""
+        """Does nothing. After a backup is restored, old versions and lease tokens must not be issued again. These
+        numbers are log indexes, and restoring a backup already skips log indexes."""
 
     def _without_head(self, records: Iterator[list[Any]], dead: list[tuple[str, int]]) -> Iterator[list[Any]]:
-        """Yields the "directory", "line" and "pinned" rows. Appends "dead" rows to `dead`, and restores the rest."""
+        """Yields the "directory", "line" and "pinned" rows. Adds "dead" rows to `dead`. Loads all other rows."""
         for record in records:
             if record[0] == "dead":
                 dead.append((record[1], record[2]))

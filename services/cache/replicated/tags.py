@@ -25,7 +25,7 @@ TAGS_PER_LINE_MAX = 16
 class Generation(Struct, eq=False):
     """The lines with one tag that were written between two invalidations of that tag."""
 
-    #: The tag. To save memory, all lines of the generation except the first refer to this one string object.
+    #: The tag. To save memory, the lines of the generation share this string object.
     tag: str
     #: Log index of the invalidation that ended the generation, or 0 while it is live.
     index: int
@@ -61,7 +61,8 @@ class Tags:
         return tuple([others.get(tag, tag) for tag in tags]) if others else tags
 
     def _parts_of(self, tags: tuple[str, ...]) -> Iterator[dict[str, Generation | str]]:
-        """Returns the shard of `live` for each tag. Avoids a Python loop, because an entry may change 32,000 tags."""
+        """Returns, for each tag, the shard (small dict) of `live` that contains it. Uses `map` for speed, because
+        one entry may add and remove 32,000 tags."""
         return map(self.live.parts.__getitem__, map(PART_MASK.__and__, map(hash, tags)))
 
     def _add_to(self, part: dict[str, Generation | str], index: int, key: str, tag: str) -> str:
@@ -131,8 +132,8 @@ class Tags:
         """Returns the key of the next dead line to free, or None. The caller must then call `remove` for the line."""
         if not self.to_sweep:
             return None
-        # Take the newest key of the oldest generation. Taking the oldest key of a dict has to skip all emptied
-        # slots.
+        # Take the newest key of the oldest generation. Finding the oldest key of a dict is slow after many
+        # deletions.
         return pop_last_key(next(iter(self.to_sweep.values())).keys)
 
     # Snapshots

@@ -26,8 +26,8 @@ def delete(staged: StagedChanges, arguments: Arguments) -> Any:
     found = 0
     for key in arguments[1:]:
         found += staged.stored(key) is not None
-        # Remove the key even if it is missing. This ends its fill lease (another client's right to store a value
-        # that it is computing), because that value may now be stale.
+        # Remove the key even if it is missing. Another client may be computing a value for it under a fill lease.
+        # The removal ends that lease, so the value, which may now be stale, cannot be stored.
         staged.remove(key)
     return found
 

@@ -25,8 +25,8 @@ from mufakat_server.services.redis.table import Arguments, connection
 KEYS_RETURNED_MAX = 100_000
 #: Maximum number of keys that one `SCAN` examines.
 SCANNED_MAX = 10_000
-#: Maximum number of open `SCAN` cursors at this node. An unknown cursor, such as one from another node, restarts the
-#: scan. A key may then be returned twice, but no key is omitted.
+#: Maximum number of open `SCAN` cursors at this node. An unknown cursor, such as one from another node, restarts
+#: the scan. A key may then be returned twice, but no key is omitted.
 CURSORS_MAX = 10_000
 
 

@@ -100,7 +100,7 @@ def getset(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("getdel", 2, writes=True)
 def getdel(staged: StagedChanges, arguments: Arguments) -> Any:
     before = staged.get(arguments[1])
-    # Remove the key even if it is missing, so that a client that is computing its value cannot store a stale value.
+    # Remove the key even if it is missing. A client that is computing a value for it then cannot store that value.
     staged.remove(arguments[1])
     return before
 

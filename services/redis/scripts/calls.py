@@ -9,8 +9,8 @@ from mufakat_server.services.redis.unsupported import unsupported_message
 
 #: A script cannot call another script.
 SCRIPTING = frozenset({b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"SCRIPT"})
-#: Maximum bytes that `MGET` reads or `MSET` writes in a script. These calls cannot be interrupted, and take up to 7
-#: ms for this much text. Other commands need no such limit, because they use only one value.
+#: Maximum bytes that one `MGET` reads or one `MSET` writes in a script. The script's time limit cannot interrupt
+#: such a call, which takes up to 7 ms at this size. Other commands use only one value and need no such limit.
 VALUES_BYTES_MAX = 1 << 20
 
 

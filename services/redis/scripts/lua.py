@@ -20,8 +20,8 @@ from mufakat_server.services.redis.staging import StagedChanges
 TIME_MS_MAX = 15
 #: Script time is counted in steps of this length.
 STEP_S = 1e-7
-#: Reading the thread's CPU clock is slow. It is read only for a script that may run longer than `QUICK_SCRIPT_S`,
-#: and after a `redis.call` that took longer than `QUICK_CALL_S`.
+#: Reading the thread's CPU clock is slow, so it is done only in two cases: when a script may run longer than
+#: `QUICK_SCRIPT_S`, and after a `redis.call` that took longer than `QUICK_CALL_S`.
 QUICK_SCRIPT_S, QUICK_CALL_S = 1e-3, 1e-4
 #: Maximum memory of a script. The same limit applies to the total size of the replies that the script gets.
 MEMORY_BYTES_MAX = 16 << 20
@@ -50,15 +50,15 @@ class Interpreter:
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
-        #: Callbacks must reach the runtime through this attribute. A direct reference would never let it be freed.
+        #: Callbacks must use this attribute. A callback with its own reference would keep the runtime alive.
         self._lua: LuaRuntime | None = None
         #: The functions of `sandbox.lua` that run a script and check a script.
         self._functions: tuple[Any, Any]
         self._stage: StagedChanges | None = None
         self._is_read_only = False
         self._read_bytes = self._memory_max = 0
-        #: Time budget of the current script, and its deadline by the thread's CPU clock (None before the first
-        #: read).
+        #: Time budget of the current script, and its deadline by the thread's CPU clock. The deadline is None until
+        #: `_seconds_left` first reads that clock.
         self._given_s = 0.0
         self._end_s: float | None = None
         #: The error for which the node stopped the current script.
@@ -174,7 +174,8 @@ class Interpreter:
         return digest_of(text).encode()
 
     def _call(self, *words: bytes) -> Any:
-        """Runs a command for Lua. Returns bytes, an integer, or `(None, reply in RESP2)`. None stops the script."""
+        """Runs a Redis command for a script. Returns a bulk string or an integer as it is, and any other reply as
+        `(None, reply in RESP2)`. Returns None to stop the script."""
         self._unlimit_memory()
         assert self._stage is not None, "a script runs"
         began_s = time.perf_counter()

@@ -1,12 +1,12 @@
-"""Emulates the Lua scripts of Symfony's read-write lock.
+"""Emulates the Lua scripts of the read-write lock in Symfony, a PHP framework.
 
 Symfony's scripts keep the holders in a sorted set, which this server does not support. So the scripts are
 recognized by their digests and replaced by the functions of this module. The lock is one JSON value:
-`{"is_exclusive": false, "holders": {"<token>": 0, "<another token>": 2000}}`.
+`{"is_exclusive": false, "holders": {"A": 0, "B": 2000}}`.
 
-The key expires together with its last holder. Each holder's number says how many milliseconds before the key that
-holder expires. The times are relative because a node only estimates the current time, while the store knows exactly
-when a key expires. So a wrong estimate cannot make a holder lose the lock early.
+The key expires together with its last holder. In the example, token A expires with the key, and token B 2000 ms
+earlier. The times are relative because a node only estimates the current time, while the store knows exactly when a
+key expires. So a wrong estimate cannot make a holder lose the lock early.
 """
 
 import re
@@ -124,7 +124,7 @@ def is_held(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) ->
 
 
 def has_time(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -> int:
-    """Reports that scripts can use `TIME`. Symfony's own script tests this with a key that expires after 1 ms."""
+    """Replaces the script with which Symfony tests whether scripts can use `TIME`. Always returns 1 (yes)."""
     return 1
 
 
