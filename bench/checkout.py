@@ -41,7 +41,7 @@ def temporary_worktree(commit: str, python: str = "") -> Iterator[Path]:
         has_other_layout = not (_BASE / "mufakat_server").is_dir()
         if python or has_other_layout or (_BASE / _PACKAGES).read_bytes() != (HERE / _PACKAGES).read_bytes():
             chosen = (f"PYTHON={python}",) if python else ()
-            subprocess.run(("make", "-C", str(_BASE), *chosen, ".venv/.installed-run"), check=True)
+            subprocess.run(("make", "-C", str(_BASE), *chosen, ".venv/.installed-dev"), check=True)
         yield _BASE
     finally:
         subprocess.run(remove, check=True)

@@ -176,14 +176,14 @@ class Search:
             self.spend(1)
             if hold.owner in remaining and not hold.has_ended(self._now_ms):
                 blocking.add(hold)
-        has_unswept = all_blocked = False
+        has_blocked_ahead = all_blocked = False
         for waiter in wait_list:
             self.spend(1)
             conflicts = _conflicts_with_all(waiter)
-            if all_blocked or (conflicts and has_unswept) or not blocking.admits(waiter):
+            if all_blocked or (conflicts and has_blocked_ahead) or not blocking.admits(waiter):
                 yield waiter.owner
             if waiter.owner in remaining:
-                has_unswept, all_blocked = True, all_blocked or conflicts or bool(waiter.also)
+                has_blocked_ahead, all_blocked = True, all_blocked or conflicts or bool(waiter.also)
 
     def spend(self, steps: int) -> None:
         """Counts steps against the limit. Raises `GraphTooLarge` if the limit is exceeded."""
