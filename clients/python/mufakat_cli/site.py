@@ -14,7 +14,7 @@ from typing import Any
 
 from aiohttp import WSServerHandshakeError
 
-from mufakat._client_base import ssl_context_for
+from mufakat._arguments import ssl_context_for
 from mufakat._link import NodeLost, Unreachable
 from mufakat._nodes import open_session
 from mufakat._websocket import NoWebSocket, WebSocketLink, open_websocket
