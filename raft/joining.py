@@ -4,32 +4,34 @@ Each data directory has a random id, its *incarnation*. The Raft configuration *
 incarnation, so that a wiped disk is recognized. A node with an empty directory polls its peers:
 
     empty ──all peers that reply are empty, and form a majority with this node──> founder of a new group
-      ├──the id is not a member, and the node may add itself──> learner with an unbound id
-      ├──the leader finds the id unbound, or bound to this directory──> admitted
-      └──the id is not a member, or is bound to another directory──> rejected until an operator adds or replaces it
+      ├──its node id is not a member, and the node may add itself──> learner with an unbound id
+      ├──the leader finds its node id unbound, or bound to this directory──> admitted
+      └──its node id is not a member, or is bound to another directory──> rejected until an operator adds or replaces
+      it
 
 A node with any data participates at once. An empty node may have forgotten votes that it granted and entries that
-it acknowledged. So its core receives no input until it is admitted, and a leader admits it only after the other
-members have committed the entry that binds the node's id.
+it acknowledged. So its core receives no input until it is admitted, and a leader admits it only after the entry
+that binds its id is committed, by a majority that does not include this node.
 
 The leader also assigns a group identity (`life`, see `raft.group_identity`), which distinguishes unrelated logs
 of the same group. A node whose data has a different identity reports the mismatch.
 
 Safety: a node that was removed and added again is a new server to Raft. The case that needs a proof is an empty
 node that takes over the id of a voter X that was not bound yet. Let B be the entry that binds the id, and T its
-term. X's old disk was lost before B was created, and no reply from that id counts towards committing B. So a
-majority without X stores B.
+term. No reply from that id counts towards committing B, so a majority without X stores B. X's old disk was lost
+before B was created, so it never stored B (*).
 
 - No committed entry is lost. Let E be an entry that X's old disk helped to commit. There are three cases:
   1. E is older than B. Then B's leader had E, so every node that stores B also stores E.
-  2. E follows B in term T. Then X's old disk stored B, which is impossible.
+  2. E follows B in term T. Then X's old disk stored B, which contradicts (*).
   3. E has a term after T. Some node S other than X stored both E and B, because their majorities overlap. S did
-     not store E first, because it would then have rejected B for its older term. So S stored B first. Then E's
-     leader had B, and sent it to X's old disk, which is impossible.
+     not store E first, because it would then have rejected B for its older term. So S stored B first, and E follows
+     B in its log. By Log Matching, X's old disk then stored B as well, which contradicts (*).
 - No term has two leaders. The new node never votes in a term up to and including T. Suppose that X's old disk
   voted for the winner of a later term. Another of the winner's voters is in B's majority, and stored B before it
   voted. So the winner had B when it asked X for the vote. That is impossible, because B did not exist yet.
-- Founding is safe. If a majority of the nodes is empty, no majority stores a committed entry.
+- A new group is founded only if a majority of the nodes is empty. If these nodes were wiped, the old group has lost
+  its quorum. Entries that remain on an unreachable node are then not part of the new group.
 """
 
 import asyncio
@@ -70,8 +72,8 @@ BIND_SECONDS_MAX = 0.8
 EMPTY, ADMITTED, REFUSED, WAIT, OTHER_LIFE = "empty", "admitted", "refused", "wait", "other life"
 #: Replaces the verdict of any reply from a node of another cluster. Never sent.
 OTHER_CLUSTER = "other cluster"
-#: Replaces `ADMITTED` or `EMPTY` from a node of the old release `fc3f489`. Its reply lacks `JoinReply.begins`, and
-#: without that field this node would not know how to apply the entries.
+#: This verdict is never sent. The joining node uses it when a node of the old release `fc3f489` replies `ADMITTED`
+#: or `EMPTY`. That release does not report the group's first log version, which is needed to apply the entries.
 TOO_OLD = "too old"
 
 logger = get_logger("raft.admission")
@@ -98,7 +100,8 @@ class JoinReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     reason: str = ""
     #: The leader's commit index. Only nodes of earlier releases read it.
     commit_index: Index = 0
-    #: Set with `ADMITTED`: the log version (the set of commands and their rules) at the start of the group's log.
+    #: Only in an `ADMITTED` reply: the version with which the group's log began. The version defines which commands
+    #: exist and how they are applied.
     begins: int = FIRST_VERSION
 
 
@@ -167,8 +170,9 @@ async def answer(
 
 
 def _knows_no_group(core: RaftCore) -> bool:
-    """Returns True if this node is a founder that has no entries and has never seen a leader. The group may then
-    not exist yet. A node that has just joined has no entries either, but unlike a founder it knows no `voters`."""
+    """Returns True if this node is a founder that has no entries and has never seen a leader, so the group may not
+    exist yet. The `voters` check excludes a node that has just joined: its log is empty, too, but it has no
+    configuration."""
     return core.log.last_index == 0 and not core.state.leader_changes and bool(core.configuration.voters)
 
 
@@ -203,9 +207,9 @@ class Joining:
     Args:
         founders: the ids and addresses of the initial voters of a new group, including this node if it is a
             founder.
-        joins: True if this node joins an existing group and must never found a group.
-        joins_itself: True if the leader should add this node as a member. This applies only while the disk is
-            empty, so that a removed node cannot return by restarting.
+        joins: never found a group; wait for an existing one.
+        joins_itself: ask the leader to add this node, without `mufakat member add` (sent as `JoinRequest.joins`).
+            This applies only while the disk is empty, so that a removed node cannot return by restarting.
         ask: sends a join request to another node.
         knows_lives: returns True if a peer is connected and its release supports group identities.
         save_life: saves the group identity durably next to the log. Runs in a thread and may raise OSError.

@@ -56,8 +56,9 @@ def flush(raft: Server) -> None:
 
 
 def _release_notice_is_due(raft: Server, peer: NodeId, progress: Progress) -> bool:
-    """Returns True if this follower must learn now which client responses may be sent (`raft.core.leases`). That is
-    the case if its own clients are waiting, or if the leader needs a report of its applied index."""
+    """Returns True if this follower needs a release notice now: its clients are waiting, or the leader needs its
+    applied index. The notice names the writes that may be acknowledged, because no node can still serve their old
+    values from its cache (`raft.core.leases`)."""
     return progress.released_index < progress.commit_wanted or raft.leases.wants_applied(peer)
 
 
@@ -278,8 +279,8 @@ def on_append_entries_reply(raft: Server, message: AppendEntriesReply) -> None:
         maybe_commit(raft)
         transfer.maybe_finish(raft, message.sender)
     elif progress.match_index < raft.log.last_index and message.match_index <= progress.match_index:
-        # No progress, so check for lost messages. The test above uses `<=`, because a heartbeat (and so its reply)
-        # has index 0 if the entry at `progress.match_index` is compacted.
+        # No progress, so check for lost messages. `==` would not be enough in this condition: if the entry at
+        # `progress.match_index` is compacted, the heartbeat and its reply carry index 0.
         _recover_from_loss(raft, message.sender, progress)
 
 
@@ -291,9 +292,12 @@ def on_applied(raft: Server, message: Applied) -> None:
 
 
 def _recover_from_loss(raft: Server, peer: NodeId, progress: Progress) -> None:
-    """Checks if the entries in flight have arrived, after a reply that shows no progress. Only this check detects a
-    lost message. As in etcd, every heartbeat reply should trigger it. So the pause between checks is only half a
-    heartbeat interval: with a full interval, a reply that arrives slightly early would skip the check."""
+    """Checks if the entries in flight have arrived. This detects a lost message when the leader has nothing more to
+    send.
+
+    The check runs at most once per half heartbeat interval. That is short enough for every heartbeat reply to
+    trigger it (as in etcd), even a reply that arrives slightly early.
+    """
     if not progress.take_loss_check(raft.now_ms, raft.config.heartbeat_ms // 2):
         return
     if progress.state is ProgressState.PROBE:

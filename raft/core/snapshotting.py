@@ -42,7 +42,8 @@ def on_install_snapshot(raft: Server, message: InstallSnapshot) -> None:
     """Follower: handles InstallSnapshot (Figure 13). The caller has checked the term and that the sender leads."""
     snapshot, log = message.snapshot, raft.log
     if not snapshot.configuration.voters:
-        # Drop a snapshot without voters. This server could never campaign again, and could pass the snapshot on.
+        # Ignore a snapshot without voters. If this server installed it, it could never campaign again, and it might
+        # send the snapshot to other servers.
         raft.rejected_messages += 1
         return
     if snapshot.index <= log.commit_index:

@@ -1,8 +1,8 @@
 """Implements Docker mode, which runs each node in a container.
 
 The compose files define the containers, so a plain `docker compose up` gives the same cluster. Compose starts and
-stops the whole cluster. Commands for one node call `docker` directly, because compose might also start or stop
-dependent services. The state of the containers is always read from the Docker engine.
+stops the whole cluster. An existing container is started and stopped with `docker` directly, because compose
+might also start or stop dependent services. The state of the containers is always read from the Docker engine.
 """
 
 import json
@@ -109,7 +109,8 @@ class DockerBackend(Backend):
             **self.cluster.settings,
             **_mounted(self.cluster.settings),
             **ports,
-            # Compose always publishes the Redis port. If Redis is disabled, pass 0 to get any free host port.
+            # Compose always publishes the Redis port. If Redis is disabled, `port` is 0, and Docker picks a free
+            # one.
             **{variable: str(port) for variable, port in redis_ports.items()},
             CONTAINER_REDIS_VARIABLE: str(REDIS_PORT if any(redis_ports.values()) else 0),
             ID_VARIABLE: self.cluster.id,
@@ -210,7 +211,7 @@ class DockerBackend(Backend):
         return name.startswith(volume_prefix(self.topology.name)) and not name.startswith(tuple(others))
 
     def has_data(self) -> bool:
-        # Also count data from local mode (nodes as processes), because that data has the same cluster id.
+        # Docker mode and local mode (nodes as processes) share one cluster id, so data of either mode counts.
         return bool(self._volumes()) or any(holds_anything(self._home.root / name) for name in TOPOLOGIES)
 
     def _volumes(self) -> list[str]:

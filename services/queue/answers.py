@@ -84,7 +84,8 @@ class Popped(Answer, kw_only=True):
 
 
 class Acknowledged(Answer, kw_only=True):
-    """The message was removed. `msg_ids`, `duplicates` and `warning` refer to the messages enqueued by `then`."""
+    """The message was removed. `msg_ids`, `duplicates` and `warning` describe the new messages in the request's
+    `then` field."""
 
     msg_ids: list[str] | UnsetType = UNSET
     duplicates: list[str] | UnsetType = UNSET
@@ -128,7 +129,8 @@ class Extended(Answer, kw_only=True):
 
 
 class NotExtended(NotDone, kw_only=True):
-    """The reasons are those of an ack, and `message_cancelled`: the consumer should stop working on the message."""
+    """`stale_receipt` and `not_in_flight` mean the same as for an ack. `message_cancelled` means that the consumer
+    should stop working on the message."""
 
     reason: Literal["stale_receipt", "not_in_flight", "message_cancelled"]
 
@@ -282,8 +284,8 @@ class PeekedMessage(Struct):
 
 class Peeked(Answer, kw_only=True):
     """Ready messages are listed in delivery order, all others by id. Pass `next` as `after` to get the next page;
-    it is null on the last page. A search may return an empty page with a `next`. `state` is null if `msg_id` is
-    unknown."""
+    it is null on the last page. If the request has a filter, a page may be empty although more pages follow.
+    `state` is null if the request names an unknown `msg_id`."""
 
     queue: str
     state: State | None

@@ -1,7 +1,7 @@
 """Request structs of the queue operations, and their conversion to commands.
 
-For compatibility, `payload` in a pop and `queue` in an ack are accepted and ignored (message ids are unique across
-queues). Requests give times in seconds. Commands use milliseconds, rounded up so that a short time never becomes 0.
+For compatibility, some requests accept and ignore a field, such as `payload` in a pop and `queue` in an ack. Requests
+give times in seconds. Commands use milliseconds, rounded up so that a short time never becomes 0.
 The conversion functions raise `ApiError` 400 for an invalid field and 413 for a value that is too large.
 """
 
@@ -45,7 +45,7 @@ from mufakat_server.services.queue.replicated.queries import STATES, Cursor, par
 
 QUEUE_DEFAULT = "default"
 
-#: Maximum length of a message id. A number with this many digits fits into 64 bits.
+#: Maximum length of a valid message id. A number with this many digits fits into 64 bits.
 MSG_ID_DIGITS_MAX = 18
 
 Delay = Annotated[float, Meta(ge=0, le=DELAY_MS_MAX / 1000)]
@@ -71,7 +71,7 @@ Consumer = Annotated[Name | None, Meta(description="consumer name that a peek sh
 
 
 class EnqBody(Struct, forbid_unknown_fields=True):
-    """The consumer receives the payload `{"key", "value"}`."""
+    """Enqueues one message. The consumer receives `{"key": <key>, "value": <value>}` as its payload."""
 
     value: Raw
     key: Name | None = None
@@ -102,7 +102,7 @@ class PushBody(Struct, forbid_unknown_fields=True):
 
 
 class EnqItem(Struct, forbid_unknown_fields=True):
-    """One message of a batch. It has either `value` with an optional `key`, or `payload`."""
+    """One message of a batch. It has either `value` or `payload`. `key` is used only together with `value`."""
 
     ONE_OF: ClassVar = (("value", "payload"),)
 
@@ -350,7 +350,7 @@ def enqueue_batch_of(body: EnqBatchBody, bounds: Bounds) -> EnqueueBatch:
 def _batch_of(
     items: list[EnqItem], field: str, queue_default: str, bounds: Bounds
 ) -> tuple[tuple[NewFields, ...], tuple[More, ...]]:
-    """Returns the fields `messages` and `more` of an `EnqueueBatch`."""
+    """Returns two tuples for an `EnqueueBatch`: the basic fields of each message, and its optional fields."""
     messages: list[NewFields] = []
     more: list[More] = []
     for number, item in enumerate(items):

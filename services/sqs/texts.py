@@ -1,4 +1,4 @@
-"""Restricts message text to the characters that XML allows, so that clients of both protocols can receive it."""
+"""Restricts message text to the characters that XML allows, because the SQS Query protocol delivers it in XML."""
 
 import re
 

@@ -1,10 +1,11 @@
 """Decides whether a node may serve a read from its own memory (a local hit). See docs/coherence.md.
 
-A local hit on a cache line (a key with its value) needs no message and is linearizable. It has three conditions:
+A *line* is a key with its value. A *holder* is a node that may cache the line. A *fill* is a read through the log.
+A local hit needs no message and is linearizable. It has three conditions:
 
-1. This node's replica lists this node as a holder of the line, which means a node that may cache the line.
-2. This node has received the response to its own write or fill (a read through the log) of exactly this version.
-   The leader releases such a response only when no node can serve an older version. `grant` records the version.
+1. The local state machine lists this node as a holder of the line.
+2. This node wrote or filled exactly this version, and has received the response. The leader delays that response
+   until no node can serve an older version. `grant` records the version.
 3. This node's read lease is valid by its own clock. The lease is checked after the value is read.
 
 Only this module makes that decision; operations must not inspect the holders for it. They call `may_serve` and
@@ -30,8 +31,8 @@ from mufakat_server.services.cache.replicated.line import Line, Transition
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 
-#: Maximum number of keys in `_removed` (recently removed keys). After an overflow, the oldest key is forgotten. To
-#: be safe, every missing key then counts as removed at the same time as the forgotten key.
+#: Maximum size of `_removed` (recently removed keys). When it is full, the oldest record is dropped. Its key is
+#: then unknown, so every key that is not in the cache counts as removed at the time of that record.
 REMOVED_MAX = 100_000
 #: Maximum number of old removals that one call discards.
 FORGOTTEN_PER_CALL_MAX = 100
@@ -52,7 +53,8 @@ class Coherence:
         #: Number of removals that this node has applied. Starting the node and installing a snapshot each add 1,
         #: because any key may have been removed before.
         self.removals = 1
-        #: The value of `removals` at the last `Barrier`. No node can serve a key that was removed before then.
+        #: The value of `removals` when the last completed `Barrier` command was proposed. That command completes
+        #: only when no node can serve a key that was removed before it.
         self._settled_removals = 0
         count = metrics.cache_transitions_total
         #: `(from state, to state)` -> counter, with the labels bound in advance.
@@ -102,8 +104,9 @@ class Coherence:
     def is_surely_absent(self, key: str) -> bool:
         """Returns whether a miss on `key` may be reported without a log entry. Call this after a ReadIndex round.
 
-        For `removal_unknown_ms()` after a removal, another node may still serve the key. During that time the read
-        must go through the log, so that the leader delays the response until that node has stopped.
+        After a removal, another node may still serve the key for up to `removal_unknown_ms()` milliseconds. During
+        that time the read must go through the log, so that the leader delays the response until that node has
+        stopped.
         """
         if self.machine.has(key):
             return False

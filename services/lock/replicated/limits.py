@@ -10,8 +10,9 @@ from mufakat_server.services.replicated.limits import Limit, text_bytes
 
 #: Measured memory use of a hold with a ttl, without its strings: the record, lock, expiry and index entries.
 HOLD_OVERHEAD_BYTES = 512
-#: Measured memory use of a waiter, and of each request that a waiter or a hold records.
+#: Measured memory use of one entry in a wait list.
 WAITER_OVERHEAD_BYTES = 640
+#: Measured memory use of one client request that waits for a lock, or that may not have received its grant yet.
 LISTENER_OVERHEAD_BYTES = 240
 
 LIMITS = (
@@ -43,8 +44,9 @@ LIMITS = (
 )  # fmt: skip
 #: Maximum number of locks in one `AcquireMany`.
 LOCKS_MAX = 32
-#: The fraction of `bytes_max` for done periods: the records that a run-once job has finished (see `periods`). Above
-#: this quota, a request with a `period` is rejected, unless its key already has such a record.
+#: A job can run once per *period*, for example once per day, and a record marks the finished period. These records
+#: may use this fraction of `bytes_max`. Above it, a request with a `period` is rejected, unless its key already has
+#: a record.
 PERIODS_QUOTA = 1 / 4
 
 

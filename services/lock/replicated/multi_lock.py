@@ -52,7 +52,7 @@ class MultiLock(Waiters):
 
     def _wait_for_all(self, context: ApplyContext, command: AcquireMany, asked: Waiter, holds: list[Hold]) -> Answer:
         """Adds the request to all its wait lists. Rejects it as a deadlock if the owner holds one of the locks, or
-        already waits for one of them with a different set of locks."""
+        already waits for one of them in a different request (other locks or other modes)."""
         for each in asked.per_key():
             waiter = self._live_waiter(context, each.key, each.owner)
             if waiter is not None and self._is_same(waiter, asked):
@@ -67,7 +67,10 @@ class MultiLock(Waiters):
         return {**answer, "waiter": answers[0]["waiter"]} if "waiter" in answers[0] else answer
 
     def _repeat_many(self, context: ApplyContext, command: AcquireMany, stored: Answer) -> Answer | None:
-        """Implements `LockMachine.repeat` for `AcquireMany`. Reports `not_held` if any granted lock has ended."""
+        """Returns the result for a retried `AcquireMany`, whose first result was `stored`.
+
+        Returns None if the command must run again. The result is `not_held` if one of the granted locks has ended.
+        """
         asked = new_waiter(context, command)
         if stored.get("waiting"):
             waiter = self._live_waiter(context, command.key, command.owner)

@@ -7,9 +7,10 @@ this way.
 The requester is the owner whose new request closes the cycle. The waiting owners form three sets:
 
 1. Owners that do not wait for the requester, directly or indirectly. They keep their positions.
-2. The requester, and the holders that must release a lock before the requester can continue. They overtake set 3.
-   The holders come first, in the order in which they can get the locks that they wait for.
-3. All other owners that wait for the requester. They keep their relative order.
+2. The requester (Ann) and its *blockers*. A blocker holds a lock that the requester needs, directly or indirectly,
+   and itself waits for another lock. Set 2 moves ahead of set 3: first the blockers, in the order in which they
+   can continue, then the requester.
+3. All other owners that wait for the requester (Ben). They keep their relative order.
 
 In this order, every owner can continue once the owners before it have released their locks, so no cycle is left.
 Only owners that had to wait for the requester anyway are overtaken. If no order lets all owners of set 2 continue,
@@ -26,8 +27,9 @@ from mufakat_server.services.lock.replicated.graph import Search, path_to
 from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: The number of search steps charged per holder and per waiter, based on measured CPU cost. These numbers decide
-#: which requests exceed the step limit, so they affect the results of log entries and must not change.
+#: Search steps charged for each owner that is added to set 2, and for each waiter or hold that is examined. They
+#: reflect measured CPU cost. They decide which requests exceed the step limit, which is part of the result of a log
+#: entry, so they must not change.
 STEPS_PER_HOLDER = 6
 STEPS_PER_WAITER = 4
 
@@ -42,11 +44,12 @@ class Reordering:
         self._tables = tables
         self._request = request
         self._spend = search.spend
-        #: The wait list entries by owner, for the requester and the holders that block it directly or indirectly.
+        #: Owner -> its wait list entries. Contains only the requester and its blockers.
         self._waiters: dict[str, list[Waiter]] = {}
-        #: The holds of the owners in `_waiters`, by key and by owner. A holder that waits for nothing is left out,
-        #: because it cannot be part of a deadlock.
+        #: Key -> a temporary `Lock` with only the holds of the owners in `_waiters`. A holder that waits for nothing
+        #: is left out, because it cannot be part of a deadlock.
         self._blocking: dict[str, Lock] = {}
+        #: Owner -> the same holds.
         self._holds: dict[str, list[Hold]] = {}
         #: The waiting owners that a holder blocks, by key.
         self._blocked: dict[str, list[str]] = {}
@@ -131,8 +134,7 @@ class Reordering:
         return all(waiter.key not in blocking or blocking[waiter.key].admits(waiter) for waiter in waiters)
 
     def _dependants(self) -> list[str]:
-        """Returns the requester and all owners that wait for it, directly or indirectly. Reads each wait list once,
-        from its end."""
+        """Returns the requester and all owners that wait for it, directly or indirectly."""
         tables, owners = self._tables, [self._request.owner]
         found, held_keys = set(owners), set[str]()
         #: By key: the waiters that are not read yet, and the `arrived_index` of the last waiter that was read.
@@ -173,7 +175,8 @@ class Reordering:
 
 
 def is_holder_cycle(tables: LockTables, cycle: list[Waiter]) -> bool:
-    """Returns True if each owner in the cycle needs a lock that the next owner holds. Reordering cannot fix that."""
+    """Returns True if each owner in the cycle needs a lock that the next owner holds. Reordering cannot fix that.
+    Returns False if a waiter uses `slots` (a semaphore)."""
     for waiter, following in zip(cycle, [*cycle[1:], cycle[0]], strict=True):
         lock = tables.locks[waiter.key]
         hold = lock.hold_of(following.owner)

@@ -49,7 +49,7 @@ async def execute(session: Session, arguments: Arguments) -> Any:
     queue, is_aborted, watch = session.queue, session.is_aborted, session.watch
     if queue is None:
         raise RedisError("ERR EXEC without MULTI")
-    # Take the watch from the session, so that an `UNWATCH` inside the transaction cannot end the watch early.
+    # Detach the watch from the session, so that an `UNWATCH` inside the transaction cannot end it early.
     session.watch = None
     session.end_transaction()
     try:
