@@ -27,14 +27,26 @@ SNAPSHOT_EVERY = 150
 SCRIPT_DIGEST_EVERY = 100
 #: Limits that all groups have, with values that are low enough to be reached.
 COMMON_LIMITS = {"idempotency_keys_max": (3,), "idempotency_bytes_max": (2_000,)}
-#: Names of modules in the releases up to `34a1b20`, which have no package `mufakat_server`.
-OLD_NAMES = {"services.operations.catalogue": "services.catalogue"}
+#: Today's name -> the name in the releases up to `34a1b20`, which have no package `mufakat_server`.
+OLD_NAMES = {
+    "services.operations.catalogue": "services.catalogue",
+    "BATCH_SINCE": "SHARED_SINCE",
+    "can_batch": "may_share",
+}
+
+
+def is_old_layout() -> bool:
+    return not Path(sys.path[0], "mufakat_server", "__init__.py").exists()
+
+
+def release_name(name: str) -> str:
+    """Returns the name that the checkout at the start of the path uses."""
+    return OLD_NAMES.get(name, name) if is_old_layout() else name
 
 
 def product_module(name: str) -> Any:
     """Imports a module of the server from the checkout at the start of the path."""
-    has_package = Path(sys.path[0], "mufakat_server", "__init__.py").exists()
-    return import_module(f"mufakat_server.{name}" if has_package else OLD_NAMES.get(name, name))
+    return import_module(release_name(name) if is_old_layout() else f"mufakat_server.{name}")
 
 
 class Recorder:
@@ -124,10 +136,10 @@ class Recorder:
         return kind(**{name: with_tuples(asked.fields[name]) for name in names})
 
     def _shares(self) -> bool:
-        return bool(self.machine.version >= getattr(self._envelope, "BATCH_SINCE", sys.maxsize))
+        return bool(self.machine.version >= getattr(self._envelope, release_name("BATCH_SINCE"), sys.maxsize))
 
     def _may_share(self, asked: Request) -> bool:
-        return self._shares() and self.machine.inner.can_batch(self._command(asked))
+        return self._shares() and getattr(self.machine.inner, release_name("can_batch"))(self._command(asked))
 
     def _encode(self, asked: Request, key: str | None) -> bytes:
         command = self._command(asked)
