@@ -47,7 +47,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help
 .PHONY: up down status logs kill-leader scale dev
-.PHONY: test test-all test-deployment test-docker lint docs demo screenshots
+.PHONY: test test-all test-nightly test-deployment test-docker lint docs demo screenshots
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http
 .PHONY: bench bench-report bench-locust bench-first-minutes bench-compare bench-peers bench-redis bench-calls bench-stream-beside bench-large-values bench-library bench-failover bench-idle bench-memory bench-recovery bench-restart bench-entries bench-rounds bench-crowd bench-scripts bench-schedules bench-bounds bench-snapshot bench-network bench-thin-line bench-cache bench-hit-ratio
@@ -82,11 +82,14 @@ dev: $(DEV)  ## run one node with all services on port 8001, and reload when a f
 		--app-factory create_app services/app.py
 
 test: $(DEV)  ## run the main tests (about seven minutes on two processors)
-	@$(PYTEST) -m "not long and not docker"
+	@$(PYTEST) -m "not long and not nightly and not docker"
 
 test-all: test  ## run all tests, including the long tests and the Docker tests
-	@$(PYTEST) -m "long and not docker"
+	@$(PYTEST) -m "long and not nightly and not docker"
 	@$(MAKE) --no-print-directory test-docker
+
+test-nightly: $(DEV)  ## run the tests that are too slow for .ci/run, and search for all planted bugs
+	@$(PYTEST) -m "nightly and not docker"
 
 test-deployment: $(DEV)  ## run the pods of docker/kubernetes on network namespaces, and partition zones (as root)
 	$(BIN)/python -m pytest tests/deployment/test_manifests.py tests/deployment/*_pods.py
