@@ -48,10 +48,10 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help
 .PHONY: up down status logs kill-leader scale dev
 .PHONY: test test-all test-nightly test-deployment test-docker lint docs demo screenshots
-.PHONY: monitoring dashboards dashboard-pictures
+.PHONY: monitoring dashboards
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http
-.PHONY: bench bench-report bench-locust bench-first-minutes bench-compare bench-peers bench-redis bench-calls bench-stream-beside bench-large-values bench-library bench-failover bench-idle bench-memory bench-recovery bench-restart bench-entries bench-rounds bench-crowd bench-scripts bench-schedules bench-bounds bench-snapshot bench-network bench-thin-line bench-cache bench-hit-ratio
-.PHONY: chaos-library chaos-operator chaos-upgrade soak-disk
+.PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache bench-hit-ratio
+.PHONY: chaos-library chaos-operator chaos-upgrade
 .PHONY: base-image lock clean
 
 help:  ## show this list
@@ -111,7 +111,7 @@ docs: $(DEV)  ## update the generated parts of the docs and build the site in bu
 demo: $(DEV)  ## show a cluster under load while its leader is killed; draws docs/images/failover.png
 	@$(BIN)/python -m bench.demo --picture docs/images/failover.png
 
-screenshots: $(DEV)  ## update the screenshots of the web page and the dashboards (needs Chromium and Prometheus)
+screenshots: $(DEV)  ## update the screenshots of the web page and the picture of the metrics (needs Chromium and Prometheus)
 	@$(BIN)/python -m docs.images.screenshots
 	@$(BIN)/python -m docs.images.dashboards
 
@@ -121,9 +121,6 @@ monitoring: $(RUN)  ## monitor the running cluster with the locally installed Pr
 dashboards: $(RUN)  ## generate the Grafana dashboards from docker/monitoring/boards.py, and the Kubernetes alerts
 	@$(BIN)/python -m docker.monitoring.grafana
 	@$(BIN)/python -m docker.monitoring.kubernetes
-
-dashboard-pictures: $(DEV)  ## draw the dashboards in build/dashboards from the data of `make monitoring`: PORT=n MINUTES=n
-	@$(BIN)/python -m docker.monitoring.pictures $(if $(PORT),--port $(PORT)) $(if $(MINUTES),--minutes $(MINUTES))
 
 sim: $(DEV)  ## run the deterministic simulator: SEEDS=n SEED=first
 	@$(BIN)/python -m tests.sim --seeds $(or $(SEEDS),300) $(if $(SEED),--seed $(SEED))
@@ -143,63 +140,36 @@ fuzz-stream: $(DEV)  ## send random frames to a node's stream: FRAMES=n SEED=n
 fuzz-http: $(DEV)  ## send requests generated from /openapi.json for ten minutes: SECONDS=n SEED=n
 	@$(BIN)/python -m tests.services.openapi.run --seconds $(or $(SECONDS),600) $(if $(SEED),--seed $(SEED))
 
-bench-first-minutes: $(RUN)  ## time a new user's first steps: clone, make up, the web page, the first lock
-	@$(BIN)/python -m bench.first_minutes
-
 bench: $(DEV)  ## run all scenarios (under ten minutes): ONLY=scenario SECONDS=per measurement
 	@$(BIN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS))
 
 bench-compare: $(DEV)  ## compare this checkout with an earlier commit, in paired runs: BASE=commit ONLY=workload
 	@$(BIN)/python -m bench.compare $(or $(BASE),HEAD~1) $(if $(ONLY),--only "$(ONLY)")
 
-bench-peers: $(DEV)  ## compare with etcd, NATS, Redis and RabbitMQ (about ten minutes): ONLY="NATS 2.15" SECONDS=per run
+bench-peers: $(DEV)  ## compare with etcd, Redis and RabbitMQ (about six minutes): ONLY="etcd 3.5" SECONDS=per run
 	@$(BIN)/python -m bench.peers $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS))
 
 bench-redis: $(DEV)  ## run `redis-benchmark` alternately against a node and Redis: SECONDS=per run
 	@$(BIN)/python -m bench.redis_benchmark $(if $(SECONDS),--seconds $(SECONDS))
 
-bench-report: $(DEV)  ## update the tables and charts of docs/performance.md from the latest results
+bench-report: $(DEV)  ## update the tables of docs/performance.md from the latest results
 	@$(BIN)/python -m bench.report
 
 bench-locust: $(BENCH)  ## start Locust's web page on port 8089 to generate load: ADDRESS=http://a.node:8001
 	@$(BIN)/locust --locustfile bench/locustfile.py --web-host 127.0.0.1 $(if $(ADDRESS),--host $(ADDRESS))
 
-bench-failover: $(DEV)  ## measure write downtime when the leader is killed, frozen or stopped
-	$(BIN)/python -m bench.faults.failover
-
 bench-calls: $(DEV)  ## count the nodes' Python function calls per request: BASE=commit to compare with
 	@$(BIN)/python -m bench.calls $(BASE)
-
-bench-stream-beside: $(DEV)  ## measure a busy stream's effect on other clients, delivery latency, and the cost of idle streams
-	@$(BIN)/python -m bench.costs.streams
-
-bench-large-values: $(DEV)  ## measure lock latency while other clients write large cache values
-	@$(BIN)/python -m bench.large_values
-
-bench-library: $(DEV)  ## measure the Python library's overhead: calls, idle clients, held locks
-	@$(BIN)/python -m bench.costs.library
-
-bench-idle: $(DEV)  ## measure CPU time and memory of idle nodes
-	@$(BIN)/python -m bench.costs.idle
 
 bench-memory: $(DEV)  ## measure the bytes per lock, queued message and cache key
 	$(BIN)/python -m bench.costs.memory
 
-bench-recovery: $(DEV)  ## measure the time to recover from a log of 200,000 entries
-	$(BIN)/python -m bench.costs.recovery
-
-bench-restart: $(DEV)  ## measure downtime when all nodes are killed and restarted with a million messages
-	$(BIN)/python -m bench.costs.restart
-
-bench-bounds: $(DEV)  ## measure work that could block a node (four minutes): the next five targets and bench-restart
-	@status=0; for each in entries scripts rounds schedules crowd restart; do \
+bench-bounds: $(DEV)  ## measure work that could block a node: the next three targets
+	@status=0; for each in scripts entries rounds; do \
 		$(MAKE) --no-print-directory bench-$$each || status=1; echo; done; exit $$status
 
 bench-scripts: $(DEV)  ## measure CPU time of the most expensive Redis scripts
 	@$(BIN)/python -m bench.costs.scripts
-
-bench-schedules: $(DEV)  ## measure message delay when 100,000 schedules are due in one minute
-	@$(BIN)/python -m bench.costs.schedules
 
 bench-entries: $(DEV)  ## measure CPU time of the most expensive log entry of each command: ONLY=text
 	@$(BIN)/python -m bench.costs.entries $(if $(ONLY),--only "$(ONLY)")
@@ -207,19 +177,13 @@ bench-entries: $(DEV)  ## measure CPU time of the most expensive log entry of ea
 bench-rounds: $(DEV)  ## measure the longest event loop stall under many concurrent requests: ONLY=text
 	@$(BIN)/python -m bench.costs.loop_stall $(if $(ONLY),--only "$(ONLY)")
 
-bench-crowd: $(DEV)  ## measure the effect on other clients while 9,900 readers are granted a lock
-	@$(BIN)/python -m bench.costs.many_readers
-
 bench-snapshot: $(DEV)  ## measure the longest event loop stall during a snapshot of a million messages
 	$(BIN)/python -m bench.costs.snapshot_stall
 
 bench-network: $(DEV)  ## measure writes and elections on slow networks and disks (as root, with Debian's vde-wirefilter)
 	@$(BIN)/python -m bench.faults.network $(if $(SECONDS),--seconds $(SECONDS))
 
-bench-thin-line: $(DEV)  ## measure the leader's cost for a follower on a slow link, and how often entries are resent
-	@$(BIN)/python -m bench.faults.slow_link
-
-bench-cache: $(DEV)  ## measure writes to lines that other nodes hold, fills, and the effect of a frozen holder
+bench-cache: $(DEV)  ## measure how long a frozen node delays the writes of a cache line that it holds
 	$(BIN)/python -m bench.costs.cache
 
 bench-hit-ratio: $(DEV)  ## compare the hit ratio of a bounded node with an ideal LRU on a Zipf trace
@@ -233,9 +197,6 @@ chaos-operator: $(DEV)  ## run random commands on a local cluster for ten minute
 
 chaos-upgrade: $(DEV)  ## restart every node three times and check that no client program is affected: ROUNDS=n SEED=n
 	@$(BIN)/python -m tests.chaos.upgrade --rounds $(or $(ROUNDS),3) $(if $(SEED),--seed $(SEED))
-
-soak-disk: $(DEV)  ## write for three minutes to 64 MiB disks, and fill one of them on purpose (as root)
-	$(BIN)/python -m bench.faults.soak_disk
 
 base-image: $(WHEELS)  ## prepare a base image and wheels for builds where Docker reaches neither the base image nor PyPI
 	@docker/base-image.sh

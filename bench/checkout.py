@@ -27,7 +27,8 @@ def code_path(checkout: Path) -> str:
 def temporary_worktree(commit: str, python: str = "") -> Iterator[Path]:
     """Yields a temporary worktree of `commit`.
 
-    The worktree gets its own virtual environment if its requirements differ from ours or if `python` is given.
+    The worktree gets its own virtual environment if `python` is given, if its requirements differ from ours, or if it
+    has the old layout without `mufakat_server`. Our `mufakat` script imports that package, so it would run our code.
 
     Raises: subprocess.CalledProcessError: The commit is unknown, or the packages cannot be installed.
     """
@@ -37,7 +38,6 @@ def temporary_worktree(commit: str, python: str = "") -> Iterator[Path]:
         subprocess.run(remove, check=True)
     subprocess.run((*git, "add", "--quiet", "--detach", str(_BASE), commit), check=True)
     try:
-        # Our `mufakat` script imports `mufakat_server`. In a commit without that package, it would run our code.
         has_other_layout = not (_BASE / "mufakat_server").is_dir()
         if python or has_other_layout or (_BASE / _PACKAGES).read_bytes() != (HERE / _PACKAGES).read_bytes():
             chosen = (f"PYTHON={python}",) if python else ()

@@ -11,23 +11,19 @@ unchanged code, about 1 ratio in 25 is marked.
 
 import argparse
 import statistics
-import subprocess
 from collections.abc import Sequence
-from contextlib import ExitStack
 from itertools import product
 from math import comb
 
 from bench.checkout import temporary_worktree
-from bench.measure import measure
+from bench.measure import alternate
 from bench.program import run_program
-from bench.results import Point
-from bench.scenarios import Case
-from bench.steal_time import StolenTime
-from bench.systems.mufakat import GROUPS, Mufakat, leader_first
-from bench.users import Address, Refused
+from bench.report import spread
+from bench.scenarios import PEER_USERS, Case
+from bench.systems.mufakat import GROUPS, Mufakat
+from bench.users import Address
 from mufakat_server.common.runtime import run
 
-USERS = (1, 64)
 #: Relative differences below this value are not reported as regressions.
 SMALL = 0.03
 #: Significance level of the sign test.
@@ -42,8 +38,7 @@ def is_beyond_noise(ratios: Sequence[float]) -> bool:
 
 
 def shown(ratios: Sequence[float]) -> str:
-    mark = "*" if is_beyond_noise(ratios) else " "
-    return f"{statistics.median(ratios):.2f}{mark} ({min(ratios):.2f} to {max(ratios):.2f})"
+    return spread(ratios) + ("*" if is_beyond_noise(ratios) else "")
 
 
 def is_worse(costs: Sequence[float]) -> bool:
@@ -51,38 +46,22 @@ def is_worse(costs: Sequence[float]) -> bool:
     return is_beyond_noise(costs) and statistics.median(costs) > 1 + SMALL
 
 
-async def take_turns(
-    ours: Sequence[Address], others: Sequence[Address], case: Case, rounds: int, seconds: float
-) -> list[tuple[Point, Point]]:
-    pairs = []
-    for number in range(rounds):
-        points = {}
-        for nodes in (ours, others) if number % 2 else (others, ours):
-            led = leader_first(nodes, GROUPS[case.work])
-            points[nodes] = await measure(Mufakat(), led, case, seconds=seconds, turn=number + 1)
-        pairs.append((points[ours], points[others]))
-    return pairs
-
-
 async def compare(
     ours: Sequence[Address], others: Sequence[Address], works: Sequence[str], rounds: int, seconds: float
 ) -> int:
     """Prints the comparison. Returns the exit status, which is 1 if there is a regression."""
-    stolen = StolenTime()
     is_any_worse = False
     print(f"{'':12} {'users':>5} {'per second':>10}   {'rate':22} {'p50':22} processor time", flush=True)
-    for work, users in product(works, USERS):
+    for work, users in product(works, PEER_USERS):
         case = Case(scenario="compare", work=work, users=users)
-        pairs = await take_turns(ours, others, case, rounds, seconds)
+        pairs = await alternate((Mufakat(), ours), (Mufakat(), others), case, rounds, seconds)
         rate = statistics.median(our.per_second for our, _ in pairs)
         rates = [our.per_second / other.per_second for our, other in pairs]
         times = [our.p50 / other.p50 for our, other in pairs]
         costs = [our.processor_us / other.processor_us for our, other in pairs]
         is_any_worse |= is_worse(costs) or is_worse([1 / each for each in rates])
         print(f"{work:12} {users:5} {rate:10,.0f}   {shown(rates):22} {shown(times):22} {shown(costs)}", flush=True)
-        for failure in {point.failure for pair in pairs for point in pair if point.failures}:
-            print(f"  some operations failed: {failure}")
-    print(f"* statistically significant\n{stolen.sentence()}")
+    print("* statistically significant")
     return int(is_any_worse)
 
 
@@ -95,15 +74,12 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=1.0)
     options = parser.parse_args()
     works = [options.only] if options.only else list(GROUPS)
-    try:
-        with ExitStack() as stack:
-            base = stack.enter_context(temporary_worktree(options.commit, options.python))
-            others = stack.enter_context(Mufakat(base).running(3))
-            ours = stack.enter_context(Mufakat().running(3))
-            return run(compare(ours, others, works, options.rounds, options.seconds))
-    except (subprocess.CalledProcessError, Refused) as error:
-        print(error)
-        return 1
+    with (
+        temporary_worktree(options.commit, options.python) as base,
+        Mufakat(base).running(3) as others,
+        Mufakat().running(3) as ours,
+    ):
+        return run(compare(ours, others, works, options.rounds, options.seconds))
 
 
 if __name__ == "__main__":

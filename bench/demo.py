@@ -4,7 +4,7 @@
 
 Three nodes run all services. Client tasks acquire locks, send and receive messages, and write and read the cache.
 After a third of the time, the leader of the lock group is killed without a clean shutdown. It is restarted later.
-At the end, every sent message must have arrived. The results are saved for `make bench-report`.
+At the end, every sent message must have arrived.
 """
 
 import argparse
@@ -23,7 +23,6 @@ from rich.markup import escape
 
 import mufakat
 import mufakat.testing
-from bench.timeline import write_timeline
 
 #: Concurrent client tasks of each kind. Each task sends one request at a time.
 PROGRAMS = 2
@@ -147,8 +146,6 @@ async def show(seconds: int, picture: str) -> int:
             receiver.cancel()
         await asyncio.gather(*programs, *receivers, return_exceptions=True)
     print_summary(told)
-    file = write_timeline(SLICE_SECONDS, told.slices(seconds), len(told.errors), told.gap(), told.events)
-    console.print(f"The results are in {file}.", soft_wrap=True)
     if picture:
         draw(told, seconds, Path(picture))
     return int(not is_whole)

@@ -3,12 +3,12 @@
 import math
 import time
 from collections.abc import Sequence
-from dataclasses import dataclass
 from itertools import count
 
+from bench.scenarios import Case
 from bench.systems import LOCK_CYCLE, QUEUE_CYCLE, WRITE, stream
-from bench.systems.mufakat import GROUPS, Ask, Piece, queue_batch
-from bench.users import Address, Load, Seen, User, Work, do_work
+from bench.systems.mufakat import GROUPS, Ask, lock_acquire, queue_batch
+from bench.users import Address, Work, do_work
 
 #: Preloading stops after this time, even if it is incomplete.
 SECONDS_MAX = 60.0
@@ -17,55 +17,36 @@ _BATCH = 1_000
 _numbers = count()
 
 
-def _lock(ask: Ask, value_bytes: int) -> Work:
-    yield from ask("lock.acquire", b'{"key":"held-%d","client_id":"holder"}' % next(_numbers))
-
-
-def _keys(ask: Ask, value_bytes: int) -> Work:
-    value = b"v" * value_bytes
+def _keys(value: bytes, ask: Ask) -> Work:
     items = b",".join(b'{"key":"kept-%d","val":"%b"}' % (next(_numbers), value) for _ in range(_BATCH))
     yield from ask("cache.mput", b'{"items":[%b]}' % items)
 
 
-def _messages(ask: Ask, value_bytes: int) -> Work:
+def _messages(value: bytes, ask: Ask) -> Work:
     """Enqueues a batch in the queue that the measurement uses, so the preloaded messages are at its head."""
-    return queue_batch(ask, value_bytes, _BATCH, b"cycle")
+    return queue_batch(value, ask, _BATCH, b"cycle")
 
 
-@dataclass(frozen=True, slots=True)
-class _Filling:
-    piece: Piece
-    objects: int
-    at_once: int
-    #: Higher limits for the group. With the defaults, it would reject or evict some of a million objects.
-    limits: bytes
-
-
+#: For each workload: the operation that preloads, its number of objects, the number of concurrent operations, and
+#: higher limits. With the default limits, the group would reject or evict some of a million objects.
 _FILLINGS = {
-    LOCK_CYCLE: _Filling(_lock, 1, 1_000, b'"holds_max":10000000,"bytes_max":10000000000'),
-    WRITE: _Filling(_keys, _BATCH, 4, b'"lines_max":10000000,"bytes_max":10000000000'),
-    QUEUE_CYCLE: _Filling(_messages, _BATCH, 10, b'"bytes_max":10000000000'),
+    LOCK_CYCLE: (lock_acquire, 1, 1_000, b'"holds_max":10000000,"bytes_max":10000000000'),
+    WRITE: (_keys, _BATCH, 4, b'"lines_max":10000000,"bytes_max":10000000000'),
+    QUEUE_CYCLE: (_messages, _BATCH, 10, b'"bytes_max":10000000000'),
 }
 
 
-async def fill(addresses: Sequence[Address], work: str, value_bytes: int, *, held: int, wanted: int) -> int:
-    """Grows the cluster from `held` to about `wanted` objects of the type that `work` uses. Returns the new count.
-
-    Raises: Refused: The limits could not be raised.
-    """
-    filling = _FILLINGS[work]
-    limits = b'{"group":"%b","limits":{%b}}' % (GROUPS[work].encode(), filling.limits)
+async def fill(addresses: Sequence[Address], case: Case, held: int) -> int:
+    """Grows the cluster from `held` to about `case.state` objects. Returns the new count, or raises `Refused`."""
+    operation, objects, at_once, limits = _FILLINGS[case.work]
+    body = b'{"group":"%b","limits":{%b}}' % (GROUPS[case.work].encode(), limits)
     until = time.perf_counter() + SECONDS_MAX
-    async with stream.connected(addresses, filling.at_once) as users:
-        seen = await _once(users[:1], lambda ask, _: ask("admin.set_limits", limits), value_bytes)
+    async with stream.connected(addresses, at_once) as users:
+        seen = await do_work(users[:1], lambda _: stream.ask("admin.set_limits", body))
         if seen.refusals:
             raise seen.refusals[0]
-        while held < wanted and time.perf_counter() < until:
-            busy = users[: math.ceil((wanted - held) / filling.objects)]
-            held += filling.objects * len((await _once(busy, filling.piece, value_bytes)).latencies)
+        while held < case.state and time.perf_counter() < until:
+            busy = users[: math.ceil((case.state - held) / objects)]
+            seen = await do_work(busy, lambda _: operation(b"v" * case.value_bytes, stream.ask))
+            held += objects * len(seen.latencies)
     return held
-
-
-async def _once(users: Sequence[User], piece: Piece, value_bytes: int) -> Seen:
-    """Lets each user run `piece` once."""
-    return await do_work(users, stream.by_stream(piece, value_bytes), Load(len(users), seconds=0))

@@ -21,11 +21,6 @@ def _post_head(address: Address, path: str) -> bytes:
     ).encode()
 
 
-def get(address: Address, path: str) -> bytes:
-    host, port = address
-    return f"GET {path} HTTP/1.1\r\nHost: {host}:{port}\r\n\r\n".encode()
-
-
 def answer_length(arrived: bytes) -> int:
     """Returns the length of the first response, or 0 if it is incomplete. The response must have a Content-Length."""
     head_end = arrived.find(_HEAD_END)
@@ -49,4 +44,3 @@ def ask(request: bytes) -> Generator[bytes, bytes, bytes]:
 def refusal(answer: bytes) -> Refused:
     """Builds the error from the last line of the response, which is the body of a JSON response."""
     return Refused(answer.rstrip().rpartition(b"\n")[2].decode(errors="replace"))
-

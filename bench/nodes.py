@@ -6,7 +6,8 @@ import subprocess
 import sys
 import time
 import urllib.request
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 
 from bench.users import Address
@@ -45,6 +46,16 @@ class Nodes:
         self._redis_ports = redis_ports
         self._environ = environ
         self.processes: list[subprocess.Popen[bytes] | None] = [None] * len(addresses)
+
+    @contextmanager
+    def running(self) -> Iterator["Nodes"]:
+        """Starts all nodes, waits until they are ready, and kills them on exit."""
+        try:
+            self.start_all()
+            self.wait_ready()
+            yield self
+        finally:
+            self.stop_all()
 
     def start(self, number: int) -> None:
         """Starts node `number` with its existing data."""

@@ -1,21 +1,33 @@
-"""Common entry point of the benchmarks. Raises the limit on open files and cleans up after a signal."""
+"""Common entry point of the benchmarks that start processes."""
 
 import signal
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import NoReturn
 
 from mufakat_server.common.descriptors import raise_limit
 
 
 def run_program(main: Callable[[], int]) -> NoReturn:
-    """Exits with the status that `main` returns. Ctrl-C and SIGTERM unwind the stack, so that all nodes are
-    stopped."""
+    """Runs `main`, reports the CPU time that the hypervisor took meanwhile, and exits with the status of `main`.
+
+    Ctrl-C and SIGTERM unwind the stack, so that all nodes are stopped.
+    """
     raise_limit()
     # A shell starts background jobs with SIGINT ignored, so restore the handler.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+    before = _ticks()
     try:
-        sys.exit(main())
+        status = main()
     except KeyboardInterrupt:
         sys.exit(130)
+    spent = [now - then for now, then in zip(_ticks(), before, strict=True)]
+    print(f"CPU steal time was {spent[-1] / max(1, sum(spent)):.0%}; if this is high, measure again.")
+    sys.exit(status)
+
+
+def _ticks() -> list[int]:
+    """Returns the ticks of all CPUs: user, nice, system, idle, iowait, irq, softirq and steal."""
+    return [int(field) for field in Path("/proc/stat").read_text().split()[1:9]]

@@ -1,6 +1,6 @@
-"""Defines the result file of a benchmark run, with the host, the commit, the settings and all measurements.
+"""Defines the result file of a benchmark run, with the host, the commit and all measurements.
 
-`python -m bench` writes the file and the report reads it. Times are in seconds unless the field name has a unit.
+Times are in seconds unless the field name has a unit.
 """
 
 import os
@@ -8,57 +8,37 @@ import platform
 import subprocess
 import tempfile
 import time
-from dataclasses import dataclass, field
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from importlib.metadata import version
 from pathlib import Path
 
 import msgspec
 
-FOLDER = Path(__file__).resolve().parents[1] / "build" / "bench"
+from bench.checkout import HERE
+from bench.scenarios import Case
+
+FOLDER = HERE / "build" / "bench"
 
 #: Packages whose versions affect the results.
 _PACKAGES = ("aiohttp", "msgspec", "uvloop")
 _FSYNCS = 200
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Point:
-    """One measurement of one system under one load."""
+@dataclass(frozen=True, kw_only=True)
+class Point(Case):
+    """A case and its measurement."""
 
-    #: Name of the scenario in `bench.scenarios`.
-    scenario: str
-    system: str
-    #: The operation, as defined in `bench.systems`.
-    work: str
-    #: The protocol: "http" or "stream" for Mufakat, or the name of another system's protocol.
-    way: str = "http"
-    #: The nodes that receive requests: "all", only the "leader", or only one "follower".
-    spread: str = "all"
-    nodes: int = 3
-    #: Number of connections, or of concurrent requests if the protocol is "stream".
-    users: int
-    #: Offered operations per second in an open loop, or None for a closed loop.
-    rate: float | None = None
-    value_bytes: int = 100
-    #: Number of preloaded keys, messages or locks.
-    state: int = 0
-    #: Systems are measured alternately. Points with the same round number form a pair.
-    round: int = 1
     per_second: float
     p50: float
-    p90: float
     p99: float
-    p999: float
     failures: int = 0
-    #: Message of the first failure.
-    failure: str = ""
     #: CPU microseconds per operation over all processes of the system, or 0 if unknown.
     processor_us: float = 0.0
     #: The part of `processor_us` used by the node that was leader at the start of the measurement.
     leader_us: float = 0.0
-    #: CPU microseconds per operation of the load generator, which runs on the same host.
-    users_us: float = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,23 +63,28 @@ class Run:
     #: UTC, in ISO 8601 format.
     date: str
     versions: dict[str, str]
-    settings: dict[str, str | int | float | None]
-    points: list[Point] = field(default_factory=list)
+    #: Duration of each measurement.
+    seconds: float
+    points: list[Point]
 
     def write(self, path: Path) -> None:
+        """Writes one line for each point."""
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(msgspec.json.format(msgspec.json.encode(self), indent=1) + b"\n")
+        path.write_bytes(msgspec.json.encode(self).replace(b"},{", b"},\n{") + b"\n")
 
 
-def begin_run(**settings: str | int | float | None) -> Run:
-    """Returns an empty run that describes this checkout and this host."""
-    return Run(
-        machine=_this_machine(),
-        commit=_commit(),
-        date=datetime.now(UTC).isoformat(timespec="seconds"),
-        versions={name: version(name) for name in _PACKAGES},
-        settings=settings,
-    )
+@contextmanager
+def recording(kind: str, seconds: float) -> Iterator[list[Point]]:
+    """Yields a list for the measurements. Writes it to a new result file on exit, also after an error."""
+    date = datetime.now(UTC).isoformat(timespec="seconds")
+    versions = {name: version(name) for name in _PACKAGES}
+    run = Run(machine=_this_machine(), commit=_commit(), date=date, versions=versions, seconds=seconds, points=[])
+    try:
+        yield run.points
+    finally:
+        path = FOLDER / f"{kind}-{date.replace(':', '')}.json"
+        run.write(path)
+        print(f"The results are in {path}.")
 
 
 def read_run(path: Path) -> Run:
@@ -109,7 +94,7 @@ def read_run(path: Path) -> Run:
 
 def _commit() -> str:
     """Returns the current commit, with the suffix `-dirty` if there are uncommitted changes."""
-    git = ["git", "-C", str(Path(__file__).parent), "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
+    git = ["git", "-C", str(HERE), "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
     return subprocess.run(git, check=True, capture_output=True, text=True).stdout.strip()
 
 

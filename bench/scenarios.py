@@ -11,21 +11,29 @@ from typing import Any
 
 from bench.systems import LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, READ, WRITE
 
+OURS = "mufakat"
+#: The numbers of users with which two systems or two commits are compared.
+PEER_USERS = (1, 64)
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+
+@dataclass(frozen=True, kw_only=True)
 class Case:
-    """One load. `bench.results.Point` documents the fields."""
+    """One load for one system."""
 
+    #: Name of the scenario, or of the other system in `make bench-peers`.
     scenario: str
+    #: The operation, as defined in `bench.systems`.
     work: str
-    system: str = "mufakat"
+    system: str = OURS
     nodes: int = 3
+    #: The protocol of Mufakat: "http" or "stream".
     way: str = "http"
+    #: The nodes that receive requests: "all", or only the "leader". The first user always asks the leader.
     spread: str = "all"
+    #: Number of connections, or of concurrent requests if the protocol is "stream".
     users: int = 64
-    #: 1 means a closed loop. A lower value means an open loop at that fraction of the preceding closed-loop rate.
-    load: float = 1.0
     value_bytes: int = 100
+    #: Number of preloaded keys, messages or locks.
     state: int = 0
 
 
@@ -35,24 +43,18 @@ class Scenario:
     def __init__(self, name: str, question: str, **values: tuple[Any, ...]) -> None:
         self.name = name
         self.question = question
-        #: The fields that vary between the cases.
-        self.fields = tuple(values)
-        self._values = values
+        self.values = values
 
     def cases(self) -> Iterator[Case]:
-        for combination in product(*self._values.values()):
-            yield Case(scenario=self.name, **dict(zip(self.fields, combination, strict=True)))
+        for combination in product(*self.values.values()):
+            yield Case(scenario=self.name, **dict(zip(self.values, combination, strict=True)))
 
 
 SCENARIOS = (
     Scenario(
         "users", "How much do so many users get done, beside handlers that do nothing?",
         work=(LOCK_CYCLE, WRITE, READ, QUEUE_CYCLE, QUEUE_BATCH), users=(10, 100, 1_000),
-        system=("mufakat", "bare aiohttp"),
-    ),
-    Scenario(
-        "load", "How long does work take below the highest rate, if clients do not wait for each other?",
-        work=(LOCK_CYCLE, WRITE, QUEUE_CYCLE), users=(256,), load=(1.0, 0.25, 0.5, 0.75),
+        system=(OURS, "bare aiohttp"),
     ),
     Scenario("nodes", "What do more nodes cost, and what do they bring?",
         nodes=(1, 3, 5), work=(LOCK_CYCLE, WRITE, READ)),

@@ -3,22 +3,17 @@
 This module knows no protocol. An adapter in `bench.systems` supplies each operation as a generator (`Work`). All
 systems are therefore loaded by the same code, with the same overhead.
 
-In a **closed loop**, a user starts the next operation when the previous operation ends. A slow response delays
-later requests, so each user sees a stall only once ("coordinated omission"). In an **open loop**, operations become
-due at a fixed average rate, regardless of the responses. Latency counts from the due time, not from the time when a
-user was free. This models independent clients.
+The load is a closed loop: a user starts the next operation when the previous operation ends. A slow response delays
+later requests, so each user sees a stall only once ("coordinated omission").
 """
 
 import asyncio
 import socket
 import time
-from collections import deque
 from collections.abc import AsyncIterator, Callable, Generator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from typing import Any, Protocol
-
-from bench.arrivals import Arrivals
 
 Address = tuple[str, int]
 
@@ -56,17 +51,6 @@ class WireProtocol(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Load:
-    """The size and duration of a load."""
-
-    users: int
-    #: Period in which operations start. With 0 in a closed loop, each user runs exactly one operation.
-    seconds: float
-    #: Total operations per second for an open loop, or None for a closed loop.
-    rate: float | None = None
-
-
-@dataclass(frozen=True, slots=True)
 class Seen:
     """The latencies and failures of one load."""
 
@@ -96,8 +80,8 @@ class User:
 
     def __init__(self, address: Address) -> None:
         self.place: Place = address
-        #: Due time of the current operation, by `time.perf_counter`.
-        self.due = 0.0
+        #: Start of the current operation, by `time.perf_counter`.
+        self.began = 0.0
         self.is_lost = False
         #: Called when an operation ends or the connection is lost.
         self.on_end: Callable[[User, Refused | None], None] = _ignore
@@ -105,6 +89,7 @@ class User:
 
     def begin(self, work: Work) -> None:
         self._work = work
+        self.began = time.perf_counter()
         self.go_on(None)
 
     def go_on(self, answer: bytes | None) -> None:
@@ -151,13 +136,6 @@ class _Connection(User, asyncio.Protocol):
         self.send = transport.write
         self.close = transport.close
 
-    def begin(self, work: Work) -> None:
-        self._work = work
-        self.go_on(None)
-        if self._buffer:
-            # The server sent data before the first request.
-            self.data_received(b"")
-
     def data_received(self, data: bytes) -> None:
         self._buffer = self._buffer + data if self._buffer else data
         while self._work is not None and (length := self._answer_length(self._buffer)):
@@ -188,14 +166,6 @@ def do(work: Work, address: Address, answer_length: AnswerLength) -> Place:
             answer, received = received[:length], received[length:]
 
 
-async def run_load(
-    addresses: Sequence[Address], system: WireProtocol, work_at: Callable[[Place], Work], load: Load
-) -> Seen:
-    """Runs the load with users spread evenly over the addresses. Raises the same errors as `connected`."""
-    async with connected(addresses, system, load.users) as users:
-        return await do_work(users, work_at, load)
-
-
 @asynccontextmanager
 async def connected(addresses: Sequence[Address], system: WireProtocol, count: int) -> AsyncIterator[Sequence[User]]:
     """Yields `count` users with one connection each. Raises OSError, or `Refused` if a handshake is rejected."""
@@ -207,7 +177,7 @@ async def connected(addresses: Sequence[Address], system: WireProtocol, count: i
             users.append(connection)
         greet = system.greet
         if greet is not None:
-            greeted = await do_work(users, lambda place: greet(), Load(count, seconds=0))
+            greeted = await do_work(users, lambda place: greet())
             if greeted.refusals:
                 raise greeted.refusals[0]
         yield users
@@ -216,101 +186,37 @@ async def connected(addresses: Sequence[Address], system: WireProtocol, count: i
             user.close()
 
 
-async def do_work(users: Sequence[User], work_at: Callable[[Place], Work], load: Load) -> Seen:
-    """Runs a load with users that are already connected. Ignores `load.users`."""
-    crowd = _Crowd(users, work_at)
-    for user in users:
-        user.on_end = crowd.on_end
-        if user.is_lost:
-            user.lose(None)
-    try:
-        return await crowd.run(load)
-    finally:
-        for user in users:
-            user.on_end = _ignore
+async def do_work(users: Sequence[User], work_at: Callable[[Place], Work], seconds: float = 0) -> Seen:
+    """Lets each user start operations for `seconds`. With 0, each user runs exactly one operation."""
+    latencies: list[float] = []
+    refusals: list[Refused] = []
+    busy, all_done = set(users), asyncio.Event()
+    began = time.perf_counter()
 
-
-class _Crowd:
-    """Assigns due operations to free users and records the results."""
-
-    def __init__(self, users: Sequence[User], work_at: Callable[[Place], Work]) -> None:
-        self._free = deque(users)
-        #: Number of users that are still connected.
-        self._connected = len(users)
-        self._work_at = work_at
-        #: Due times of the operations that wait for a free user.
-        self._due: deque[float] = deque()
-        #: In a closed loop, users start new operations until this time. It stays 0 in an open loop.
-        self._again_until = 0.0
-        self._is_all_due = False
-        self._over: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._latencies: list[float] = []
-        self._refusals: list[Refused] = []
-
-    async def run(self, load: Load) -> Seen:
-        began = time.perf_counter()
-        until = began + load.seconds
-        arrivals = None
-        if load.rate is None:
-            self._again_until = until
-            for _ in range(len(self._free)):
-                self._begin(self._free.popleft(), began)
-            self._on_due((), is_all=True)
-        else:
-            arrivals = Arrivals(load.rate, until, self._on_due)
-        try:
-            async with asyncio.timeout(load.seconds + GIVE_UP_SECONDS):
-                await self._over
-        except TimeoutError:
-            unanswered = self._connected - len(self._free) + len(self._due)
-            self._refusals += [Refused(f"no answer within {GIVE_UP_SECONDS:.0f} s")] * unanswered
-        finally:
-            if arrivals is not None:
-                arrivals.close()
-        return Seen(time.perf_counter() - began, sorted(self._latencies), self._refusals)
-
-    def _on_due(self, due: Sequence[float], is_all: bool) -> None:
-        self._is_all_due = is_all
-        self._due.extend(due)
-        self._hand_out()
-
-    def _hand_out(self) -> None:
-        while self._due and self._free:
-            self._begin(self._free.popleft(), self._due.popleft())
-        self._maybe_over()
-
-    def _begin(self, user: User, due: float) -> None:
-        user.due = due
-        user.begin(self._work_at(user.place))
-
-    def on_end(self, user: User, refusal: Refused | None) -> None:
+    def on_end(user: User, refusal: Refused | None) -> None:
         now = time.perf_counter()
         if refusal is None:
-            self._latencies.append(now - user.due)
+            latencies.append(now - user.began)
         else:
-            self._refusals.append(refusal)
-            if user.is_lost:
-                self._on_lost(user)
-                return
-        if self._due:
-            self._begin(user, self._due.popleft())
-        elif now < self._again_until:
-            self._begin(user, now)
+            refusals.append(refusal)
+        if now < began + seconds and not user.is_lost:
+            user.begin(work_at(user.place))
         else:
-            self._free.append(user)
-            self._maybe_over()
+            user.on_end = _ignore
+            busy.remove(user)
+            if not busy:
+                all_done.set()
 
-    def _on_lost(self, user: User) -> None:
-        self._connected -= 1
-        if user in self._free:
-            self._free.remove(user)
-        if not self._connected:
-            self._refusals += [Refused("no connection is left")] * len(self._due)
-            self._due.clear()
-            self._is_all_due = True
-        self._maybe_over()
-
-    def _maybe_over(self) -> None:
-        is_idle = len(self._free) == self._connected
-        if is_idle and self._is_all_due and not self._due and not self._over.done():
-            self._over.set_result(None)
+    for user in users:
+        user.on_end = on_end
+        if user.is_lost:
+            user.lose(None)
+        else:
+            user.begin(work_at(user.place))
+    try:
+        async with asyncio.timeout(seconds + GIVE_UP_SECONDS):
+            await all_done.wait()
+    except TimeoutError:
+        for user in list(busy):
+            user.lose(TimeoutError(f"no answer within {GIVE_UP_SECONDS:.0f} s"))
+    return Seen(time.perf_counter() - began, sorted(latencies), refusals)

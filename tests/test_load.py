@@ -1,147 +1,74 @@
-"""Tests the measurements of the benchmark load generator against an in-process server with a line protocol."""
+"""Tests the load generator of the benchmarks against an in-process server with a line protocol."""
 
 import asyncio
-from collections import Counter
-from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 from bench.compare import is_beyond_noise
-from bench.users import Load, Refused, Work, run_load
-
-#: The server's handler for one line from a client.
-Answer = Callable[[asyncio.StreamWriter, bytes], None]
+from bench.users import Refused, connected, do_work
 
 
-class Lines:
-    """A line-based protocol for the load generator."""
-
-    greet = None
-
-    def answer_length(self, arrived: bytes) -> int:
-        return arrived.find(b"\n") + 1
-
-
-def echo(writer: asyncio.StreamWriter, line: bytes) -> None:
-    writer.write(line)
-
-
-def say(place: object) -> Work:
+def say(place):
     """Sends one line and expects its echo."""
     answer = yield b"yes\n"
     if answer != b"yes\n":
         raise Refused(answer.decode())
 
 
-@asynccontextmanager
-async def served(answer: Answer) -> AsyncIterator[tuple[str, int]]:
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        async for line in reader:
-            answer(writer, line)
+async def load(answer, *, users, seconds=0, work=say, greet=None):
+    """Runs a load against a server that sends `answer(line)`, or closes the connection if that is None."""
+
+    async def serve(reader, writer):
+        if greet:
+            writer.write(b"welcome\n")
+        while (line := await reader.readline()) and (reply := answer(line)):
+            writer.write(reply)
         writer.close()
 
-    async with await asyncio.start_server(serve, "127.0.0.1") as server:
-        yield server.sockets[0].getsockname()
+    lines = SimpleNamespace(greet=greet, answer_length=lambda arrived: arrived.find(b"\n") + 1)
+    async with (
+        await asyncio.start_server(serve, "127.0.0.1") as server,
+        connected([server.sockets[0].getsockname()], lines, users) as crowd,
+        asyncio.timeout(5),
+    ):
+        return await do_work(crowd, work, seconds)
 
 
-async def test_a_closed_loop_of_zero_seconds_sends_one_request_per_user():
-    async with served(echo) as address:
-        seen = await run_load([address], Lines(), say, Load(users=5, seconds=0))
+async def test_each_user_runs_one_operation_and_a_rejected_one_has_no_latency():
+    replies = iter([b"no\n", b"yes\n", b"yes\n"])
 
-    assert (5, []) == (len(seen.latencies), seen.refusals)
+    seen = await load(lambda line: next(replies), users=3)
 
-
-async def test_users_are_spread_evenly_over_the_addresses():
-    asked: Counter[int] = Counter()
-
-    def count(writer: asyncio.StreamWriter, line: bytes) -> None:
-        asked[writer.get_extra_info("sockname")[1]] += 1
-        writer.write(line)
-
-    async with served(count) as first, served(count) as second, served(count) as third:
-        await run_load([first, second, third], Lines(), say, Load(users=6, seconds=0))
-
-    assert {first[1]: 2, second[1]: 2, third[1]: 2} == asked
-
-
-async def test_an_open_loop_measures_latency_from_the_scheduled_time():
-    """The first response is delayed. The later requests queue behind it, and their latency includes that wait."""
-    is_first = True
-
-    def stall_once(writer: asyncio.StreamWriter, line: bytes) -> None:
-        nonlocal is_first
-        asyncio.get_running_loop().call_later(0.1 if is_first else 0.0, writer.write, line)
-        is_first = False
-
-    async with served(stall_once) as address:
-        seen = await run_load([address], Lines(), say, Load(users=1, seconds=0.05, rate=500.0))
-
-    assert len(seen.latencies) > 1
-    assert min(seen.latencies) > 0.04
-
-
-async def test_an_open_loop_ends_after_the_last_response():
-    """At one request per 1,000 s, the last response arrives long before the 10 s are over."""
-    async with served(echo) as address, asyncio.timeout(5):
-        seen = await run_load([address], Lines(), say, Load(users=2, seconds=10, rate=0.001))
-
-    assert (1, []) == (len(seen.latencies), seen.refusals)
-
-
-async def test_a_rejected_request_counts_as_a_failure_without_a_latency():
-    async with served(lambda writer, line: writer.write(b"no\n")) as address:
-        seen = await run_load([address], Lines(), say, Load(users=3, seconds=0))
-
-    assert ([], ["no\n"] * 3) == (seen.latencies, [str(each) for each in seen.refusals])
+    assert (2, ["no\n"]) == (len(seen.latencies), [str(each) for each in seen.refusals])
 
 
 async def test_a_broken_connection_counts_as_one_failure_and_the_others_continue():
-    is_first = True
+    replies = iter([None])
 
-    def break_once(writer: asyncio.StreamWriter, line: bytes) -> None:
-        nonlocal is_first
-        if is_first:
-            writer.close()
-        else:
-            writer.write(line)
-        is_first = False
-
-    async with served(break_once) as address:
-        seen = await run_load([address], Lines(), say, Load(users=2, seconds=0.02))
+    seen = await load(lambda line: next(replies, line), users=2, seconds=0.2)
 
     assert 1 == len(seen.refusals)
     assert len(seen.latencies) > 1
 
 
 async def test_a_run_ends_when_no_connection_is_left():
-    async with served(lambda writer, line: writer.close()) as address, asyncio.timeout(5):
-        seen = await run_load([address], Lines(), say, Load(users=2, seconds=10, rate=1000.0))
+    seen = await load(lambda line: None, users=2, seconds=10)
 
-    assert [] == seen.latencies
-    assert {"the connection was closed", "no connection is left"} >= {str(each) for each in seen.refusals}
+    assert ([], ["the connection was closed"] * 2) == (seen.latencies, [str(each) for each in seen.refusals])
 
 
 async def test_a_server_greeting_is_passed_to_the_workload():
-    class Polite(Lines):
-        def greet(self) -> Work:
-            greeting = yield b""
-            return greeting.decode()
+    places = []
 
-    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(b"welcome\n")
-        async for line in reader:
-            writer.write(line)
-        writer.close()
+    def greet():
+        return (yield b"")
 
-    told = []
+    def work(place):
+        places.append(place)
+        return say(place)
 
-    def listen(place: str) -> Work:
-        told.append(place)
-        yield b"\n"
+    await load(lambda line: line, users=3, work=work, greet=greet)
 
-    async with await asyncio.start_server(serve, "127.0.0.1") as server:
-        await run_load([server.sockets[0].getsockname()], Polite(), listen, Load(users=3, seconds=0))
-
-    assert ["welcome\n"] * 3 == told
+    assert [b"welcome\n"] * 3 == places
 
 
 def test_a_ratio_is_significant_if_eight_of_nine_pairs_agree():

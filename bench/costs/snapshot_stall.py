@@ -2,113 +2,130 @@
 
     python -m bench.costs.snapshot_stall [--messages N]            (`make bench-snapshot`)
 
-A real `RaftNode` on a real disk holds a million queued messages of 100 bytes. A ticker task on the same event loop
-measures the gaps between its wake-ups. The node also handles writes while it takes the snapshot. Both stalls must
-stay under 50 ms. The gaps without a snapshot are printed as a baseline, because they show the noise of the host.
+A real `RaftNode` on a real disk holds a million queued messages of 100 bytes. A task on the same event loop measures
+the gaps between its wake-ups. The node also handles writes while it takes the snapshot. Both stalls must stay under
+50 ms. The gaps without a snapshot are printed as a baseline, because they show the noise of the host.
 """
 
 import argparse
 import asyncio
-import os
 import sys
 import tempfile
 import time
+from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from pathlib import Path
+from types import SimpleNamespace
 
-from bench.costs.replica import (
-    Ticker,
-    enqueue,
-    open_replica,
-    take_no_more,
-    take_snapshot_soon,
-    wait_for,
-    wait_leading,
-)
+from mufakat_server.common.clock import now_ms
 from mufakat_server.common.runtime import freeze_garbage, run
+from mufakat_server.raft.config import NodeConfig
+from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.core.types import Role
+from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.raft.storage import open_storage
+from mufakat_server.services.queue.replicated.commands import Enqueue, EnqueueBatch
+from mufakat_server.services.queue.replicated.limits import BATCH_MAX
+from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.machine import ReplicatedMachine
 
-MESSAGES = 1_000_000
-PAYLOAD_BYTES = 100
-#: Design target.
 STALL_MS_MAX = 50.0
-REST_SECONDS = 3.0
-#: Pause between two writes during a measurement.
+PAYLOAD = b"x" * 100
+#: Shorter than any heartbeat interval.
+TICK_SECONDS = 0.002
 WRITE_PAUSE_SECONDS = 0.005
+NEVER = 1 << 60
 
 
-async def measure(messages: int, directory: Path) -> int:
-    node = open_replica(directory)
-    node.start()
-    freeze_garbage()
-    await wait_leading(node)
-    began = time.monotonic()
-    await enqueue(node, messages, b"x" * PAYLOAD_BYTES)
-    print(f"{messages:,} messages of {PAYLOAD_BYTES} bytes queued in {time.monotonic() - began:.1f} s", flush=True)
-    rest = await _measured(node, "baseline, with writes", asyncio.sleep(REST_SECONDS))
-    taking = await _measured(node, "taking a snapshot", _snapshot(node))
-    # Snapshot all applied entries, because a follower never restores a snapshot that is behind its own state.
-    await wait_for(lambda: not len(node.proposals))
-    await _snapshot(node)
-    size = sum(entry.stat().st_size for entry in os.scandir(directory) if entry.name.endswith(".snapshot")) // 2
-    restoring = await _measured(node, "restoring it at run time", _restore(node), writes=False)
-    await node.stop()
-    print(f"the snapshot takes {size / 1e6:.0f} MB on disk")
-    print(
-        f"largest event-loop stall: {taking:.1f} ms taking, {restoring:.1f} ms restoring "
-        f"(baseline: {rest:.1f} ms; target: under {STALL_MS_MAX:.0f} ms)"
+def open_replica(directory: Path) -> RaftNode:
+    """Returns the only voter of a queue group. It takes no snapshots by itself."""
+    storage, recovered = open_storage(directory)
+
+    def on_fatal(error: BaseException) -> None:
+        raise error
+
+    config = NodeConfig(
+        group="queue", core=CoreConfig(id="node1"), voters=("node1",),
+        snapshot_entries=NEVER, snapshot_bytes=NEVER, snapshot_work=NEVER,
+    )  # fmt: skip
+    node = RaftNode(
+        config,
+        machine=ReplicatedMachine(QueueMachine),
+        storage=storage,
+        disk=DiskQueue(storage, on_fatal=on_fatal, on_full=lambda full: node.disk_full(full)),
+        recovered=recovered,
+        transport=SimpleNamespace(send=lambda message: False, flush=lambda: None, is_connected=lambda peer: False),
+        clock_ms=now_ms,
+        on_fatal=on_fatal,
     )
-    return 0 if max(taking, restoring) < STALL_MS_MAX else 1
+    return node
 
 
-async def _measured(node: RaftNode, what: str, work, *, writes: bool = True) -> float:
-    """Runs `work` concurrently with a ticker and an optional writer. Returns the largest gap in milliseconds."""
-    writer = asyncio.create_task(_write(node)) if writes else None
-    began = time.monotonic()
-    async with Ticker() as ticker:
-        await work
-    seconds = time.monotonic() - began
-    if writer is not None:
-        writer.cancel()
-        await asyncio.gather(writer, return_exceptions=True)
-    print(
-        f"{what:26}: {seconds:5.1f} s, largest gap {ticker.largest_ms:6.1f} ms, p99 {ticker.p99_ms:5.1f} ms",
-        flush=True,
-    )
-    return ticker.largest_ms
+async def wait_for(condition: Callable[[], bool]) -> None:
+    async with asyncio.timeout(120):
+        while not condition():  # noqa: ASYNC110  # The node has no events for these conditions.
+            await asyncio.sleep(TICK_SECONDS)
 
 
-async def _write(node: RaftNode) -> None:
-    command = encode_command(Enqueue("other", b"x" * PAYLOAD_BYTES))
+async def longest_stall_ms(work: Coroutine[None, None, None]) -> float:
+    """Runs `work` and returns the longest gap between two wake-ups of this task."""
+    longest, before = 0.0, time.perf_counter()
+    task = asyncio.create_task(work)
+    while not task.done():
+        await asyncio.sleep(TICK_SECONDS)
+        now = time.perf_counter()
+        longest, before = max(longest, now - before), now
+    task.result()
+    return longest * 1000
+
+
+async def write(node: RaftNode) -> None:
     while True:
-        await node.propose(command)
+        await node.propose(encode_command(Enqueue("other", PAYLOAD)))
         await asyncio.sleep(WRITE_PAUSE_SECONDS)
 
 
-async def _snapshot(node: RaftNode) -> None:
-    take_snapshot_soon(node)
+async def snapshot(node: RaftNode) -> None:
     taken = node.snapshotter.taken
-    await node.propose(encode_command(Enqueue("other", b"x")))
-    take_no_more(node)
+    node.config = replace(node.config, snapshot_entries=1)
+    await node.propose(encode_command(Enqueue("other", PAYLOAD)))
+    node.config = replace(node.config, snapshot_entries=NEVER)
     await wait_for(lambda: not node.snapshotter.taking)
     assert node.snapshotter.taken == taken + 1, "no snapshot was taken"
 
 
-async def _restore(node: RaftNode) -> None:
+async def restore(node: RaftNode) -> None:
     """Restores the snapshot like a follower: builds a new state machine while the old state machine keeps serving."""
     installed = node.snapshotter.installed
     node.snapshotter.restore(node.core.log.snapshot)
     await wait_for(lambda: node.snapshotter.installed > installed)
 
 
-def main() -> int:
-    arguments = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    arguments.add_argument("--messages", type=int, default=MESSAGES)
-    given = arguments.parse_args()
-    with tempfile.TemporaryDirectory(prefix="mufakat-bench-") as folder:
-        return run(measure(given.messages, Path(folder) / "queue"))
+async def measure(messages: int, directory: Path) -> int:
+    node = open_replica(directory)
+    node.start()
+    freeze_garbage()
+    await wait_for(lambda: node.core.state.role is Role.LEADER)
+    batch = encode_command(EnqueueBatch((("default", PAYLOAD, 0, 0, 0),) * BATCH_MAX))
+    for _ in range(messages // BATCH_MAX):
+        assert (await node.propose(batch))["ok"]
+    writer = asyncio.create_task(write(node))
+    baseline = await longest_stall_ms(asyncio.sleep(3))
+    taking = await longest_stall_ms(snapshot(node))
+    writer.cancel()
+    # Snapshot all applied entries, because a follower never restores a snapshot that is behind its own state.
+    await wait_for(lambda: not len(node.proposals))
+    await snapshot(node)
+    restoring = await longest_stall_ms(restore(node))
+    await node.stop()
+    print(f"longest stall: {taking:.1f} ms taking, {restoring:.1f} ms restoring, {baseline:.1f} ms without either")
+    return int(max(taking, restoring) >= STALL_MS_MAX)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--messages", type=int, default=1_000_000)
+    with tempfile.TemporaryDirectory(prefix="mufakat-bench-") as folder:
+        sys.exit(run(measure(parser.parse_args().messages, Path(folder) / "queue")))

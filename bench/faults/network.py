@@ -15,14 +15,17 @@ import sys
 import tempfile
 import time
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from bench.faults.delayed_namespaces import SlowNetworks
 from bench.faults.namespaces import NoNamespaces
 from bench.nodes import Nodes
+from bench.program import run_program
+from bench.report import table
 from bench.systems import LOCK_ACQUIRE
 from bench.systems.mufakat import Mufakat
-from bench.users import Load, Seen, run_load
+from bench.users import Seen, connected, do_work
 from mufakat_server.services.launcher.access import call
 from mufakat_server.services.launcher.probe import ask_status
 
@@ -70,18 +73,15 @@ def without_leader(nodes: Nodes) -> str:
     return f"{(time.monotonic() - began) * 1000:.0f} ms"
 
 
-async def loaded(nodes: Nodes, seconds: float) -> tuple[Seen, Seen]:
-    """Runs the load with one client per node, and then with `CLIENTS` clients."""
-    mufakat = Mufakat()
-    acquire = mufakat.works[LOCK_ACQUIRE](0)
-    alone = await run_load(nodes.addresses, mufakat, acquire, Load(len(nodes.addresses), seconds))
-    return alone, await run_load(nodes.addresses, mufakat, acquire, Load(CLIENTS, seconds))
+async def loaded(nodes: Nodes, count: int, seconds: float) -> Seen:
+    async with connected(nodes.addresses, Mufakat(), count) as users:
+        return await do_work(users, partial(Mufakat.works[LOCK_ACQUIRE], b""), seconds)
 
 
 def measure(nodes: Nodes, seconds: float) -> list[str]:
     """Returns the measured cells of one table row. Restarts the killed leader before it returns."""
     term, _ = leader(nodes)
-    alone, many = asyncio.run(loaded(nodes, seconds))
+    alone, many = (asyncio.run(loaded(nodes, users, seconds)) for users in (len(nodes.addresses), CLIENTS))
     elections = leader(nodes)[0] - term
     failed = f" ({len(many.refusals)} failed)" if many.refusals else ""
     cells = [
@@ -130,10 +130,8 @@ def main() -> int:
             MUFAKAT_GROUPS="lock",
             **dict(each.split("=", 1) for each in options.setting),
         )
-        stack.callback(nodes.stop_all)
-        nodes.start_all()
-        nodes.wait_ready()
-        print(f"| {' | '.join(HEADINGS)} |\n|{'---|' * len(HEADINGS)}", flush=True)
+        stack.enter_context(nodes.running())
+        print(table(HEADINGS, []), flush=True)
         for round_trip_ms, sync_ms in options.case or CASES:
             if round_trip_ms:
                 networks.set_round_trip(round_trip_ms)
@@ -145,4 +143,4 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run_program(main)

@@ -11,7 +11,7 @@ from bench.users import Address, Place, WireProtocol, Work
 KEYS = 100
 
 # Operations that several systems support. Each lock or queue operation uses a new lock or message.
-# Write one of the `KEYS` keys.
+#: Write one of the `KEYS` keys.
 WRITE = "write"
 #: Read the latest value of one of the `KEYS` keys.
 READ = "read"
@@ -26,8 +26,8 @@ QUEUE_CYCLE = "queue cycle"
 #: Enqueue a batch of 100 messages, which counts as one operation.
 QUEUE_BATCH = "queue batch"
 
-#: Maps an operation name to a factory. `works[name](value_bytes)(place)` creates one operation for one user.
-Works = Mapping[str, Callable[[int], Callable[[Place], Work]]]
+#: `works[name](value, place)` creates one operation for one user. `value` is the value or message to write.
+Works = Mapping[str, Callable[[bytes, Place], Work]]
 
 
 class System(WireProtocol, Protocol):
@@ -36,10 +36,6 @@ class System(WireProtocol, Protocol):
     @property
     def name(self) -> str:
         """The name in the report, including the version."""
-
-    @property
-    def durability(self) -> str:
-        """One sentence that states the durability of an acknowledged write."""
 
     @property
     def works(self) -> Works: ...

@@ -10,15 +10,15 @@ import asyncio
 import json
 import subprocess
 import sys
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
+from functools import cache, partial
 from types import MappingProxyType
 
 from aiohttp import web
 
 from bench import http
-from bench.systems import LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, QUEUE_PUT, READ, WRITE, Works
+from bench.systems import LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, READ, WRITE, Works
 from bench.users import Address, Work
 from mufakat_server.common.runtime import run
 
@@ -28,37 +28,32 @@ _READ = b'{"ok":true,"hit":true,"val":"%b","state":"S","version":1000,"source":"
 _HEADERS = {"Content-Type": "application/json; charset=utf-8"}
 
 
-def _writes(requests: int, values: int, value_bytes: int) -> Callable[[Address], Work]:
-    body = json.dumps({"key": "key-1", "values": ["v" * value_bytes] * values}).encode()
-
-    def work(address: Address) -> Generator[bytes, bytes, None]:
-        for _ in range(requests):
-            yield from http.ask(http.post(address, "/write", body))
-
-    return work
+@cache
+def _body(value: bytes, values: int) -> bytes:
+    return json.dumps({"key": "key-1", "values": [value.decode()] * values}).encode()
 
 
-def _read(value_bytes: int) -> Callable[[Address], Work]:
-    def work(address: Address) -> Generator[bytes, bytes, None]:
-        yield from http.ask(http.post(address, "/read", b'{"key":"key-1"}'))
+def _write(requests: int, values: int, value: bytes, address: Address) -> Work:
+    for _ in range(requests):
+        yield from http.ask(http.post(address, "/write", _body(value, values)))
 
-    return work
+
+def _read(value: bytes, address: Address) -> Work:
+    yield from http.ask(http.post(address, "/read", b'{"key":"key-1"}'))
 
 
 class Floor:
     """A `System` that does nothing."""
 
     name = "bare aiohttp"
-    durability = "Nothing is kept."
     answer_length = staticmethod(http.answer_length)
     greet = None
     works: Works = MappingProxyType({
-        WRITE: partial(_writes, 1, 1),
+        WRITE: partial(_write, 1, 1),
         READ: _read,
-        LOCK_CYCLE: partial(_writes, 2, 0),
-        QUEUE_PUT: partial(_writes, 1, 1),
-        QUEUE_CYCLE: partial(_writes, 3, 1),
-        QUEUE_BATCH: partial(_writes, 1, 100),
+        LOCK_CYCLE: partial(_write, 2, 0),
+        QUEUE_CYCLE: partial(_write, 3, 1),
+        QUEUE_BATCH: partial(_write, 1, 100),
     })  # fmt: skip
 
     @contextmanager

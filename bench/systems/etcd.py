@@ -7,14 +7,14 @@ base64-encoded in the JSON. A lock needs a lease; all users share one lease, as 
 import json
 import tempfile
 from base64 import b64encode
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from itertools import count
 from pathlib import Path
 from typing import Any
 
 from bench import http
-from bench.systems import KEYS, LOCK_ACQUIRE, LOCK_CYCLE, READ, WRITE
+from bench.systems import KEYS, LOCK_CYCLE, READ, WRITE
 from bench.systems.programs import FIRST_PORT, from_wheels, running, wait_until
 from bench.users import Address, Refused, Work, do
 
@@ -34,30 +34,20 @@ def _ask(address: Address, path: str, body: dict[str, object]) -> Any:
     return do(work(), address, http.answer_length)
 
 
-def _is_led(address: Address) -> bool:
-    return int(_ask(address, "/v3/maintenance/status", {}).get("leader", 0)) != 0
-
-
 def _leads(address: Address) -> bool:
     status = _ask(address, "/v3/maintenance/status", {})
-    return bool(status["leader"] == status["header"]["member_id"])
+    return bool(status.get("leader") == status["header"]["member_id"])
 
 
 class Etcd:
     """Implements `System`."""
 
     name = "etcd 3.5"
-    durability = "It is on the disks of a majority of the servers."
     greet = None
     answer_length = staticmethod(http.answer_length)
 
     def __init__(self) -> None:
-        self.works = {
-            WRITE: self._write,
-            READ: self._read,
-            LOCK_ACQUIRE: self._lock_acquire,
-            LOCK_CYCLE: self._lock_cycle,
-        }
+        self.works = {WRITE: self._write, READ: self._read, LOCK_CYCLE: self._lock_cycle}
         self._numbers = count()
         self._lease = ""
 
@@ -78,46 +68,25 @@ class Etcd:
                 command = (str(program), *(f"--{option}={value}" for option, value in options.items()))
                 stack.enter_context(running(command, folder / f"{port}.log"))
             addresses = [("127.0.0.1", port) for port in ports]
-            wait_until(lambda: all(_is_led(address) for address in addresses), "etcd")
+            wait_until(lambda: any([_leads(address) for address in addresses]), "etcd")
             self._lease = _ask(addresses[0], "/v3/lease/grant", {"TTL": LEASE_SECONDS})["ID"]
-            for number in range(KEYS):
-                _ask(addresses[0], "/v3/kv/put", {"key": _text(b"key-%d" % number), "value": _text(bytes(100))})
             yield sorted(addresses, key=lambda address: not _leads(address))
 
-    def _write(self, value_bytes: int) -> Callable[[Address], Work]:
-        value = _text(bytes(value_bytes))
+    def _write(self, value: bytes, address: Address) -> Work:
+        body = f'{{"key":"{self._any_key()}","value":"{_text(value)}"}}'
+        yield from http.ask(http.post(address, "/v3/kv/put", body.encode()))
 
-        def work(address: Address) -> Work:
-            key = _text(b"key-%d" % (next(self._numbers) % KEYS))
-            yield from http.ask(http.post(address, "/v3/kv/put", f'{{"key":"{key}","value":"{value}"}}'.encode()))
+    def _read(self, value: bytes, address: Address) -> Work:
+        answer = yield from http.ask(http.post(address, "/v3/kv/range", f'{{"key":"{self._any_key()}"}}'.encode()))
+        if b'"kvs"' not in answer:
+            raise Refused("the key is not there")
 
-        return work
-
-    def _read(self, value_bytes: int) -> Callable[[Address], Work]:
-        def work(address: Address) -> Work:
-            key = _text(b"key-%d" % (next(self._numbers) % KEYS))
-            answer = yield from http.ask(http.post(address, "/v3/kv/range", f'{{"key":"{key}"}}'.encode()))
-            if b'"kvs"' not in answer:
-                raise Refused("the key is not there")
-
-        return work
-
-    def _lock(self, address: Address) -> Generator[bytes, bytes, bytes]:
-        """Acquires a new lock. Returns the end of the response, `"key":"..."}`, which the unlock request needs."""
+    def _lock_cycle(self, value: bytes, address: Address) -> Work:
         name = _text(b"lock-%d" % next(self._numbers))
-        asked = f'{{"name":"{name}","lease":"{self._lease}"}}'.encode()
-        answer = yield from http.ask(http.post(address, "/v3/lock/lock", asked))
-        return answer[answer.rindex(b'"key":') :]
+        body = f'{{"name":"{name}","lease":"{self._lease}"}}'
+        answer = yield from http.ask(http.post(address, "/v3/lock/lock", body.encode()))
+        # The response ends with `"key":"..."}`, which the unlock request needs.
+        yield from http.ask(http.post(address, "/v3/lock/unlock", b"{" + answer[answer.rindex(b'"key":') :]))
 
-    def _lock_acquire(self, value_bytes: int) -> Callable[[Address], Work]:
-        def work(address: Address) -> Work:
-            yield from self._lock(address)
-
-        return work
-
-    def _lock_cycle(self, value_bytes: int) -> Callable[[Address], Work]:
-        def work(address: Address) -> Work:
-            key = yield from self._lock(address)
-            yield from http.ask(http.post(address, "/v3/lock/unlock", b"{" + key))
-
-        return work
+    def _any_key(self) -> str:
+        return _text(b"key-%d" % (next(self._numbers) % KEYS))

@@ -17,6 +17,7 @@ from urllib.request import urlopen
 from bench import http
 from bench.checkout import HERE, code_path, programs
 from bench.nodes import Nodes
+from bench.scenarios import OURS
 from bench.systems import KEYS, LOCK_ACQUIRE, LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, QUEUE_PUT, READ, WRITE
 from bench.systems.programs import wait_until
 from bench.users import Address, Refused, Work
@@ -28,45 +29,45 @@ _PORTS = (18_700, 20_700, 10)
 
 #: Sends an operation name and a body. Returns the response, which ends with a JSON object.
 Ask = Callable[[str, bytes], Generator[bytes, bytes, bytes]]
-#: Creates an operation from a transport and a value size in bytes.
-Piece = Callable[[Ask, int], Work]
+#: Creates an operation from a value and a transport.
+Piece = Callable[[bytes, Ask], Work]
 
 _numbers = count()
 
 
-def write(ask: Ask, value_bytes: int) -> Work:
-    yield from ask("cache.put", b'{"key":"key-%d","val":"%b"}' % (next(_numbers) % KEYS, b"v" * value_bytes))
+def write(value: bytes, ask: Ask) -> Work:
+    yield from ask("cache.put", b'{"key":"key-%d","val":"%b"}' % (next(_numbers) % KEYS, value))
 
 
-def read(ask: Ask, value_bytes: int) -> Work:
+def read(value: bytes, ask: Ask) -> Work:
     answer = yield from ask("cache.get", b'{"key":"key-%d"}' % (next(_numbers) % KEYS))
     if b'"hit":true' not in answer:
         raise Refused("the key is not there")
 
 
-def lock_acquire(ask: Ask, value_bytes: int) -> Work:
+def lock_acquire(value: bytes, ask: Ask) -> Work:
     yield from ask("lock.acquire", b'{"key":"kept-%d","client_id":"bench"}' % next(_numbers))
 
 
-def lock_cycle(ask: Ask, value_bytes: int) -> Work:
+def lock_cycle(value: bytes, ask: Ask) -> Work:
     lock = b'{"key":"lock-%d","client_id":"bench"}' % next(_numbers)
     yield from ask("lock.acquire", lock)
     yield from ask("lock.release", lock)
 
 
-def queue_put(ask: Ask, value_bytes: int) -> Work:
-    yield from ask("queue.push", b'{"queue":"put","payload":"%b"}' % (b"v" * value_bytes))
+def queue_put(value: bytes, ask: Ask) -> Work:
+    yield from ask("queue.push", b'{"queue":"put","payload":"%b"}' % value)
 
 
-def queue_cycle(ask: Ask, value_bytes: int) -> Work:
-    yield from ask("queue.push", b'{"queue":"cycle","payload":"%b"}' % (b"v" * value_bytes))
+def queue_cycle(value: bytes, ask: Ask) -> Work:
+    yield from ask("queue.push", b'{"queue":"cycle","payload":"%b"}' % value)
     answer = yield from ask("queue.deq", b'{"queue":"cycle"}')
     taken = json.loads(answer[answer.index(b"{") :])
     yield from ask("queue.ack", f'{{"msg_id":"{taken["msg_id"]}","receipt":"{taken["receipt"]}"}}'.encode())
 
 
-def queue_batch(ask: Ask, value_bytes: int, messages: int = 100, queue: bytes = b"batch") -> Work:
-    each = b'{"payload":"%b"}' % (b"v" * value_bytes)
+def queue_batch(value: bytes, ask: Ask, messages: int = 100, queue: bytes = b"batch") -> Work:
+    each = b'{"payload":"%b"}' % value
     yield from ask("queue.enq_batch", b'{"queue":"%b","messages":[%b]}' % (queue, b",".join([each] * messages)))
 
 
@@ -97,45 +98,30 @@ def _ask_by_http(address: Address, operation: str, body: bytes) -> Generator[byt
     return check((yield from http.ask(http.post(address, f"/{operation.replace('.', '/')}", body))))
 
 
-def _by_http(piece: Piece, value_bytes: int) -> Callable[[Address], Work]:
-    return lambda address: piece(partial(_ask_by_http, address), value_bytes)
+def _by_http(piece: Piece, value: bytes, address: Address) -> Work:
+    return piece(value, partial(_ask_by_http, address))
 
 
 class Mufakat:
-    """Implements `System` with the code of `checkout`.
+    """Implements `System` with the code of `checkout`."""
 
-    Args:
-        groups: The Raft groups on each node. The combined topology has all three, the separated topology has one.
-    """
-
-    name = "mufakat"
-    durability = "It is on the disks of a majority of the nodes."
+    name = OURS
     answer_length = staticmethod(http.answer_length)
     greet = None
     works = MappingProxyType({name: partial(_by_http, piece) for name, piece in PIECES.items()})
 
-    def __init__(self, checkout: Path = HERE, groups: Sequence[str] = ("lock", "queue", "cache")) -> None:
+    def __init__(self, checkout: Path = HERE) -> None:
         self._checkout = checkout
-        self._groups = groups
 
     @contextmanager
     def running(self, nodes: int) -> Iterator[tuple[Address, ...]]:
-        addresses = free_addresses(nodes)
-        with TemporaryDirectory(prefix="mufakat-bench-") as home:
-            cluster = Nodes(
-                Path(home),
-                addresses,
-                mufakat=programs(self._checkout) / "mufakat",
-                PYTHONPATH=code_path(self._checkout),
-                MUFAKAT_GROUPS=",".join(self._groups),
-            )
-            try:
-                cluster.start_all()
-                cluster.wait_ready()
-                wait_until(partial(_is_raised, addresses[0]), "the version of the logs")
-                yield addresses
-            finally:
-                cluster.stop_all()
+        addresses, mufakat = free_addresses(nodes), programs(self._checkout) / "mufakat"
+        with (
+            TemporaryDirectory(prefix="mufakat-bench-") as home,
+            Nodes(Path(home), addresses, mufakat=mufakat, PYTHONPATH=code_path(self._checkout)).running(),
+        ):
+            wait_until(partial(_is_raised, addresses[0]), "the version of the logs")
+            yield addresses
 
 
 def _is_raised(address: Address) -> bool:
@@ -155,10 +141,10 @@ def free_addresses(nodes: int) -> tuple[Address, ...]:
     raise OSError("No free ports were found.")
 
 
-def leader_first(addresses: Sequence[Address], group: str) -> tuple[Address, ...]:
-    """Returns the addresses rotated so that the leader of `group` is first."""
+def leader_first(addresses: Sequence[Address], work: str) -> tuple[Address, ...]:
+    """Returns the addresses rotated so that the leader of the group that handles `work` is first."""
     host, port = addresses[0]
     with urlopen(f"http://{host}:{port}/health") as answer:
-        leader = json.load(answer)["groups"][group]["leader"]
+        leader = json.load(answer)["groups"][GROUPS[work]]["leader"]
     first = int(leader.removeprefix("node")) - 1
     return (*addresses[first:], *addresses[:first])

@@ -9,8 +9,9 @@ import os
 import secrets
 import subprocess
 import tempfile
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from functools import cache
 from itertools import count
 from pathlib import Path
 from struct import Struct
@@ -32,6 +33,7 @@ BATCH = 100
 HEAD = Struct(">BHI")
 #: Start of a method payload with a delivery tag: class and method id, delivery tag, flags.
 DELIVERY = Struct(">IQB")
+GET, FENCE = marshal(Basic.Get(queue="bench"), 1), marshal(Basic.Qos(), 1)
 
 
 def answer_length(received: bytes) -> int:
@@ -60,10 +62,11 @@ def greet() -> Work:
     return count(1)
 
 
-def published(value_bytes: int) -> bytes:
+@cache
+def published(value: bytes) -> bytes:
     """Returns the frames that publish a persistent message."""
-    header = ContentHeader(body_size=value_bytes, properties=Basic.Properties(delivery_mode=2))
-    frames = (Basic.Publish(routing_key="bench"), header, ContentBody(bytes(value_bytes)))
+    header = ContentHeader(body_size=len(value), properties=Basic.Properties(delivery_mode=2))
+    frames = (Basic.Publish(routing_key="bench"), header, ContentBody(value))
     return b"".join(marshal(frame, 1) for frame in frames)
 
 
@@ -77,44 +80,27 @@ def confirmed(messages: bytes, numbers: Sequence[int]) -> Generator[bytes, bytes
         waiting = {number for number in waiting if number > tag} if several else waiting - {tag}
 
 
-def put(value_bytes: int) -> Callable[[Iterator[int]], Work]:
-    message = published(value_bytes)
-
-    def work(numbers: Iterator[int]) -> Work:
-        yield from confirmed(message, [next(numbers)])
-
-    return work
+def put(value: bytes, numbers: Iterator[int]) -> Work:
+    return confirmed(published(value), [next(numbers)])
 
 
-def batch(value_bytes: int) -> Callable[[Iterator[int]], Work]:
-    messages = published(value_bytes) * BATCH
-
-    def work(numbers: Iterator[int]) -> Work:
-        yield from confirmed(messages, [next(numbers) for _ in range(BATCH)])
-
-    return work
+def batch(value: bytes, numbers: Iterator[int]) -> Work:
+    return confirmed(published(value) * BATCH, [next(numbers) for _ in range(BATCH)])
 
 
-def cycle(value_bytes: int) -> Callable[[Iterator[int]], Work]:
-    message = published(value_bytes)
-    get, fence = marshal(Basic.Get(queue="bench"), 1), marshal(Basic.Qos(), 1)
-
-    def work(numbers: Iterator[int]) -> Work:
-        yield from confirmed(message, [next(numbers)])
-        got = yield from ask(get, Basic.GetOk)
-        yield b""  # content header
-        yield b""  # content body
-        _, tag, _ = DELIVERY.unpack_from(got, HEAD.size)
-        yield from ask(marshal(Basic.Ack(tag), 1) + fence, Basic.QosOk)
-
-    return work
+def cycle(value: bytes, numbers: Iterator[int]) -> Work:
+    yield from put(value, numbers)
+    got = yield from ask(GET, Basic.GetOk)
+    yield b""  # content header
+    yield b""  # content body
+    _, tag, _ = DELIVERY.unpack_from(got, HEAD.size)
+    yield from ask(marshal(Basic.Ack(tag), 1) + FENCE, Basic.QosOk)
 
 
 class RabbitMQ:
     """Implements `System`."""
 
     name = "RabbitMQ 3.10"
-    durability = "It is on the disks of a majority of the nodes. That a message is done is taken, and not confirmed."
     greet = staticmethod(greet)
     answer_length = staticmethod(answer_length)
     works = MappingProxyType({QUEUE_PUT: put, QUEUE_CYCLE: cycle, QUEUE_BATCH: batch})

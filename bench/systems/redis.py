@@ -5,17 +5,16 @@ replica and lose the write. Neither setup therefore gives the guarantees of a Ra
 """
 
 import tempfile
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from hashlib import sha1
 from itertools import count
 from pathlib import Path
 
-from bench.systems import KEYS, LOCK_ACQUIRE, LOCK_CYCLE, QUEUE_BATCH, QUEUE_CYCLE, QUEUE_PUT, READ, WRITE
+from bench.systems import KEYS, LOCK_CYCLE, QUEUE_CYCLE, READ, WRITE
 from bench.systems.programs import FIRST_PORT, from_debian, running, wait_until
 from bench.users import Address, Refused, Work, do
 
-BATCH = 100
 WAIT_MS = 5_000
 #: Longer than any measurement.
 LOCK_MS = b"3600000"
@@ -45,6 +44,9 @@ def command(*words: bytes) -> bytes:
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
 
 
+TAKE = command(b"XREADGROUP", b"GROUP", b"workers", b"one", b"COUNT", b"1", b"STREAMS", b"queue", b">")
+
+
 def ask(*commands: bytes) -> Generator[bytes, bytes, list[bytes]]:
     """Sends the commands as a pipeline and returns their replies."""
     answers = [(yield b"".join(commands))]
@@ -63,21 +65,10 @@ class Redis:
 
     def __init__(self, *, replicated: bool) -> None:
         self.name = "Redis 7.0 with replicas" if replicated else "Redis 7.0 alone"
-        self.durability = "It is on the disk of one server (`appendfsync always`)."
-        if replicated:
-            self.durability = (
-                "It is on the disk of one server, and a replica has received it. Replication is asynchronous: a "
-                "failover may lose it all the same."
-            )
-        self.works = {
-            WRITE: self._write,
-            READ: self._read,
-            LOCK_ACQUIRE: self._lock_acquire,
-            LOCK_CYCLE: self._lock_cycle,
-            QUEUE_PUT: self._put,
-            QUEUE_CYCLE: self._queue_cycle,
-            QUEUE_BATCH: self._batch,
-        }
+        self.works = {WRITE: self._write, LOCK_CYCLE: self._lock_cycle, QUEUE_CYCLE: self._queue_cycle}
+        if not replicated:
+            # Replicas make no difference to a read.
+            self.works[READ] = self._read
         self._replicated = replicated
         self._numbers = count()
 
@@ -106,7 +97,6 @@ class Redis:
     def _prepare(self) -> Work:
         yield from ask(command(b"SCRIPT", b"LOAD", RELEASE))
         yield from ask(command(b"XGROUP", b"CREATE", b"queue", b"workers", b"0", b"MKSTREAM"))
-        yield from ask(*(command(b"SET", b"key-%d" % number, bytes(100)) for number in range(KEYS)))
 
     def _change(self, *commands: bytes) -> Generator[bytes, bytes, list[bytes]]:
         """Sends write commands and returns their replies. The replicated setup also waits for one replica."""
@@ -117,71 +107,25 @@ class Redis:
             raise Refused(f"no replica has received it within {WAIT_MS} ms")
         return answers
 
-    def _write(self, value_bytes: int) -> Callable[[Address], Work]:
-        value = bytes(value_bytes)
+    def _write(self, value: bytes, address: Address) -> Work:
+        yield from self._change(command(b"SET", b"key-%d" % (next(self._numbers) % KEYS), value))
 
-        def work(address: Address) -> Work:
-            yield from self._change(command(b"SET", b"key-%d" % (next(self._numbers) % KEYS), value))
+    def _read(self, value: bytes, address: Address) -> Work:
+        yield from ask(command(b"GET", b"key-%d" % (next(self._numbers) % KEYS)))
 
-        return work
-
-    def _read(self, value_bytes: int) -> Callable[[Address], Work]:
-        def work(address: Address) -> Work:
-            yield from ask(command(b"GET", b"key-%d" % (next(self._numbers) % KEYS)))
-
-        return work
-
-    def _lock(self) -> Generator[bytes, bytes, tuple[bytes, bytes]]:
-        """Acquires a new lock. Returns its name and its holder."""
+    def _lock_cycle(self, value: bytes, address: Address) -> Work:
         holder = b"%d" % next(self._numbers)
         yield from self._change(command(b"SET", b"lock-" + holder, holder, b"NX", b"PX", LOCK_MS))
-        return b"lock-" + holder, holder
+        (released,) = yield from self._change(command(b"EVALSHA", RELEASE_SHA1, b"1", b"lock-" + holder, holder))
+        if released != b":1\r\n":
+            raise Refused("the lock was lost")
 
-    def _lock_acquire(self, value_bytes: int) -> Callable[[Address], Work]:
-        def work(address: Address) -> Work:
-            yield from self._lock()
-
-        return work
-
-    def _lock_cycle(self, value_bytes: int) -> Callable[[Address], Work]:
-        def work(address: Address) -> Work:
-            name, holder = yield from self._lock()
-            (released,) = yield from self._change(command(b"EVALSHA", RELEASE_SHA1, b"1", name, holder))
-            if released != b":1\r\n":
-                raise Refused("the lock was lost")
-
-        return work
-
-    def _put(self, value_bytes: int) -> Callable[[Address], Work]:
-        put = command(b"XADD", b"queue", b"*", b"value", bytes(value_bytes))
-
-        def work(address: Address) -> Work:
-            yield from self._change(put)
-
-        return work
-
-    def _queue_cycle(self, value_bytes: int) -> Callable[[Address], Work]:
-        put = command(b"XADD", b"queue", b"*", b"value", bytes(value_bytes))
-        take = command(b"XREADGROUP", b"GROUP", b"workers", b"one", b"COUNT", b"1", b"STREAMS", b"queue", b">")
-
-        def work(address: Address) -> Work:
-            yield from self._change(put)
-            (taken,) = yield from ask(take)
-            # The reply has one stream with one message: *1 *2 $5 queue *1 *2 $15 id
-            message = taken.split(b"\r\n", 8)[7]
-            yield from self._change(
-                command(b"XACK", b"queue", b"workers", message), command(b"XDEL", b"queue", message)
-            )
-
-        return work
-
-    def _batch(self, value_bytes: int) -> Callable[[Address], Work]:
-        puts = [command(b"XADD", b"queue", b"*", b"value", bytes(value_bytes))] * BATCH
-
-        def work(address: Address) -> Work:
-            yield from self._change(*puts)
-
-        return work
+    def _queue_cycle(self, value: bytes, address: Address) -> Work:
+        yield from self._change(command(b"XADD", b"queue", b"*", b"value", value))
+        (taken,) = yield from ask(TAKE)
+        # The reply has one stream with one message: *1 *2 $5 queue *1 *2 $15 id
+        message = taken.split(b"\r\n", 8)[7]
+        yield from self._change(command(b"XACK", b"queue", b"workers", message), command(b"XDEL", b"queue", message))
 
 
 def _replicas(address: Address) -> int:

@@ -4,7 +4,7 @@ All users of a node share one socket. Each user has at most one pending request.
 """
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Generator, Sequence
+from collections.abc import AsyncIterator, Generator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import count
@@ -13,7 +13,7 @@ import msgspec
 from aiohttp import ClientSession, ClientWebSocketResponse, WSMsgType
 
 from bench.systems.mufakat import PIECES, Piece, check
-from bench.users import Address, Load, Seen, User, Work, do_work
+from bench.users import Address, User, Work
 from mufakat_server.raft.flow_control import ACTIVITY_SECONDS
 
 #: Largest frame that a node accepts.
@@ -22,16 +22,16 @@ _FRAME_BYTES_MAX = 1_000_000
 _decode = msgspec.json.Decoder(list[tuple[int, int, msgspec.Raw]]).decode
 
 
-def _ask(operation: str, body: bytes) -> Generator[bytes, bytes, bytes]:
+def ask(operation: str, body: bytes) -> Generator[bytes, bytes, bytes]:
     return check((yield b'"%b",%b' % (operation.encode(), body)))
 
 
-def by_stream(piece: Piece, value_bytes: int) -> Callable[[Address], Work]:
-    return lambda address: piece(_ask, value_bytes)
+def _by_stream(piece: Piece, value: bytes, address: Address) -> Work:
+    return piece(value, ask)
 
 
 #: The equivalent of `Mufakat.works` for the users that `connected` creates.
-WORKS = {name: partial(by_stream, piece) for name, piece in PIECES.items()}
+WORKS = {name: partial(_by_stream, piece) for name, piece in PIECES.items()}
 
 
 @asynccontextmanager
@@ -49,12 +49,6 @@ async def connected(addresses: Sequence[Address], users: int) -> AsyncIterator[S
             streams.append(_Stream(socket, (host, port)))
             await stack.enter_async_context(streams[-1])
         yield [streams[number % len(streams)].add_user() for number in range(users)]
-
-
-async def run_load(addresses: Sequence[Address], work: str, load: Load) -> Seen:
-    """Like `bench.users.run_load`, with 100-byte values."""
-    async with connected(addresses, load.users) as users:
-        return await do_work(users, WORKS[work](100), load)
 
 
 class _Stream:

@@ -1,46 +1,77 @@
-"""Draws the dashboard images for the docs, from a cluster under load in which one node is killed and restarted.
+"""Draws four panels of the overview dashboard from Prometheus data, while a leader is killed and restarted.
 
     python -m docs.images.dashboards   (`make screenshots`)
 """
 
+import math
+import re
 import tempfile
 import time
 from pathlib import Path
+from urllib.parse import urlsplit
 
-from docker.monitoring.pictures import draw_all
-from docker.monitoring.server import HOST, prometheus, write_settings, write_targets
-from mufakat_server.services.launcher.lifecycle import Request, up
-from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes
-from tests.cluster.tools import Cluster, cluster_in, free_port, free_port_offset
+from matplotlib.axes import Axes
+from matplotlib.figure import Figure
+from matplotlib.ticker import EngFormatter
+
+import mufakat.testing
+from docker.monitoring.boards import OVERVIEW, Panel
+from docker.monitoring.server import Prometheus, prometheus, write_settings, write_targets
+from tests.cluster.tools import free_port
 from tests.monitoring.traffic import background_traffic
 
-FOLDER = Path(__file__).parent
-#: Drawn period, the fraction of it before the lock leader is killed, and the fraction that the node is down.
-SECONDS, UNTIL_KILLED, DOWN = 240.0, 0.4, 0.2
-#: Extra time at the start, because a rate needs earlier samples.
-BEFORE_SECONDS = 15.0
-INTERVAL = "2s"
-#: Longer election timeouts, because three nodes, their clients and Prometheus share one host.
-PATIENT = {"MUFAKAT_ELECTION_TIMEOUT_MIN_MS": "1500", "MUFAKAT_ELECTION_TIMEOUT_MAX_MS": "3000"}
+PICTURE = Path(__file__).with_name("dashboard-overview.png")
+TITLES = ("Requests by outcome", "Time of a write", "Processor", "Memory")
+UNITS = {"reqps": "/s", "s": "s", "bytes": "B"}
+#: Duration of each phase: before the kill, while the node is down, and after its restart.
+PHASE_SECONDS = 30
+#: A rate needs earlier samples, so the load also starts this much earlier than the picture.
+RATE_SECONDS = 8
+
+
+def draw_panel(axes: Axes, panel: Panel, server: Prometheus, begin: int, end: int) -> None:
+    for legend, query in panel.queries.items():
+        expression = query.replace("@", 'job="mufakat"').replace("[rate", f"[{RATE_SECONDS}s")
+        for series in server.query_range(expression, begin, end, 1):
+            values = {at: float(value) for at, value in series["values"]}
+            label = re.sub(r"{({\w+})}", r"\1", legend).format(**series["metric"])
+            # NaN interrupts the curve while a node is down.
+            axes.plot([values.get(at, math.nan) for at in range(begin, end)], label=label)
+    if panel.unit in UNITS:
+        axes.yaxis.set_major_formatter(EngFormatter(UNITS[panel.unit]))
+    axes.set_title(panel.title, loc="left", weight="bold")
+    axes.set(xlim=(0, end - begin), ylim=(0, axes.get_ylim()[1] * 1.35))
+    axes.spines[["top", "right"]].set_visible(False)
+    axes.legend(fontsize=8, ncols=3, loc="upper center", frameon=False)
+
+
+def draw(server: Prometheus, begin: int, down: tuple[float, float], killed: str) -> None:
+    """Draws the time since `begin`, and shades the period in which the node `killed` was `down`."""
+    panels = {panel.title: panel for line in OVERVIEW.lines for panel in line if panel.kind != "value"}
+    figure, end = Figure(figsize=(11, 6), layout="constrained"), int(time.time())
+    for axes, title in zip(figure.subplots(2, 2).flat, TITLES, strict=True):
+        draw_panel(axes, panels[title], server, begin, end)
+        axes.axvspan(down[0] - begin, down[1] - begin, color="black", alpha=0.07, linewidth=0)
+    figure.supxlabel(f"seconds; {killed}, the leader of the locks, is down in the shaded period", fontsize=10)
+    figure.savefig(PICTURE, dpi=100)
 
 
 def main() -> None:
-    with tempfile.TemporaryDirectory() as name, cluster_in(Path(name) / "cluster", PATIENT) as surroundings:
-        request = Request("combined", "local", free_port_offset("combined"))
-        site = Cluster(surroundings, up(surroundings, request), request.port_offset)
-        folder = Path(name) / "prometheus"
-        write_settings(folder, interval=INTERVAL)
-        nodes = site.backend.topology.nodes
-        write_targets(folder, "example", {node.id: f"{HOST}:{node.client_port}" for node in nodes})
-        with prometheus(folder, free_port()) as (server, _), background_traffic(site.ports()):
-            time.sleep(BEFORE_SECONDS + SECONDS * UNTIL_KILLED)
-            killed = site.leader("lock")
-            kill_nodes(surroundings, (killed,))
-            time.sleep(SECONDS * DOWN)
-            start_nodes(surroundings, (killed,))
-            time.sleep(SECONDS * (1 - UNTIL_KILLED - DOWN))
-            for path in draw_all(server, FOLDER, SECONDS, prefix="dashboard-"):
-                print(path.relative_to(Path.cwd()))
+    with tempfile.TemporaryDirectory() as name, mufakat.testing.cluster() as cluster:
+        folder, urls = Path(name), [urlsplit(address) for address in cluster.addresses]
+        write_settings(folder, interval="2s")
+        write_targets(folder, "example", {node: url.netloc for node, url in zip(cluster.nodes, urls, strict=True)})
+        with prometheus(folder, free_port()) as (server, _), background_traffic([url.port or 0 for url in urls]):
+            time.sleep(2 * RATE_SECONDS)
+            begin = int(time.time())
+            time.sleep(PHASE_SECONDS)
+            killed_at, killed = time.time(), cluster.kill_leader("lock").old
+            time.sleep(PHASE_SECONDS)
+            cluster.start(killed)
+            started_at = time.time()
+            time.sleep(PHASE_SECONDS)
+            draw(server, begin, (killed_at, started_at), killed)
+    print(PICTURE)
 
 
 if __name__ == "__main__":

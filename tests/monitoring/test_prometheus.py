@@ -4,13 +4,13 @@ import json
 import re
 import shutil
 from collections.abc import Iterator
+from string import Template
 from urllib.parse import urlsplit
 
 import pytest
 
 import mufakat.testing
 from docker.monitoring.grafana import FOLDER as DASHBOARDS
-from docker.monitoring.pictures import Source
 from docker.monitoring.server import FOLDER, Prometheus, prometheus, write_settings, write_targets
 from tests.cluster.tools import free_port, wait_until
 from tests.monitoring.traffic import background_traffic
@@ -22,6 +22,8 @@ pytestmark = [
 ]
 
 INTERVAL = "1s"
+#: The variables that Grafana substitutes in a query.
+VARIABLES = {"__rate_interval": "4s", "cluster": "test", "instance": ".*"}
 #: An idle host needs only a few seconds.
 PATIENCE_SECONDS = 60.0
 
@@ -47,9 +49,8 @@ def watching(cluster: mufakat.testing.Cluster, tmp_path_factory: pytest.TempPath
 def test_every_query_of_every_dashboard_returns_data(cluster, watching):
     """A mistyped or removed metric gives an empty panel and no error."""
     wait_until(lambda: watching.query("up"), timeout_seconds=PATIENCE_SECONDS, what="nodes are watched")
-    source = Source(watching, 0, 1)
     panels = [panel for path in DASHBOARDS.glob("*.json") for panel in json.loads(path.read_text())["panels"]]
-    empty = {source.filled_in(target["expr"]) for panel in panels for target in panel["targets"]}
+    empty = {Template(target["expr"]).substitute(VARIABLES) for panel in panels for target in panel["targets"]}
 
     def is_all_found() -> bool:
         empty.difference_update([query for query in empty if watching.query(query)])
