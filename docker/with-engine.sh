@@ -30,7 +30,8 @@ install_engine() {
 start_engine() {
   # On a host with a service manager, the installation has already started the engine.
   answers && return
-  dockerd > "$log" 2>&1 &
+  # The new session keeps Ctrl-C away from the engine, so that the command can still remove its containers.
+  setsid dockerd > "$log" 2>&1 &
   engine=$!
   for _ in $(seq 60); do
     answers && return
@@ -60,4 +61,17 @@ if ! answers; then
     echo "A Docker engine could not be started: $(tail -n 1 "$log")"
   fi
 fi
-"$@"
+
+if [ -z "$engine" ]; then
+  end_engine
+  exec "$@"
+fi
+
+# The engine must outlive the command, also after a signal. Bash handles signals only while it waits for a background
+# command. The terminal sends Ctrl-C to the command itself.
+(trap - INT QUIT; exec "$@") <&0 &
+command=$!
+trap : INT
+trap 'kill "$command" 2> /dev/null' TERM HUP
+while wait "$command"; status=$?; kill -0 "$command" 2> /dev/null; do :; done
+exit "$status"
