@@ -1,6 +1,7 @@
 """Derives the version of this software from its git commit.
 
-    0.1.0.post20261220122745+g6ca47b461      the release, the commit time (UTC), the commit hash
+    1.2.0                                    the commit of a release
+    1.2.0.post20261220122745+g6ca47b461      a later commit: the release, the commit time (UTC), the commit hash
 
 A later commit has a higher version, so pip upgrades to it, and `mufakat status` can distinguish nodes of different
 commits. This needs neither tags nor a commit count, which a shallow clone does not have.
@@ -17,8 +18,10 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
-#: The latest release. Later commits are post-releases of it.
+#: The latest release. Later commits are post-releases of it. `make release` sets this value and the next.
 RELEASE = "0.1.0"
+#: The commit time of that release, or 0. It identifies the release commit, which cannot contain its own hash.
+RELEASE_SECONDS = 0
 
 #: Environment variable that overrides the version. Used where git is unavailable, as in an image or its build.
 VARIABLE = "MUFAKAT_VERSION"
@@ -86,6 +89,8 @@ def _version_of(text: str) -> str:
     seconds, _, commit = text.strip().partition(" ")
     if not seconds.isdigit():
         return ""
+    if int(seconds) == RELEASE_SECONDS:
+        return RELEASE
     made = time.strftime("%Y%m%d%H%M%S", time.gmtime(int(seconds)))
     return f"{RELEASE}.post{made}+g{commit[:COMMIT_LENGTH]}"
 

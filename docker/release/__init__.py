@@ -1,0 +1,12 @@
+"""Builds, tests and tags a release (`make release`). CONTRIBUTING.md describes its use.
+
+    steps           the order of the work
+    numbering       the version number, and the files that state it
+    repository      the temporary clone, and the only changes to the developer's repository
+    packages        source archives and wheels
+    image           the container image
+    cluster         starts a cluster from an artifact and checks it, with `client_program`
+    licences        the list of dependencies
+    report          progress, checksums and the summary
+    commands        runs other programs, and stops them after an interruption
+"""
