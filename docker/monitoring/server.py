@@ -124,12 +124,12 @@ def prometheus(folder: Path, port: int) -> Iterator[tuple[Prometheus, "subproces
         _wait(process, address, folder / "prometheus.log")
         yield Prometheus(address), process
     finally:
-        process.terminate()
-        try:
-            process.wait(STOP_SECONDS_MAX)
-        except subprocess.TimeoutExpired:
-            process.kill()
-            process.wait()
+        # Both waits need a timeout. Ctrl-C inside `Popen.poll` or `Popen.wait` can leave the internal lock of `Popen`
+        # held, and a wait without a timeout would then block forever.
+        for end in (process.terminate, process.kill):
+            end()
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(STOP_SECONDS_MAX)
 
 
 def _wait(process: "subprocess.Popen[bytes]", address: str, log: Path) -> None:

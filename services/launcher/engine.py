@@ -180,11 +180,12 @@ def _await_end(process: "subprocess.Popen[bytes]", what: str, progress: Progress
                 continue
     except BaseException:
         # The CLI was interrupted, for example by Ctrl-C. Give the child time to undo its work, then kill it.
-        process.terminate()
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            process.wait(INTERRUPTED_SECONDS_MAX)
-        process.kill()
-        process.wait()
+        # Both waits need a timeout. An interrupt inside `Popen.wait` can leave the internal lock of `Popen` held,
+        # and a wait without a timeout would then block forever.
+        for end in (process.terminate, process.kill):
+            end()
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                process.wait(INTERRUPTED_SECONDS_MAX)
         raise
 
 

@@ -214,7 +214,10 @@ class Cluster:
         with suppress(ProcessLookupError):
             os.killpg(self._guard.pid, signal.SIGKILL)
         for process in (self._guard, *self._processes.values()):
-            process.wait()
+            # Ctrl-C inside `Popen.poll` can leave the internal lock of `Popen` held. A wait without a timeout would
+            # then block forever.
+            with suppress(subprocess.TimeoutExpired):
+                process.wait(STOP_SECONDS_MAX)
         shutil.rmtree(self._folder, ignore_errors=True)
         self._claim.close()
 
