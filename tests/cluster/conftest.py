@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, up
-from tests.cluster.tools import STUB, Cluster, cluster_in, free_port_offset, running_cluster
+from tests.cluster.tools import NODES, STUB, Cluster, cluster_in, free_port_offset, running_cluster
 
 
 @pytest.fixture
@@ -31,13 +31,19 @@ def stubs(surroundings: LauncherContext, request_combined: Request) -> LauncherC
 
 @pytest.fixture
 def combined(tmp_path: Path) -> Iterator[Cluster]:
-    """Three nodes that each host all three groups. Every test gets a new cluster, because tests kill nodes."""
+    """Three nodes that each host all three groups. The test has its own cluster, so it may damage it."""
     with running_cluster(tmp_path / "home") as running:
         yield running
 
 
-@pytest.fixture
-def separated(tmp_path: Path) -> Iterator[Cluster]:
-    """Nine nodes, three for each service."""
-    with running_cluster(tmp_path / "home", topology="separated") as running:
+@pytest.fixture(scope="package")
+def shared_nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with running_cluster(tmp_path_factory.mktemp("shared")) as running:
         yield running
+
+
+@pytest.fixture
+def shared(shared_nodes: Cluster) -> Cluster:
+    """Like `combined`, but tests share the cluster. A test may kill nodes, but must leave their data and members."""
+    shared_nodes.start(*NODES)
+    return shared_nodes

@@ -10,10 +10,9 @@ import re
 import subprocess
 import threading
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Any
 
-ROOT = Path(__file__).parents[2]
+from tests.cluster.tools import ROOT
 
 #: Timeout of one command. `make up` may wait for up to 90 seconds.
 COMMAND_SECONDS_MAX = 100.0

@@ -3,54 +3,56 @@
 import re
 import shutil
 import socket
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from mufakat_server.services.launcher.backups import take_backup
 from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError
-from mufakat_server.services.launcher.home import UP
 from mufakat_server.services.launcher.lifecycle import Request, down, up
-from mufakat_server.services.launcher.processes import is_port_free
+from mufakat_server.services.launcher.nodes import start_nodes
 from mufakat_server.services.launcher.restoring import restore_cluster, restore_node
-from tests.cluster.load import Acknowledged, missing_messages, writers
-from tests.cluster.tools import Cluster, ask, call, cluster_in, free_port_offset, wait_until
+from tests.cluster.load import Clients
+from tests.cluster.tools import GROUPS, NODES, Cluster, ask, call, cluster_in, replicas_agree, wait_until
 from tests.services.backups import backup_in
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+def back_up(cluster: Cluster, folder: Path) -> list[Path]:
+    files = [folder / f"{group}.backup" for group in GROUPS]
+    for file in files:
+        take_backup(cluster.surroundings, file.stem, file)
+    return files
 
 
-def written(cluster: Cluster) -> Acknowledged:
-    with writers(cluster.ports()) as done:
-        wait_until(lambda: len(done.times) >= 50)
-    return done
+def restore(cluster: Cluster, files: list[Path]) -> None:
+    for file in files:
+        restore_cluster(cluster.surroundings.home, file, "combined")
 
 
+@pytest.mark.cluster
+@pytest.mark.long
 def test_lost_group_is_restored_from_its_backup(combined, tmp_path):
     """All writes acknowledged before the backup are restored, and no fencing token is issued twice."""
-    done = written(combined)
+    with Clients(combined.ports()) as clients:
+        clients.wait_for(50)
     _, before = ask(combined.ports()[0], "/lock/acquire", {"key": "a", "client_id": "me"})
-    for group in ("queue", "lock"):
-        take_backup(combined.surroundings, group, tmp_path / f"{group}.backup")
+    files = back_up(combined, tmp_path)
     _, after = ask(combined.ports()[0], "/lock/acquire", {"key": "b", "client_id": "me"})
     check_refusals(combined, tmp_path / "lock.backup")
 
-    with cluster_in(tmp_path / "other") as surroundings:
-        for group in ("queue", "lock"):
-            restore_cluster(surroundings.home, tmp_path / f"{group}.backup", "combined")
-        request = Request("combined", "local", free_port_offset("combined"))
-        cluster = Cluster(surroundings, up(surroundings, request), request.port_offset)
-        _, kept = ask(cluster.ports()[1], "/lock/status?key=a")
-        _, anew = ask(cluster.ports()[2], "/lock/acquire", {"key": "b", "client_id": "you"})
-        missing = missing_messages(cluster.ports()[0], done)
-        down(surroundings, wipe=False)
-        up(surroundings, request)
-        _, still = ask(cluster.ports()[1], "/lock/status?key=a")
+    with cluster_in(tmp_path / "other") as other:
+        for file in files:
+            restore_cluster(other.home, file, "combined")
+        up(other, Request("combined", "local", combined.port_offset))
+        _, kept = ask(combined.ports()[1], "/lock/status?key=a")
+        _, anew = ask(combined.ports()[2], "/lock/acquire", {"key": "b", "client_id": "you"})
+        assert clients.missing(combined.ports()[0]) == []
+        down(other, wipe=False)
+        up(other, Request())
+        _, still = ask(combined.ports()[1], "/lock/status?key=a")
 
     assert kept["holders"][0]["token"] == before["token"] == still["holders"][0]["token"]
     assert anew["token"] > after["token"]
-    assert missing == set()
 
 
 def check_refusals(cluster: Cluster, file: Path) -> None:
@@ -71,64 +73,44 @@ def check_refusals(cluster: Cluster, file: Path) -> None:
     assert file.read_bytes() == before
 
 
+@pytest.mark.cluster
+@pytest.mark.nightly
 def test_second_restore_reuses_no_numbers_and_rejects_an_old_disk(combined, tmp_path):
     """Tokens, message ids and versions differ between restores. A node with data of the first restore reports it."""
-    surroundings = combined.surroundings
-    files = {group: tmp_path / f"{group}.backup" for group in ("lock", "queue", "cache")}
-    for group, file in files.items():
-        take_backup(surroundings, group, file)
-    request = Request("combined", "local", combined.port_offset)
-    home = surroundings.home.root / "combined"
-    numbers, old_disk = [], tmp_path / "old"
+    surroundings, files = combined.surroundings, back_up(combined, tmp_path)
+    disk, old_disk = combined.data_dir("node3") / "queue", tmp_path / "old"
     down(surroundings, wipe=True)
-    for life in (1, 2):
-        for file in files.values():
-            restore_cluster(surroundings.home, file, "combined")
-        if life == 2:
-            shutil.rmtree(home / "node3" / "data" / "queue")
-            shutil.move(old_disk, home / "node3" / "data" / "queue")
-            break
-        up(surroundings, request)
-        numbers.append(numbers_given(combined))
-        down(surroundings, wipe=False)
-        shutil.move(home / "node3" / "data" / "queue", old_disk)
-        shutil.rmtree(home)
+    restore(combined, files)
+    up(surroundings, Request("combined", "local", combined.port_offset))
+    first = numbers_given(combined)
+    down(surroundings, wipe=False)
+    shutil.move(disk, old_disk)
+    shutil.rmtree(surroundings.home.root / "combined")
 
-    # Avoid `up`, because it waits until all nodes are ready.
-    surroundings.home.keep(replace(surroundings.home.cluster(), state=UP))
-    surroundings.require_backend().start_all()
-    numbers.append(numbers_given(combined))
+    restore(combined, files)
+    shutil.rmtree(disk)
+    shutil.move(old_disk, disk)
+    start_nodes(surroundings, NODES)
+
+    for kind, number in numbers_given(combined).items():
+        assert number > first[kind] + 100_000, kind
     refused = wait_until(lambda: not_ready(combined, "node3"))
-    sound = combined.ports(without="node3")
-    wait_until(lambda: are_alike(sound, "queue"))
-
-    for kind in numbers[0]:
-        assert numbers[1][kind] > numbers[0][kind] + 100_000, kind
+    wait_until(lambda: replicas_agree(combined.ports(without="node3"), "queue"))
     assert list(refused) == ["queue"]
     assert refused["queue"].startswith("its data has a different group identity (r")
     assert "stop node3, move its folder of the group queue away and restart it" in refused["queue"]
 
 
-def are_alike(ports: list[int], group: str) -> bool:
-    """Returns True if all nodes have the same applied index and the same state hash."""
-    states = [ask(port, f"/admin/hash?group={group}")[1] for port in ports]
-    return len({(state["applied_index"], state["hash"]) for state in states}) == 1
-
-
 def not_ready(cluster: Cluster, node: str) -> dict[str, str] | None:
     """Returns the node's reasons by group if `/readyz` and `/status` both report a wrong group identity."""
-    try:
-        (status, readiness), (_, told) = call(cluster.port(node), "/readyz"), call(cluster.port(node), "/status")
-    except OSError:
-        return None
+    (status, readiness), (_, told) = call(cluster.port(node), "/readyz"), call(cluster.port(node), "/status")
     same = status == 503 and readiness["reasons"] == told["not_ready"]
     return told["not_ready"] if same and "different group identity" in told["not_ready"].get("queue", "") else None
 
 
 def numbers_given(cluster: Cluster) -> dict[str, int]:
-    """Waits for the first node, then returns a new token, message id, receipt and cache version."""
+    """Returns a new token, message id, receipt and cache version."""
     port = cluster.ports()[0]
-    wait_until(lambda: not is_port_free("127.0.0.1", port))
     _, locked = ask(port, "/lock/acquire", {"key": "twice", "client_id": "me"})
     _, sent = ask(port, "/queue/enq", {"key": "k", "value": 1, "queue": "twice"})
     _, received = ask(port, "/queue/deq", {"queue": "twice", "wait": 5})

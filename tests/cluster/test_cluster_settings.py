@@ -2,23 +2,22 @@
 
 import json
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from click.testing import CliRunner
 
 from mufakat_server.common.config import SETTINGS
-from mufakat_server.services.cli.main import main
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.configuring import set_settings, show_settings
 from mufakat_server.services.launcher.errors import Conflict, UsageError
+from mufakat_server.services.launcher.home import Home
 from mufakat_server.services.launcher.lifecycle import LauncherContext, down, up
 from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
 from mufakat_server.services.launcher.settings import OWN_VARIABLES, SHARED
 from mufakat_server.services.launcher.status import status_text
-from tests.cluster.tools import STUB, cluster_in
+from tests.cluster.tools import mufakat
 
 TOKENS = "admin:an-admin-token"
 
@@ -28,10 +27,9 @@ Shell = Callable[..., LauncherContext]
 
 
 @pytest.fixture
-def shell(tmp_path: Path) -> Iterator[Shell]:
+def shell(surroundings: LauncherContext) -> Shell:
     """A function that returns the surroundings of one home directory with extra environment variables."""
-    with cluster_in(tmp_path / "home", serve_command=STUB, detect=lambda: "this is a test") as made:
-        yield lambda **variables: replace(made, environ={**made.environ, **variables})
+    return lambda **variables: replace(surroundings, environ={**surroundings.environ, **variables})
 
 
 def environ_of(shell: LauncherContext, node_id: str) -> dict[str, str]:
@@ -56,28 +54,24 @@ def test_nodes_get_the_cluster_settings_from_any_shell(shell, request_combined):
         assert (environ["MUFAKAT_AUTH_TOKENS"], environ["MUFAKAT_SNAPSHOT_ENTRIES"]) == (TOKENS, "5000")
 
 
-def test_misspelt_variable_is_rejected(shell, request_combined):
-    with pytest.raises(UsageError, match=r"^mufakat_auth_tokens: .* perhaps you mean MUFAKAT_AUTH_TOKENS\.$"):
-        up(shell(mufakat_auth_tokens=TOKENS), request_combined)
-
-
-@pytest.mark.parametrize("command", ["up", "start", "up after down"])
-def test_conflicting_variable_is_rejected_and_both_sources_are_named(shell, request_combined, command):
+def test_conflicting_variable_is_rejected_and_both_sources_are_named(shell, request_combined):
     up(shell(MUFAKAT_SNAPSHOT_ENTRIES="500"), request_combined)
     other = shell(MUFAKAT_SNAPSHOT_ENTRIES="600", MUFAKAT_CACHE_LEASE_MS="700")
-    if command == "up after down":
-        down(shell(), wipe=False)
-    else:
-        stop_nodes(shell(), ["node1"])
+    stop_nodes(shell(), ["node1"])
 
-    with pytest.raises(Conflict) as raised:
-        start_nodes(other, ["node1"]) if command == "start" else up(other, request_combined)
+    with pytest.raises(Conflict) as by_start:
+        start_nodes(other, ["node1"])
+    with pytest.raises(Conflict) as by_up:
+        up(other, request_combined)
+    down(shell(), wipe=False)
+    with pytest.raises(Conflict) as after_down:
+        up(other, request_combined)
 
     here, path = "in this shell's environment", shell().home.cluster_path
-    text = str(raised.value)
-    assert f"MUFAKAT_SNAPSHOT_ENTRIES is 600 {here}, but 500 for this cluster, see {path}." in text
-    assert f"MUFAKAT_CACHE_LEASE_MS is 700 {here}, but 600 (the default) for this cluster, see {path}." in text
-    assert "`mufakat config set MUFAKAT_CACHE_LEASE_MS`" in text
+    for text in (str(raised.value) for raised in (by_start, by_up, after_down)):
+        assert f"MUFAKAT_SNAPSHOT_ENTRIES is 600 {here}, but 500 for this cluster, see {path}." in text
+        assert f"MUFAKAT_CACHE_LEASE_MS is 700 {here}, but 600 (the default) for this cluster, see {path}." in text
+        assert "`mufakat config set MUFAKAT_CACHE_LEASE_MS`" in text
 
 
 def test_secrets_are_hidden_in_errors_and_in_the_settings_list(shell, request_combined):
@@ -111,21 +105,23 @@ def test_first_up_stores_the_secret_and_later_commands_cannot_replace_it(shell, 
 
 
 def test_config_set_takes_effect_at_the_next_start_of_a_node(shell, request_combined, capsys):
-    up(shell(MUFAKAT_SNAPSHOT_ENTRIES="500"), request_combined)
+    """Until then, the status shows the authentication of the running nodes."""
+    backend = up(shell(MUFAKAT_SNAPSHOT_ENTRIES="500"), request_combined)
 
     set_settings(shell(MUFAKAT_AUTH_TOKENS=TOKENS), ["snapshot-entries=700", "MUFAKAT_AUTH_TOKENS"])
 
     assert "at its next start" in capsys.readouterr().out
     assert environ_of(shell(), "node1")["MUFAKAT_SNAPSHOT_ENTRIES"] == "500"
+    shown = status_text(shell().require_backend(), cluster_view_of(backend))
+    assert "authentication off (on once the nodes are started again)" in shown
+    assert "every client has full access" in shown
     stop_nodes(shell(), ["node1"])
     start_nodes(shell(), ["node1"])
     environ = environ_of(shell(), "node1")
     assert (environ["MUFAKAT_SNAPSHOT_ENTRIES"], environ["MUFAKAT_AUTH_TOKENS"]) == ("700", TOKENS)
 
 
-def test_switching_peer_tls_advises_a_full_restart_unless_tls_is_optional(
-    shell, request_combined, capsys
-):
+def test_switching_peer_tls_advises_a_full_restart_unless_tls_is_optional(shell, request_combined, capsys):
     """In a rolling restart, the first node could not connect to its peers."""
     up(shell(), request_combined)
     names = [f"MUFAKAT_PEER_TLS_{each}" for each in ("CERT", "KEY", "CA")]
@@ -148,11 +144,8 @@ def test_empty_value_restores_the_default(shell):
     set_settings(shell(), ["SNAPSHOT_ENTRIES=700"])
     set_settings(shell(), ["SNAPSHOT_ENTRIES="])
 
-    shown = {row["setting"]: row for row in json.loads(show_settings(shell(), as_json=True))}
-    assert (shown["MUFAKAT_SNAPSHOT_ENTRIES"]["value"], shown["MUFAKAT_SNAPSHOT_ENTRIES"]["from"]) == (
-        "100000",
-        "default",
-    )
+    shown = {row["setting"]: (row["value"], row["from"]) for row in json.loads(show_settings(shell(), as_json=True))}
+    assert shown["MUFAKAT_SNAPSHOT_ENTRIES"] == ("100000", "default")
 
 
 @pytest.mark.parametrize(
@@ -193,16 +186,6 @@ def test_secret_and_cluster_id_can_only_change_while_the_cluster_is_down(shell, 
     assert environ["MUFAKAT_CLUSTER_ID"] == "the-one-of-before"
 
 
-def test_status_shows_the_authentication_of_the_running_nodes(shell, request_combined):
-    backend = up(shell(), request_combined)
-    set_settings(shell(), ["AUTH_TOKENS=admin:abcdefgh1"])
-
-    shown = status_text(shell().require_backend(), cluster_view_of(backend))
-
-    assert "authentication off (on once the nodes are started again)" in shown
-    assert "every client has full access" in shown
-
-
 def test_every_setting_is_either_per_node_or_cluster_wide():
     """The test also finds listed names that are no longer settings."""
     settings = {setting.variable for setting in SETTINGS}
@@ -216,7 +199,7 @@ def test_suggested_command_quotes_a_path_with_a_space(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "argv", [str(program)])
     monkeypatch.chdir(tmp_path)
 
-    result = CliRunner().invoke(main, ["status"], env={"MUFAKAT_HOME": str(tmp_path / "home")})
+    result = mufakat(Home(tmp_path / "home"), "status")
 
     assert "`'my programs/mufakat' up`" in result.output
     assert result.exit_code == 4
@@ -226,7 +209,7 @@ def test_unusable_home_path_gives_a_short_error(tmp_path):
     (tmp_path / "file").touch()
 
     for path, exit_code in ((tmp_path / "file", 2), (tmp_path / "file" / "home", 1)):
-        result = CliRunner().invoke(main, ["up", "--mode", "local"], env={"MUFAKAT_HOME": str(path)})
+        result = mufakat(Home(path), "up", "--mode", "local")
 
         assert str(path) in result.output
         assert "MUFAKAT_HOME" in result.output

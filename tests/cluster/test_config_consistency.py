@@ -2,7 +2,6 @@
 
 import re
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -12,10 +11,21 @@ from mufakat_server.services.launcher.home import Record, new_cluster
 from mufakat_server.services.launcher.redis_ports import redis_port, redis_site
 from mufakat_server.services.launcher.settings import SHARED
 from mufakat_server.services.launcher.topology import TOPOLOGIES
-
-ROOT = Path(__file__).resolve().parents[2]
+from tests.cluster.tools import ROOT
 
 COMPOSE_FILES = {"separated": "docker-compose.yml", "combined": "docker-compose.combined.yml"}
+
+compose_files = pytest.mark.parametrize(
+    ("topology", "text"),
+    [(topology, (ROOT / "docker" / COMPOSE_FILES[name]).read_text()) for name, topology in TOPOLOGIES.items()],
+    ids=list(TOPOLOGIES),
+)
+
+
+def quoted(text: str, variable: str) -> str:
+    """Returns the value of a variable in a compose file, which may span several lines, or "" if it is not set."""
+    told = re.search(rf'{variable}: "(.*?)"', text, flags=re.DOTALL)
+    return re.sub(r"\\\n\s*", "", told[1] if told else "")
 
 
 def compose_services(text: str) -> dict[str, str]:
@@ -26,30 +36,27 @@ def compose_services(text: str) -> dict[str, str]:
     return {name: service for name, service in services if "    profiles: " not in service}
 
 
-@pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=lambda topology: topology.name)
-def test_compose_file_has_the_nodes_of_its_topology(topology):
+@compose_files
+def test_compose_file_has_the_nodes_of_its_topology(topology, text):
     """The YAML repeats the table in `topology.py`, so that compose can be used directly."""
-    text = (ROOT / "docker" / COMPOSE_FILES[topology.name]).read_text()
-
     services = compose_services(text)
 
     assert list(services) == [node.id for node in topology.nodes]
+    # Concurrent builds of the same image name conflict.
+    assert [name for name, service in services.items() if "build:" in service] == [topology.nodes[0].id]
     for node in topology.nodes:
         port, service = node.client_port, services[node.id]
         assert f"MUFAKAT_NODE_ID: {node.id}\n" in service
         assert f"MUFAKAT_CLIENT_PORT: {port}\n" in service
         published = f'"${{MUFAKAT_PUBLISH:-127.0.0.1}}:${{MUFAKAT_PORT_{node.id.upper()}:-{port}}}:{port}"'
         assert published in service
-        cluster = ",".join(
-            f"{other.id}={other.id}:{other.client_port}" for other in topology.companions(node)
-        )
+        cluster = ",".join(f"{other.id}={other.id}:{other.client_port}" for other in topology.companions(node))
         assert f"MUFAKAT_GROUPS: {','.join(node.groups)}\n  MUFAKAT_CLUSTER: {cluster}\n" in text
 
 
-@pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=lambda topology: topology.name)
-def test_compose_file_publishes_the_redis_ports(topology):
+@compose_files
+def test_compose_file_publishes_the_redis_ports(topology, text):
     """The published ports and the addresses announced to Redis clients match those of `mufakat up`."""
-    text = (ROOT / "docker" / COMPOSE_FILES[topology.name]).read_text()
     cluster = replace(new_cluster(), record=Record("docker", topology.name))
     services = compose_services(text)
 
@@ -58,23 +65,13 @@ def test_compose_file_publishes_the_redis_ports(topology):
         published = f':${{MUFAKAT_REDIS_PORT_{node.id.upper()}:-{port}}}:6380"'
         assert (published in services[node.id]) == ("cache" in node.groups)
 
-    told = re.search(r'MUFAKAT_REDIS_SITE: "(.*?)"', text, flags=re.DOTALL)
     site = redis_site(cluster, lambda node, port: f"127.0.0.1:${{MUFAKAT_REDIS_PORT_{node.id.upper()}:-{port}}}")
-    assert re.sub(r"\\\n\s*", "", told[1] if told else "") == site
+    assert quoted(text, "MUFAKAT_REDIS_SITE") == site
 
 
-@pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=lambda topology: topology.name)
-def test_only_one_service_builds_the_image(topology):
-    """Concurrent builds of the same image name conflict."""
-    services = compose_services((ROOT / "docker" / COMPOSE_FILES[topology.name]).read_text())
-
-    assert [name for name, text in services.items() if "build:" in text] == [topology.nodes[0].id]
-
-
-@pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=lambda topology: topology.name)
-def test_container_log_size_is_limited(topology):
+@compose_files
+def test_container_log_size_is_limited(topology, text):
     """By default, the engine keeps all logs until its disk is full."""
-    text = (ROOT / "docker" / COMPOSE_FILES[topology.name]).read_text()
     shared, services = text.partition("x-environment:")[0], compose_services(text)
 
     assert "max-size: 16m" in shared and 'max-file: "2"' in shared
@@ -91,25 +88,14 @@ def test_compose_file_passes_on_every_cluster_setting(name):
     assert handed_on - of_the_file == {*SHARED, "MUFAKAT_CLUSTER_ID", "MUFAKAT_CLUSTER_SECRET"}
 
 
-@pytest.mark.parametrize("topology", TOPOLOGIES.values(), ids=lambda topology: topology.name)
-def test_compose_file_lists_the_client_addresses_of_each_group(topology):
-    """A node returns these published ports to a client that requests an operation of another group."""
-    text = (ROOT / "docker" / COMPOSE_FILES[topology.name]).read_text()
-    told = re.search(r'MUFAKAT_SITE: "(.*?)"', text, flags=re.DOTALL)
-
+@compose_files
+def test_compose_file_lists_the_addresses_of_each_group(topology, text):
+    """A node gives the published ports to clients of another group, and relays the page's requests to all nodes."""
     site = topology.site(lambda node: f"127.0.0.1:${{MUFAKAT_PORT_{node.id.upper()}:-{node.client_port}}}")
+    nodes = ",".join(f"{node.id}={node.id}:{node.client_port}" for node in topology.nodes)
 
-    assert re.sub(r"\\\n\s*", "", told[1] if told else "") == site
-
-
-def test_separated_topology_lists_the_addresses_of_all_nodes():
-    """The nodes can then reach each other, so one open port is enough to see all of them."""
-    text = (ROOT / "docker" / COMPOSE_FILES["separated"]).read_text()
-    told = re.search(r'MUFAKAT_SITE_NODES: "(.*?)"', text, flags=re.DOTALL)
-
-    nodes = ",".join(f"{node.id}={node.id}:{node.client_port}" for node in TOPOLOGIES["separated"].nodes)
-
-    assert re.sub(r"\\\n\s*", "", told[1] if told else "") == nodes
+    assert quoted(text, "MUFAKAT_SITE") == site
+    assert topology.name != "separated" or quoted(text, "MUFAKAT_SITE_NODES") == nodes
 
 
 def test_docs_list_every_setting_with_its_default():

@@ -1,6 +1,7 @@
-"""Tests real nodes with failing or corrupted disks. For full disks, see `tests/node/test_disk_faults.py`."""
+"""Tests real nodes with failing, corrupted or lost disks. For full disks, see `tests/node/test_disk_faults.py`."""
 
 import json
+import shutil
 import sys
 from pathlib import Path
 from typing import Any
@@ -12,22 +13,29 @@ from mufakat_server.services.launcher.errors import ClusterError
 from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes
 from mufakat_server.services.launcher.repair import repair_node
 from mufakat_server.services.launcher.topology import Node
-from mufakat_server.services.launcher.waiting import wait_ready
-from tests.cluster.load import missing_lines, missing_messages, writers
-from tests.cluster.tools import Cluster, ask, call, running_cluster, wait_until
+from tests.cluster.load import Clients
+from tests.cluster.tools import (
+    GROUPS,
+    NODES,
+    ROOT,
+    Cluster,
+    ask,
+    call,
+    mark,
+    mufakat,
+    reasons,
+    replicas_agree,
+    running_cluster,
+    wait_until,
+)
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.cluster
 
 
 def log_lines(cluster: Cluster, node_id: str) -> list[dict[str, Any]]:
     """Returns the decoded JSON records among the last 200 lines of the node's log."""
     lines = cluster.backend.log_tail(cluster.backend.topology.node(node_id), 200)
     return [json.loads(line) for line in lines if line.startswith("{")]
-
-
-def data_folder(cluster: Cluster, node_id: str, group: str) -> Path:
-    topology = cluster.backend.topology
-    return cluster.surroundings.home.node_folder(topology, topology.node(node_id)) / "data" / group
 
 
 def wait_on_disk(cluster: Cluster, node_id: str, group: str) -> None:
@@ -50,35 +58,27 @@ def damage_log(folder: Path) -> None:
     segment.write_bytes(content)
 
 
-def reasons(cluster: Cluster, node_id: str) -> dict[str, str]:
-    status, answer = call(cluster.port(node_id), "/readyz")
-    return answer["reasons"] if status == 503 else {}
-
-
+@pytest.mark.long
 def test_failed_sync_exits_with_a_clear_error_and_restart_recovers(tmp_path):
     """The last log record names the error and the remedy. No acknowledged write is lost."""
     command = (sys.executable, "-m", "tests.cluster.faulty_node")
-    environ = {"PYTHONPATH": str(Path(__file__).parents[2])}
-    with running_cluster(tmp_path / "home", environ, serve_command=command) as cluster:
+    with running_cluster(tmp_path / "home", {"PYTHONPATH": str(ROOT)}, serve_command=command) as cluster:
         victim = cluster.leader("cache")
-        broken = data_folder(cluster, victim, "cache").parents[1] / "broken"
-        with writers(cluster.ports()) as done:
-            wait_until(lambda: len(done.times) >= 30)
-            broken.touch()
+        with Clients(cluster.ports()) as clients:
+            clients.wait_for(30)
+            broken = mark(cluster.surroundings, victim, "broken")
             wait_until(lambda: not cluster.backend.processes()[victim].is_running)
-            before = len(done.times)
-            wait_until(lambda: len(done.times) >= before + 30)
+            clients.wait_for(30)
         last = log_lines(cluster, victim)[-1]
         broken.unlink()
-        start_nodes(cluster.surroundings, [victim])
-        wait_ready(cluster.backend, [cluster.backend.topology.node(victim)])
+        cluster.start(victim)
 
         assert "Input/output error" in last["error"]
         assert "start the node again" in last["advice"]
-        assert missing_lines(cluster.port(victim), done) == []
-        assert missing_messages(cluster.port(victim), done) == set()
+        assert clients.missing(cluster.port(victim)) == []
 
 
+@pytest.mark.long
 def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined, monkeypatch):
     """Known bug 58: the node may have lost votes or entries, so it must not vote, lead or serve in that group.
 
@@ -86,18 +86,18 @@ def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined,
     """
     with pytest.raises(ClusterError, match="Nothing is damaged"):
         repair_node(combined.surroundings, "node1")
-    with writers(combined.ports()) as done:
-        wait_until(lambda: len(done.times) >= 50)
+    with Clients(combined.ports()) as clients:
+        clients.wait_for(50)
     victim = combined.leader("cache")
-    port, folder = combined.port(victim), data_folder(combined, victim, "cache")
+    port, folder = combined.port(victim), combined.data_dir(victim) / "cache"
     wait_on_disk(combined, victim, "cache")
     kill_nodes(combined.surroundings, [victim])
     damage_log(folder)
     damaged = min(folder.glob("*.wal")).read_bytes()
 
     start_nodes(combined.surroundings, [victim])
-    wait_until(lambda: set(reasons(combined, victim)) == {"cache"})
-    reason = reasons(combined, victim)["cache"]
+    wait_until(lambda: set(reasons(port)) == {"cache"})
+    reason = reasons(port)["cache"]
     status, refused = call(port, "/cache/put", {"key": "k", "val": 1})
     critical = [line for line in log_lines(combined, victim) if line["level"] == "critical"]
     assert ".wal: damaged at byte" in reason and f"mufakat repair {victim}" in reason
@@ -124,30 +124,63 @@ def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined,
     aside = list(folder.parent.glob("cache.damaged-*"))
     assert [min(each.glob("*.wal")).read_bytes() for each in aside] == [damaged]
     assert victim in call(port, "/status")[1]["groups"]["cache"]["voters"]
-    assert missing_lines(port, done) == []
-    assert len(set(hashes_at_one_index(combined, "cache"))) == 1
+    assert clients.missing(port) == []
+    assert replicas_agree(combined.ports(), "cache")
 
 
+@pytest.mark.nightly
 def test_repair_is_rejected_without_a_majority_of_healthy_voters(combined):
     """The damaged node may have the only copy of some entries. Only an operator may decide to discard them."""
     assert ask(combined.port("node1"), "/lock/acquire", {"key": "a", "client_id": "me"})[1]["ok"] is True
     wait_on_disk(combined, "node1", "lock")
     kill_nodes(combined.surroundings, ["node1", "node2"])
-    damage_log(data_folder(combined, "node1", "lock"))
-    wait_until(lambda: "lock" in reasons(combined, "node3"))
+    damage_log(combined.data_dir("node1") / "lock")
+    wait_until(lambda: "lock" in reasons(combined.port("node3")))
 
     with pytest.raises(ClusterError, match=r"Only 0 of the 3 voters of lock .* and 2 are needed"):
         repair_node(combined.surroundings, "node1")
 
-    assert list(data_folder(combined, "node1", "lock").glob("*.wal"))
+    assert list(combined.data_dir("node1").glob("lock/*.wal"))
 
 
-def hashes_at_one_index(cluster: Cluster, group: str) -> list[str]:
-    """Waits until all nodes have the same applied index, and returns their state hashes."""
+def add_empty_node(cluster: Cluster, node_id: str) -> None:
+    """Starts a node with an empty disk, adds it as a member, and waits until it is ready."""
+    start_nodes(cluster.surroundings, [node_id])
+    added = mufakat(cluster.surroundings.home, "member", "add", node_id, f"127.0.0.1:{cluster.port(node_id)}")
+    assert added.exit_code == 0, added.output
+    cluster.start(node_id)
 
-    def told() -> list[str]:
-        answers = [ask(port, f"/admin/hash?group={group}")[1] for port in cluster.ports()]
-        is_one_index = len({answer["applied_index"] for answer in answers}) == 1
-        return [answer["hash"] for answer in answers] if is_one_index else []
 
-    return wait_until(told)
+@pytest.mark.nightly
+def test_cluster_recovers_all_data_from_the_last_of_three_disks(combined, tmp_path):
+    """The survivor serves alone, accepts nodes with empty disks, and rejects a node that has its old data."""
+    alone, second, third = combined.ports()
+    _, before = ask(alone, "/lock/acquire", {"key": "a", "client_id": "me"})
+    with Clients(combined.ports()) as clients:
+        clients.wait_for(50)
+    for group in GROUPS:
+        wait_on_disk(combined, "node1", group)
+    kill_nodes(combined.surroundings, NODES)
+    shutil.rmtree(combined.data_dir("node2"))
+    shutil.move(combined.data_dir("node3"), tmp_path / "old")
+
+    told = mufakat(combined.surroundings.home, "recover", str(combined.data_dir("node1")), "--yes")
+    assert told.exit_code == 0 and "Next: start node1 alone" in told.output
+    assert f"mufakat member add node2 127.0.0.1:{second}\n" in told.output
+    combined.start("node1")
+    _, kept = ask(alone, "/lock/status?key=a")
+    _, after = ask(alone, "/lock/acquire", {"key": "b", "client_id": "you"})
+    assert kept["holders"][0]["token"] == before["token"] < after["token"]
+    assert clients.missing(alone) == []
+
+    add_empty_node(combined, "node2")
+    shutil.move(tmp_path / "old", combined.data_dir("node3"))
+    start_nodes(combined.surroundings, ["node3"])
+    refused = wait_until(lambda: [why for why in reasons(third).values() if "different group identity" in why])
+    assert all("stop node3, move its folder" in why for why in refused)
+
+    kill_nodes(combined.surroundings, ["node3"])
+    shutil.rmtree(combined.data_dir("node3"))
+    add_empty_node(combined, "node3")
+    assert all(replicas_agree(combined.ports(), group) for group in GROUPS)
+    wait_until(lambda: all(call(alone, "/status")[1]["groups"][group]["voters"] == list(NODES) for group in GROUPS))

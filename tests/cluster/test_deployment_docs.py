@@ -20,12 +20,11 @@ from mufakat_server.services.cli.settings import take_env_file
 from mufakat_server.services.launcher.access import own_address
 from mufakat_server.services.launcher.containers import OTHER_VOLUMES
 from tests.cluster.doc_runner import DocRunner
-from tests.cluster.tools import free_node_port, is_ready, wait_until
+from tests.cluster.tools import ROOT, free_node_port, is_ready, wait_until
 from tests.helpers import code_blocks
 
 pytestmark = pytest.mark.cluster
 
-ROOT = Path(__file__).parents[2]
 SETTINGS = "".join(code_blocks("deployment.md", "ini"))
 SYSTEMD = ROOT / "docker" / "systemd"
 UNIT = (SYSTEMD / "mufakat.service").read_text("utf-8")

@@ -20,7 +20,7 @@ from tests.cluster.tools import free_port_offset, wait_until
 
 #: A verbose fake `docker` that is controlled by files in its directory. `code` has the exit code, `ps` the
 #: containers, `volume` the volumes, and `run` the output of `docker run`. It appends its arguments to `called`.
-DOCKER = """#!{python}
+DOCKER = """#!{python} -IS
 import json, os, sys, time
 from pathlib import Path
 

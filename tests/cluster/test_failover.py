@@ -7,10 +7,8 @@ import time
 
 import pytest
 
-from mufakat_server.services.launcher.nodes import start_nodes
-from mufakat_server.services.launcher.waiting import wait_ready
-from tests.cluster.load import missing_lines, missing_messages, writers
-from tests.cluster.tools import kill_process_of, wait_until
+from tests.cluster.load import Clients
+from tests.cluster.tools import NODES, kill_process_of
 
 pytestmark = pytest.mark.cluster
 
@@ -19,30 +17,27 @@ pytestmark = pytest.mark.cluster
 FIRST_WRITE_SECONDS_MAX = 10.0
 
 
-def test_killing_the_leader_under_load_loses_no_acknowledged_write(combined):
-    victim = combined.leader("cache")
-    with writers(combined.ports()) as done:
-        wait_until(lambda: len(done.times) >= 50)
+def test_killing_the_leader_under_load_loses_no_acknowledged_write(shared):
+    victim = shared.leader("cache")
+    with Clients(shared.ports()) as clients:
+        clients.wait_for(50)
         killed_s = time.monotonic()
-        kill_process_of(combined, victim)
-        before = len(done.times)
-        wait_until(lambda: len(done.times) >= before + 50)
+        kill_process_of(shared, victim)
+        # The response to the first write may have been sent before the kill.
+        clients.wait_for(2)
+        assert time.monotonic() - killed_s < FIRST_WRITE_SECONDS_MAX
+        clients.wait_for(30)
 
-    survivor = combined.ports(without=victim)[0]
-    assert done.times[before] - killed_s < FIRST_WRITE_SECONDS_MAX
-    assert missing_lines(survivor, done) == []
-    assert missing_messages(survivor, done) == set()
+    assert clients.missing(shared.ports(without=victim)[0]) == []
 
 
-def test_killing_and_restarting_all_nodes_loses_no_acknowledged_write(combined):
-    with writers(combined.ports()) as done:
-        wait_until(lambda: len(done.times) >= 50)
-        for node in combined.backend.topology.nodes:
-            kill_process_of(combined, node.id)
+def test_killing_and_restarting_all_nodes_loses_no_acknowledged_write(shared):
+    with Clients(shared.ports()) as clients:
+        clients.wait_for(50)
+        for node_id in NODES:
+            kill_process_of(shared, node_id)
 
-    start_nodes(combined.surroundings, ["node1", "node2", "node3"])
-    wait_ready(combined.backend, combined.backend.topology.nodes, timeout_seconds=30)
+    shared.start(*NODES)
 
-    for port in combined.ports():
-        assert missing_lines(port, done) == []
-    assert missing_messages(combined.port("node2"), done) == set()
+    for port in shared.ports():
+        assert clients.missing(port) == []

@@ -21,12 +21,11 @@ from mufakat_server.services.launcher.lifecycle import LauncherContext, Request,
 from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.launcher.processes import holder
 from mufakat_server.services.launcher.topology import COMBINED, Node
-from tests.cluster.tools import STUB, call, free_port_offset, is_ready, mufakat, running, states, wait_until
+from tests.cluster.tools import NODES, STUB, call, free_port_offset, is_ready, mufakat, running, states, wait_until
 
 pytestmark = pytest.mark.long
 
 SECRET = "the secret of fc3f489"
-NODES = ("node1", "node2", "node3")
 
 
 def start(home: Path, node: Node, settings: Mapping[str, str]) -> int:

@@ -17,11 +17,9 @@ from mufakat_server.services.launcher.lifecycle import LauncherContext, Request,
 from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.launcher.status import state_of
 from mufakat_server.services.process_file import probe_lock
-from tests.cluster.tools import Cluster, ask, call, mufakat, wait_until
+from tests.cluster.tools import GROUPS, Cluster, ask, call, mufakat, reasons, wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
-
-GROUPS = ("lock", "queue", "cache")
+pytestmark = pytest.mark.cluster
 
 
 def members(port: int) -> dict[str, str]:
@@ -41,10 +39,9 @@ def is_bound(port: int, node_id: str) -> bool:
     return all(member["bound"] for member in listed if member["id"] == node_id)
 
 
-def reasons(port: int) -> str:
-    """Returns the reasons why the node is not ready, or "" if it is ready."""
-    status, answer = call(port, "/readyz")
-    return "" if status == 200 else " ".join(answer["reasons"].values())
+def wait_says(port: int, text: str) -> None:
+    """Waits until the node gives `text` as a reason why it is not ready."""
+    wait_until(lambda: text in " ".join(reasons(port).values()), what=text)
 
 
 @contextmanager
@@ -72,6 +69,7 @@ def newcomer(cluster: Cluster, port: int) -> Iterator[None]:
         process.wait()
 
 
+@pytest.mark.long
 def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined):
     """`/readyz` names the command that the operator must run (known bug 63)."""
     leader, home = combined.leader("lock"), combined.surroundings.home
@@ -89,19 +87,20 @@ def test_wiped_node_stays_inactive_until_it_is_removed_and_added_again(combined)
     shutil.rmtree(home.root / "combined" / wiped / "data")
     start_nodes(combined.surroundings, [wiped])
 
-    wait_until(lambda: f"`mufakat member remove {wiped}`" in reasons(port))
+    wait_says(port, f"`mufakat member remove {wiped}`")
     health = call(port, "/health")[1]
     assert {each["term"] for each in health["groups"].values()} == {0}
 
     assert mufakat(home, "member", "remove", wiped).exit_code == 0
-    wait_until(lambda: "not a member of the group" in reasons(port))
+    wait_says(port, "not a member of the group")
     assert mufakat(home, "member", "add", wiped, f"127.0.0.1:{port}").exit_code == 0
 
-    wait_until(lambda: reasons(port) == "")
+    wait_until(lambda: not reasons(port))
     wait_until(lambda: all(members(each).get(wiped) == "voter" for each in combined.ports()))
     assert mufakat(home, "member", "list", "--group", "lock").output.count("voter") == 3
 
 
+@pytest.mark.nightly
 def test_added_node_is_managed_like_the_original_nodes(combined, capsys):
     """`member add` starts the node, `down` stops it and `up` restarts it. `up` does not wait for a removed node."""
     surroundings, home = combined.surroundings, combined.surroundings.home
@@ -133,12 +132,13 @@ def test_added_node_is_managed_like_the_original_nodes(combined, capsys):
     assert home.require_cluster().added_here() == ()
 
 
+@pytest.mark.nightly
 def test_manually_started_member_is_found_and_stopped(combined):
     """The operator chose the node's data directory, so the commands must discover it."""
     surroundings, port = combined.surroundings, max(combined.ports()) + 1
     home = surroundings.home
     with newcomer(combined, port):
-        wait_until(lambda: "not a member of the group" in reasons(port))
+        wait_says(port, "not a member of the group")
         mistaken = mufakat(home, "member", "add", "node5", f"127.0.0.1:{port}").output
         assert f"answers at 127.0.0.1:{port}, and not node5." in mistaken
         assert mufakat(home, "member", "remove", "node5").exit_code == 0

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 from collections.abc import Callable
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
@@ -25,7 +26,7 @@ FEW_DESCRIPTORS = 150
 
 
 class Node:
-    """The process of a single-node cluster that also has a peer port."""
+    """The process of a single-node cluster that also has a peer port. `with` waits until the node is ready."""
 
     def __init__(
         self, folder: Path, prepare: Callable[[], object] | None = None, *, port: int = 0, **settings: str
@@ -48,9 +49,21 @@ class Node:
             command = [sys.executable, "-m", "mufakat_server.services.cli", "serve"]
             self.process = subprocess.Popen(command, env=environ, stderr=stderr, preexec_fn=prepare)
 
-    def wait_ready(self) -> None:
-        wait_until(lambda: self.process.poll() is not None or is_ready(self.port), timeout_seconds=60)
-        assert self.process.poll() is None, self.log.read_text()
+    def __enter__(self) -> "Node":
+        try:
+            wait_until(lambda: self.process.poll() is not None or is_ready(self.port), timeout_seconds=60)
+            assert self.process.poll() is None, self.log.read_text()
+        except BaseException:
+            self.__exit__()
+            raise
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.process.kill()
+        self.process.wait()
+
+    def connect(self) -> socket.socket:
+        return socket.create_connection(("127.0.0.1", self.port), timeout=10)
 
     def events(self) -> list[dict[str, Any]]:
         return [json.loads(line) for line in self.log.read_text().splitlines()]
@@ -69,11 +82,9 @@ def exchange(port: int, sent: bytes) -> tuple[str, dict[str, str], Any]:
 
 def test_ports_use_our_listener_with_the_configured_limits(tmp_path):
     """This covers the client port and the peer port. tests/common/test_listener.py tests the listener itself."""
-    node = Node(tmp_path, connections_max="3", header_timeout_ms="5000", body_timeout_ms="400")
+    limits = {"connections_max": "3", "header_timeout_ms": "2000", "body_timeout_ms": "400"}
     lock = b"POST /lock/acquire HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
-    silent: list[socket.socket] = []
-    try:
-        node.wait_ready()
+    with Node(tmp_path, **limits) as node, ExitStack() as connections:
         for port in (node.port, node.peer_port):
             first, headers, answer = exchange(port, b"GET /livez HTTP/1.1\r\n\r\n")
             assert (first, answer["ok"], bool(answer["reason"])) == ("HTTP/1.1 400", False, True)
@@ -81,7 +92,7 @@ def test_ports_use_our_listener_with_the_configured_limits(tmp_path):
         assert not any("exception" in event for event in node.events())
         first, _, answer = exchange(node.port, lock + b'Content-Length: 900\r\n\r\n{"key": ')
         assert (first, answer["reason"]) == ("HTTP/1.1 408", "too_slow")
-        silent += [socket.create_connection(("127.0.0.1", node.port), timeout=10) for _ in range(3)]
+        silent = [connections.enter_context(node.connect()) for _ in range(3)]
         first, _, answer = exchange(node.port, lock + b"Content-Length: 0\r\n\r\n")
         assert (first, answer["reason"]) == ("HTTP/1.1 429", "overloaded")
         assert [connection.recv(1) for connection in silent] == [b""] * 3
@@ -89,24 +100,13 @@ def test_ports_use_our_listener_with_the_configured_limits(tmp_path):
         refused = 'http_refused_total{listener="clients",reason="too_slow"} 1.0'
         with urlopen(f"http://127.0.0.1:{node.port}/metrics", timeout=10) as metrics:
             assert refused in metrics.read().decode()
-    finally:
-        for connection in silent:
-            connection.close()
-        node.process.kill()
-        node.process.wait()
 
 
 def test_node_stores_its_cluster_id_and_refuses_to_start_with_another(tmp_path):
-    port = 0
+    port = free_node_port()
     for settings in ({"cluster_id": "c-1"}, {}):
-        node = Node(tmp_path, port=port, **settings)
-        port = node.port
-        try:
-            node.wait_ready()
+        with Node(tmp_path, port=port, **settings) as node:
             status, health = call(node.port, "/status")[1], call(node.port, "/health")[1]
-        finally:
-            node.process.kill()
-            node.process.wait()
         assert (status["cluster"], health["cluster"]) == ("c-1", "c-1")
         assert status["data_dir"] == str(tmp_path / "data")
 
@@ -121,9 +121,7 @@ def test_node_stores_its_cluster_id_and_refuses_to_start_with_another(tmp_path):
 def test_sighup_reopens_the_log_file(tmp_path):
     """`logrotate` renames the file and then sends SIGHUP."""
     log, renamed = tmp_path / "log", tmp_path / "renamed"
-    node = Node(tmp_path, log_file=str(log))
-    try:
-        node.wait_ready()
+    with Node(tmp_path, log_file=str(log)) as node:
         log.rename(renamed)
         node.process.send_signal(signal.SIGHUP)
         wait_until(lambda: log.exists() and "log file reopened" in log.read_text())
@@ -133,17 +131,12 @@ def test_sighup_reopens_the_log_file(tmp_path):
 
         assert node.process.wait(timeout=30) == 0
         assert ("stopping" in log.read_text(), renamed.read_text()) == (True, before)
-    finally:
-        node.process.kill()
-        node.process.wait()
 
 
 def test_sighup_stops_a_node_only_if_its_terminal_was_closed(tmp_path):
     ours, its = os.openpty()
-    node = Node(tmp_path, lambda: os.dup2(its, 0))
-    os.close(its)
-    try:
-        node.wait_ready()
+    with Node(tmp_path, lambda: os.dup2(its, 0)) as node:
+        os.close(its)
         node.process.send_signal(signal.SIGHUP)
         wait_until(lambda: "no log file to reopen" in node.log.read_text())
 
@@ -152,9 +145,6 @@ def test_sighup_stops_a_node_only_if_its_terminal_was_closed(tmp_path):
 
         assert node.process.wait(timeout=30) == 0
         assert "stopping" in node.log.read_text()
-    finally:
-        node.process.kill()
-        node.process.wait()
 
 
 def put(connection: http.client.HTTPConnection, key: str, value: str) -> int:
@@ -183,16 +173,12 @@ def test_node_reserves_file_descriptors_for_its_own_use(tmp_path):
 
     The node must reject extra clients, log the reason, and still respond to health checks.
     """
-    before = resource.getrlimit(resource.RLIMIT_NOFILE)
     few = (FEW_DESCRIPTORS, FEW_DESCRIPTORS)
     node = Node(tmp_path, lambda: resource.setrlimit(resource.RLIMIT_NOFILE, few), wal_segment_bytes="65536")
-    silent = []
     writer = http.client.HTTPConnection("127.0.0.1", node.port, timeout=30)
-    try:
-        node.wait_ready()
+    with node, closing(writer), ExitStack() as connections:
         assert put(writer, "key", "x") == 200
-        for _ in range(2 * FEW_DESCRIPTORS):
-            silent.append(socket.create_connection(("127.0.0.1", node.port), timeout=10))
+        silent = [connections.enter_context(node.connect()) for _ in range(2 * FEW_DESCRIPTORS)]
         wait_until(lambda: sum(map(has_spoken, silent)) > FEW_DESCRIPTORS)
 
         # Every few writes need a new log segment.
@@ -208,9 +194,3 @@ def test_node_reserves_file_descriptors_for_its_own_use(tmp_path):
         assert 1 <= text.count("connections are rejected") < 10
         node.process.send_signal(signal.SIGTERM)
         assert node.process.wait(timeout=30) == 0
-    finally:
-        node.process.kill()
-        node.process.wait()
-        for connection in (writer, *silent):
-            connection.close()
-    assert resource.getrlimit(resource.RLIMIT_NOFILE) == before

@@ -28,7 +28,20 @@ from mufakat_server.services.launcher.processes import is_port_free
 from mufakat_server.services.launcher.status import status_text
 from mufakat_server.services.launcher.topology import Node
 from mufakat_server.services.process_file import probe_lock
-from tests.cluster.tools import STUB, ask, call, cluster_in, free_port_offset, mufakat, running, states, wait_until
+from tests.cluster.tools import (
+    NODES,
+    STUB,
+    ask,
+    call,
+    cluster_in,
+    free_port_offset,
+    mark,
+    mufakat,
+    node_folder,
+    running,
+    states,
+    wait_until,
+)
 
 #: A script that runs `up` with stub nodes and sends a signal to itself. Arguments: the home directory, the port
 #: offset, the number of nodes to start before the signal, the signal number, and the path of the stub.
@@ -65,19 +78,13 @@ def cut_off(surroundings, request: Request, after: int, number: signal.Signals) 
     assert subprocess.run(command, stderr=subprocess.DEVNULL, check=False).returncode != 0
 
 
-def folder_of(surroundings, node_id: str) -> Path:
-    found = surroundings.home.root / "combined" / node_id
-    found.mkdir(parents=True, exist_ok=True)
-    return found
-
-
 # Interrupted commands and lost cluster records
 
 
 @pytest.mark.parametrize(("after", "number"), [(1, signal.SIGKILL), (2, signal.SIGINT), (3, signal.SIGKILL)])
 def test_down_stops_the_nodes_of_an_interrupted_up(surroundings, request_combined, after, number):
-    for node_id in ("node1", "node2", "node3"):
-        (folder_of(surroundings, node_id) / "late").touch()
+    for node_id in NODES:
+        mark(surroundings, node_id, "late")
     cut_off(surroundings, request_combined, after, number)
 
     down(surroundings, wipe=False)
@@ -113,7 +120,7 @@ def test_nodes_that_are_shutting_down_are_restarted(stubs, request_combined, com
     backend = stubs.require_backend()
     before = backend.processes()
     for node_id, process in before.items():
-        (folder_of(stubs, node_id) / "late").touch()
+        mark(stubs, node_id, "late")
         os.kill(process.pid, signal.SIGTERM)
     wait_until(lambda: all(is_port_free(backend.host, node.client_port) for node in backend.topology.nodes))
 
@@ -179,7 +186,7 @@ def test_up_without_a_cluster_record_takes_the_cluster_id_from_the_data(stubs, r
     """The nodes would refuse to start with a new cluster id."""
     before = stubs.home.require_cluster()
     down(stubs, wipe=False)
-    data = folder_of(stubs, "node1") / "data"
+    data = node_folder(stubs, "node1") / "data"
     save_cluster_id(data, before.id)
     (data / "lock").mkdir()
     (data / "lock" / "1.wal").touch()
@@ -258,7 +265,7 @@ def test_write_error_names_the_file(stubs, monkeypatch):
 
 def test_unreadable_data_directory_does_not_affect_other_nodes(stubs):
     """The other nodes are shown and stopped, and the error names the directory (a dead mount, for example)."""
-    backend, data = stubs.require_backend(), folder_of(stubs, "node1") / "data"
+    backend, data = stubs.require_backend(), node_folder(stubs, "node1") / "data"
     kill_nodes(stubs, ["node1"])
     shutil.rmtree(data)
     data.symlink_to("data")
@@ -269,15 +276,13 @@ def test_unreadable_data_directory_does_not_affect_other_nodes(stubs):
 
     assert backend.process_of(backend.topology.node("node1")).state == "unknown"
     assert "Too many levels of symbolic links" in shown
-    assert not any(probe_lock(folder_of(stubs, id) / "data").is_held for id in ("node2", "node3"))
+    assert not any(probe_lock(node_folder(stubs, id) / "data").is_held for id in ("node2", "node3"))
 
 
 # Wiping
 
 
-def test_wipe_follows_only_links_to_topology_and_data_directories(
-    surroundings, request_combined, tmp_path
-):
+def test_wipe_follows_only_links_to_topology_and_data_directories(surroundings, request_combined, tmp_path):
     """Operators use such links to keep data on another disk. The wipe deletes that data and the settings."""
     big, bigger, precious = tmp_path / "big", tmp_path / "bigger", tmp_path / "precious"
     for folder in (big / "node2", bigger, precious):
@@ -301,7 +306,7 @@ def test_wipe_follows_only_links_to_topology_and_data_directories(
 
 
 def test_incomplete_wipe_reports_the_remaining_file(stubs, monkeypatch):
-    stays = folder_of(stubs, "node1") / "data" / "stays"
+    stays = node_folder(stubs, "node1") / "data" / "stays"
     stays.touch()
     real = os.unlink
 
@@ -338,7 +343,7 @@ def test_copied_home_does_not_affect_the_nodes_of_the_original(stubs, tmp_path):
     copy = replace(stubs, home=Home(tmp_path / "copy"))
 
     assert stubs.home.require_cluster().added_here() == (elsewhere,)
-    assert states(copy) == dict.fromkeys(("node1", "node2", "node3"), "dead")
+    assert states(copy) == dict.fromkeys(NODES, "dead")
     with pytest.raises(ClusterError, match="has no leader"):
         kill_leader(copy, "lock")
     down(copy, wipe=True)

@@ -19,13 +19,9 @@ from mufakat_server.services.launcher.lifecycle import down
 from mufakat_server.services.launcher.nodes import kill_nodes, stop_nodes
 from mufakat_server.services.launcher.processes import _lock_holders, holder
 from mufakat_server.services.process_file import PROCESS_NAME, probe_lock, reserve, take_process
-from tests.cluster.tools import mufakat, running, wait_until
+from tests.cluster.tools import mufakat, node_folder, running, wait_until
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
-
-
-def data_of(surroundings, node_id):
-    return surroundings.home.root / "combined" / node_id / "data"
 
 
 @pytest.mark.parametrize("arguments", [["up", "--mode", "local"], ["serve"]])
@@ -49,7 +45,7 @@ def test_file_lock_prevents_starting_a_running_node_again(stubs):
 def test_node_with_a_corrupt_process_file_is_found_by_its_lock(stubs, monkeypatch, note):
     """A process that only reads the file, or that has the recorded pid, must not be killed as the node."""
     monkeypatch.setattr("mufakat_server.services.launcher.processes.NAME_SECONDS_MAX", 1.0)
-    path = data_of(stubs, "node1") / PROCESS_NAME
+    path = node_folder(stubs, "node1") / "data" / PROCESS_NAME
     pid = stubs.require_backend().processes()["node1"].pid
     with subprocess.Popen(["sleep", "60"], stdin=os.open(path, os.O_RDONLY)) as reader:
         path.write_text(note.format(pid=reader.pid))
@@ -66,7 +62,7 @@ def test_node_with_a_corrupt_process_file_is_found_by_its_lock(stubs, monkeypatc
 def test_reused_pid_is_not_mistaken_for_the_node(stubs):
     backend = stubs.require_backend()
     kill_nodes(stubs, ["node1"])
-    path = data_of(stubs, "node1") / PROCESS_NAME
+    path = node_folder(stubs, "node1") / "data" / PROCESS_NAME
     path.write_text(json.dumps({"node": "node1", "pid": os.getpid(), "started": "another boot/1"}))
 
     backend.kill(backend.topology.node("node1"))
@@ -77,7 +73,7 @@ def test_reused_pid_is_not_mistaken_for_the_node(stubs):
 def test_node_that_exits_before_writing_its_process_file_is_dead_not_stopped(stubs):
     stop_nodes(stubs, ["node1"])
 
-    reserve(data_of(stubs, "node1")).close()
+    reserve(node_folder(stubs, "node1") / "data").close()
 
     assert stubs.require_backend().processes()["node1"] == NodeProcess(None, "dead")
 

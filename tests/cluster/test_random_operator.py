@@ -7,19 +7,19 @@ from pathlib import Path
 
 import pytest
 
-from tests.chaos.operator import checker
+from tests.chaos.operator import checker, healing
 from tests.chaos.operator.__main__ import run
 from tests.chaos.operator.checker import check_command, check_logs, check_world
 from tests.chaos.operator.world import Command, Fault, World
 from tests.cluster.tools import wait_until
-
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
 #: Pairs of seed and number of rounds. In under a minute, they cover data deleted under a running node, a lost
 #: cluster.json, and another cluster on the same ports.
 SEEDS = ((11, 1), (12, 2))
 
 
+@pytest.mark.cluster
+@pytest.mark.nightly
 @pytest.mark.parametrize(("seed", "rounds"), SEEDS)
 def test_command_output_is_true_and_no_acknowledged_write_is_lost(seed, rounds, tmp_path):
     """A round consists of a disaster, some commands and a healing step. The run has no time limit."""
@@ -40,6 +40,7 @@ def stray(tmp_path: Path) -> Iterator[World]:
         process.kill()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "said",
     [
@@ -59,9 +60,10 @@ def test_checker_detects_false_command_output(stray, said, monkeypatch):
     monkeypatch.setattr(checker, "STILL_READY_SECONDS_MAX", 0.1)
 
     with pytest.raises(Fault, match="rule 3"):
-        check_command(stray, Command(("test",), 0, said + "\n", "", 0.1))
+        check_command(stray, Command(("test",), 0, said + "\n", ""))
 
 
+@pytest.mark.nightly
 def test_checker_detects_a_node_missing_from_status(stray, monkeypatch):
     monkeypatch.setattr(checker, "SEEN_SECONDS_MAX", 0.5)
 
@@ -75,7 +77,7 @@ def test_checker_detects_a_node_missing_from_status(stray, monkeypatch):
 )
 def test_checker_detects_an_invalid_exit_of_a_command(tmp_path, code, err, rule):
     with pytest.raises(Fault, match=rule):
-        check_command(World(tmp_path, 1, check_command), Command(("stop",), code, "", err, 0.1))
+        check_command(World(tmp_path, 1, check_command), Command(("stop",), code, "", err))
 
 
 def test_checker_reports_a_traceback_in_a_node_log_once(tmp_path):
@@ -87,3 +89,14 @@ def test_checker_reports_a_traceback_in_a_node_log_once(tmp_path):
     with pytest.raises(Fault, match="rule 4"):
         check_logs(world)
     check_logs(world)
+
+
+@pytest.mark.parametrize(("indexes", "told"), [((7, 7, 8), "at the same index"), ((6, 7, 8), "no two nodes reach")])
+def test_checker_detects_replicas_that_differ_or_cannot_be_compared(tmp_path, monkeypatch, indexes, told):
+    world = World(tmp_path, 1, check_command)
+    applied = dict(zip(map(world.port, world.founders), indexes, strict=True))
+    monkeypatch.setattr(healing, "look", lambda port, _: {"applied_index": applied[port], "hash": str(port)})
+    monkeypatch.setattr(healing, "ALIKE_SECONDS_MAX", 0.0)
+
+    with pytest.raises(Fault, match=told):
+        healing.check_replicas_agree(world)

@@ -4,16 +4,13 @@ import pytest
 
 from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
 from tests.cluster.session_replay import Step, play
+from tests.cluster.tools import running_cluster
 
 pytestmark = pytest.mark.cluster
 
 
 def is_role(value: object) -> bool:
     return value in (0, 1, 2)
-
-
-def is_term(value: object) -> bool:
-    return isinstance(value, int) and value >= 1
 
 
 def is_decimal(value: object) -> bool:
@@ -30,8 +27,8 @@ def at_least_one(value: object) -> bool:
 
 #: Locks on node1-3, queues on queue1-3, the cache on cache1-3. Uses the short route and field names.
 SEPARATED_USE = [
-    Step(8000, "/health", {"ok": True, "id": "node1", "role": is_role, "term": is_term}),
-    Step(8101, "/health", {"ok": True, "id": "queue2", "role": is_role, "term": is_term}),
+    Step(8000, "/health", {"ok": True, "id": "node1", "role": is_role, "term": at_least_one}),
+    Step(8101, "/health", {"ok": True, "id": "queue2", "role": is_role, "term": at_least_one}),
     Step(8202, "/health", {"ok": True, "id": "cache3"}),
     Step(8000, "/lock/acquire", {"ok": True}, {"key": "printer", "mode": "X", "client_id": "ana"}),
     Step(8000, "/lock/release", {"ok": True}, {"key": "printer", "client_id": "ana"}),
@@ -114,8 +111,9 @@ AFTER_NODE2_IS_BACK = [
 ]
 
 
-def test_recorded_session_works_on_the_separated_topology(separated):
-    play(SEPARATED_USE, port_offset=separated.port_offset)
+def test_recorded_session_works_on_the_separated_topology(tmp_path):
+    with running_cluster(tmp_path / "home", topology="separated") as separated:
+        play(SEPARATED_USE, port_offset=separated.port_offset)
 
 
 def test_recorded_session_works_on_the_combined_topology(combined):

@@ -1,6 +1,5 @@
 """Tests that a graceful rolling restart does not affect client programs, and tests the checker of this run."""
 
-
 import pytest
 
 from tests.chaos.upgrade.__main__ import campaign
@@ -9,7 +8,7 @@ from tests.chaos.upgrade.senders import IN_PROCESS
 
 
 @pytest.mark.cluster
-@pytest.mark.long
+@pytest.mark.nightly
 def test_rolling_restart_does_not_affect_clients(tmp_path):
     """`make chaos-upgrade` runs longer, and adds Celery, taskiq and `mufakat queue run`."""
     judge = campaign(tmp_path, seed=1, rounds=1, queues=IN_PROCESS)

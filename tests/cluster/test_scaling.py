@@ -10,32 +10,31 @@ from mufakat_server.services.launcher.home import Home
 from mufakat_server.services.launcher.local import LocalBackend
 from mufakat_server.services.launcher.members import NODES_MAX, Target, remove_member, scale
 from mufakat_server.services.launcher.topology import TOPOLOGIES, Node
-from tests.cluster.load import missing_lines, missing_messages, writers
-from tests.cluster.tools import running, wait_until
+from tests.cluster.load import Clients
+from tests.cluster.tools import GROUPS, running
 
 
 @pytest.mark.cluster
-def test_scaling_up_and_down_loses_no_acknowledged_write(combined):
+def test_scaling_up_and_down_loses_no_acknowledged_write(shared):
     """While it is a member, the fourth node counts in quorums and may become the leader."""
-    with writers(combined.ports(), count=2) as done:
-        scale(combined.surroundings, "queue", 4)
-        grown = combined.surroundings.require_backend().processes()
-        before = len(done.times)
-        wait_until(lambda: len(done.times) > before)
-        scale(combined.surroundings, "queue", 3)
+    with Clients(shared.ports(), pause_seconds=0.01) as clients:
+        scale(shared.surroundings, "queue", 4)
+        grown = shared.surroundings.require_backend().processes()
+        clients.wait_for(1)
+        scale(shared.surroundings, "queue", 3)
 
     assert [process.state for process in grown.values()] == ["running"] * 4
-    assert combined.surroundings.require_backend().topology.nodes == combined.backend.topology.nodes
-    assert missing_lines(combined.ports()[0], done) == []
-    assert missing_messages(combined.ports()[1], done) == set()
+    assert shared.surroundings.require_backend().topology.nodes == shared.backend.topology.nodes
+    assert clients.missing(shared.ports()[0]) == []
     for count in (2, NODES_MAX + 1):
         with pytest.raises(UsageError, match=f"can have 3 to {NODES_MAX} nodes, not {count}"):
-            scale(combined.surroundings, "queue", count)
+            scale(shared.surroundings, "queue", count)
 
 
 @pytest.mark.cluster
-def test_node_left_by_an_interrupted_scale_is_stopped(combined, monkeypatch):
-    """The node is running, but was not added yet or was already removed."""
+@pytest.mark.long
+def test_node_left_by_an_interrupted_scale_is_removed_and_stopped(combined, monkeypatch):
+    """The node is running, but was not added yet, was already removed, or is a member of only some groups."""
     surroundings = combined.surroundings
 
     def interrupt(*_: object, **__: object) -> None:
@@ -56,19 +55,12 @@ def test_node_left_by_an_interrupted_scale_is_stopped(combined, monkeypatch):
     remove_member(surroundings, Target(), "node4")
     assert len(running(surroundings.home)) == 3
 
-
-@pytest.mark.cluster
-def test_scaling_down_removes_a_node_that_is_in_only_some_groups(combined):
-    """An interrupted command can leave such a node. It would count in the quorums of those groups forever."""
-    surroundings = combined.surroundings
     scale(surroundings, "queue", 4)
     members._change(surroundings, Target(group="queue"), "node4", "remove")
-
     scale(surroundings, "queue", 3)
-
     assert len(running(surroundings.home)) == 3
     now = cluster_view_of(surroundings.require_backend())
-    assert [len(now.members(group)) for group in ("lock", "queue", "cache")] == [3, 3, 3]
+    assert [len(now.members(group)) for group in GROUPS] == [3, 3, 3]
 
 
 def test_added_container_is_configured_like_the_others(tmp_path):

@@ -8,7 +8,6 @@ import stat
 import subprocess
 import sys
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -24,19 +23,9 @@ from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, star
 from mufakat_server.services.launcher.status import next_steps, status_json, status_text
 from mufakat_server.services.launcher.waiting import wait_ready
 from mufakat_server.services.version import VERSION
-from tests.cluster.tools import STUB, cluster_in, running, states, wait_until
+from tests.cluster.tools import NODES, ROOT, STUB, cluster_in, mark, running, states, wait_until
 
 pytestmark = pytest.mark.cluster
-
-NODES = ["node1", "node2", "node3"]
-
-
-def make_file(surroundings, node_id: str, name: str) -> Path:
-    """Creates a marker file that controls a stub node (see `stub_node.py`)."""
-    folder = surroundings.home.root / "combined" / node_id
-    folder.mkdir(parents=True, exist_ok=True)
-    (folder / name).touch()
-    return folder / name
 
 
 def test_up_starts_every_node_and_status_reports_them(surroundings, request_combined):
@@ -89,7 +78,7 @@ def test_port_in_use_is_reported_and_no_node_is_started(surroundings, request_co
 
 
 def test_node_that_exits_during_startup_is_reported_with_its_last_log_lines(surroundings, request_combined):
-    make_file(surroundings, "node3", "refuse")
+    mark(surroundings, "node3", "refuse")
 
     with pytest.raises(ClusterError, match=r"node3 ended while starting(.|\n)*the stub was told to refuse"):
         up(surroundings, request_combined)
@@ -97,7 +86,7 @@ def test_node_that_exits_during_startup_is_reported_with_its_last_log_lines(surr
 
 def test_readiness_timeout_reports_the_reason_of_the_node(stubs):
     backend = stubs.require_backend()
-    make_file(stubs, "node2", "unready")
+    mark(stubs, "node2", "unready")
 
     with pytest.raises(ClusterError, match=r"Not ready after 0 s: node2 \(lock: no leader is known\)"):
         wait_ready(backend, backend.topology.nodes, timeout_seconds=0.2)
@@ -107,6 +96,7 @@ def test_readiness_timeout_reports_the_reason_of_the_node(stubs):
     ("variable", "text", "told"),
     [
         ("MUFAKAT_LOG_LEVLE", "debug", "MUFAKAT_LOG_LEVLE"),
+        ("mufakat_auth_tokens", "admin:abcdefgh1", r"^mufakat_auth_tokens: .* you mean MUFAKAT_AUTH_TOKENS\.$"),
         # Without an admin token, the commands could not query the nodes and `up` would time out.
         ("MUFAKAT_AUTH_TOKENS", "client:abcdefgh1", "one must be admin:token"),
     ],
@@ -138,7 +128,7 @@ def test_single_nodes_can_be_stopped_and_restarted(stubs, capsys):
     assert {"running"} == set(states(stubs).values())
 
 
-def test_kill_leader_kills_the_leader_and_reports_the_new_one(stubs, capsys, monkeypatch):
+def test_kill_leader_reports_the_new_leader_or_why_there_is_none(stubs, capsys, monkeypatch):
     """The command waits if there is no leader yet, for example right after the previous kill."""
     looks, real = [], ClusterView.leaders
 
@@ -155,12 +145,9 @@ def test_kill_leader_kills_the_leader_and_reports_the_new_one(stubs, capsys, mon
     assert "led queue at term 1 and was killed" in printed
     assert "node2 leads queue now at term 2" in printed
 
-
-def test_kill_leader_fails_for_an_unknown_group_or_a_dead_cluster(stubs):
     with pytest.raises(UsageError, match=r"'locks'.*lock, queue, cache"):
         kill_leader(stubs, "locks")
     kill_nodes(stubs, NODES)
-
     with pytest.raises(ClusterError, match=r"'lock' has no leader now\. `mufakat status` shows why"):
         kill_leader(stubs, "lock")
 
@@ -175,14 +162,20 @@ def test_home_directory_is_accessible_only_to_its_owner(stubs):
     assert len((root / "cluster_secret").read_text()) > 16
 
 
-def test_down_keeps_the_data_and_wipe_deletes_it(stubs, capsys):
-    kept = make_file(stubs, "node1", "anything")
+def test_down_keeps_the_data_and_the_options_and_wipe_deletes_them(stubs, request_combined, capsys):
+    """Otherwise `up` without options would start different nodes on different ports, without the existing data."""
+    kept = mark(stubs, "node1", "anything")
 
     down(stubs, wipe=False)
     assert (running(stubs.home), stubs.home.record(), kept.exists()) == ([], None, True)
     with pytest.raises(NoCluster, match="home"):
         down(stubs, wipe=False)
 
+    up(replace(stubs, detect=lambda: Engine("20.10", ("docker-compose",))), Request())
+    assert stubs.home.record() == Record("local", "combined", request_combined.port_offset)
+    assert "Mode: local, as before." in capsys.readouterr().out
+
+    down(stubs, wipe=False)
     down(stubs, wipe=True)
     assert not (stubs.home.root / "combined").exists()
     assert "was down already" in capsys.readouterr().out
@@ -202,7 +195,7 @@ def test_hung_nodes_share_one_grace_period(surroundings, request_combined, monke
         processes.Process, "wait_end", lambda self, seconds: graces.append(seconds) or real(self, min(seconds, 0.3))
     )
     for node_id in NODES:
-        make_file(surroundings, node_id, "hang")
+        mark(surroundings, node_id, "hang")
     up(surroundings, request_combined)
 
     down(surroundings, wipe=False)
@@ -240,7 +233,7 @@ def following(surroundings) -> "subprocess.Popen[str]":
     return subprocess.Popen(
         [sys.executable, "-m", "mufakat_server.services.cli", "logs", "--follow"],
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
-        cwd=Path(__file__).parents[2], env={**surroundings.environ, "MUFAKAT_HOME": str(surroundings.home.root)},
+        cwd=ROOT, env={**surroundings.environ, "MUFAKAT_HOME": str(surroundings.home.root)},
     )  # fmt: skip
 
 
@@ -306,16 +299,6 @@ def test_failed_image_build_falls_back_to_local_mode(surroundings, request_combi
 
     assert surroundings.home.record() == Record("local", "combined", request_combined.port_offset)
     assert "Mode: local after all" in capsys.readouterr().out
-
-
-def test_up_without_options_reuses_the_previous_options(stubs, request_combined, capsys):
-    """Otherwise `up` would start different nodes on different ports, without the existing data."""
-    down(stubs, wipe=False)
-
-    up(replace(stubs, detect=lambda: Engine("20.10", ("docker-compose",))), Request())
-
-    assert stubs.home.record() == Record("local", "combined", request_combined.port_offset)
-    assert "Mode: local, as before." in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

@@ -1,6 +1,7 @@
 """Tests the commands and claims of docs/tls.md on real nodes, including certificate rotation under load."""
 
 import os
+import ssl
 import subprocess
 import sys
 import time
@@ -12,10 +13,10 @@ import pytest
 import mufakat.sync
 from mufakat_server.services.launcher.home import Home
 from mufakat_server.services.launcher.topology import TOPOLOGIES
-from tests.cluster.doc_runner import ROOT, DocRunner
-from tests.cluster.tools import call, free_port_offset, kill_nodes_of
+from tests.cluster.doc_runner import DocRunner
+from tests.cluster.tools import ROOT, call, free_port_offset, kill_nodes_of
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
 
 class Site:
@@ -56,7 +57,6 @@ def test_plain_http_request_gets_a_hint_to_use_https(site):
 def test_operator_commands_connect_over_tls(site, tmp_path):
     """The commands get only an address and a CA certificate, so they work with any cluster."""
     node = ["--node", site.url.removeprefix("https://")]
-
     environ = {"PATH": os.environ["PATH"], "MUFAKAT_TLS_CA": site.ca}
 
     def run(*words: str) -> subprocess.CompletedProcess[str]:
@@ -81,8 +81,6 @@ def test_no_call_fails_during_certificate_rotation(site):
     """New connections get the new certificates, and existing connections keep working."""
 
     def served() -> str:
-        import ssl
-
         return ssl.get_server_certificate(("127.0.0.1", site.nodes[0].client_port))
 
     before, until = served(), time.monotonic() + 30

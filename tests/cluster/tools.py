@@ -27,10 +27,17 @@ from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.home import Home, Record, new_cluster
 from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, up
+from mufakat_server.services.launcher.nodes import start_nodes
 from mufakat_server.services.launcher.processes import holder, is_port_free, kill_all
 from mufakat_server.services.launcher.redis_ports import redis_port
 from mufakat_server.services.launcher.status import state_of
+from mufakat_server.services.launcher.waiting import wait_ready
 from tests.helpers import WITHIN_SECONDS
+
+ROOT = Path(__file__).parents[2]
+GROUPS = ("lock", "queue", "cache")
+#: The nodes of the combined topology.
+NODES = ("node1", "node2", "node3")
 
 #: The command that starts a stub node.
 STUB = (sys.executable, str(Path(__file__).with_name("stub_node.py")))
@@ -120,6 +127,27 @@ class Cluster:
         found = wait_until(lambda: cluster_view_of(self.backend).leaders(group))
         return max(found, key=lambda node_id: found[node_id].term)
 
+    def start(self, *node_ids: str) -> None:
+        """Starts the nodes that are not running, and waits until all given nodes are ready."""
+        start_nodes(self.surroundings, node_ids)
+        wait_ready(self.backend, [self.backend.topology.node(node_id) for node_id in node_ids])
+
+    def data_dir(self, node_id: str) -> Path:
+        return node_folder(self.surroundings, node_id) / "data"
+
+
+def node_folder(surroundings: LauncherContext, node_id: str) -> Path:
+    """Returns the folder with the log, the data directory and the marker files of a node in the combined topology."""
+    return surroundings.home.root / "combined" / node_id
+
+
+def mark(surroundings: LauncherContext, node_id: str, name: str) -> Path:
+    """Creates a marker file that controls a node (see `stub_node.py`), and returns its path."""
+    path = node_folder(surroundings, node_id) / name
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.touch()
+    return path
+
 
 def kill_process_of(cluster: Cluster, node_id: str) -> None:
     """Sends SIGKILL directly to a node's process, without using the `mufakat` commands."""
@@ -143,6 +171,13 @@ def is_ready(port: int) -> bool:
         return call(port, "/readyz")[0] == 200
     except (OSError, http.client.HTTPException):
         return False
+
+
+def reasons(port: int) -> dict[str, str]:
+    """Returns the reasons why the node is not ready, by group."""
+    status, answer = call(port, "/readyz")
+    assert status in (200, 503), answer
+    return answer["reasons"] if status == 503 else {}
 
 
 def call(
@@ -206,6 +241,17 @@ def wait_raised(port: int) -> None:
         return all(each["version"] == each["known"] for each in groups)
 
     wait_until(is_raised)
+
+
+def replicas_agree(ports: list[int], group: str) -> bool:
+    """Waits until the nodes have the same applied index. Returns True if they have the same state there."""
+
+    def hashes() -> set[str]:
+        answers = [ask(port, f"/admin/hash?group={group}")[1] for port in ports]
+        is_one_index = len({answer["applied_index"] for answer in answers}) == 1
+        return {answer["hash"] for answer in answers} if is_one_index else set()
+
+    return len(wait_until(hashes)) == 1
 
 
 def states(surroundings: LauncherContext) -> dict[str, str]:

@@ -16,9 +16,9 @@ from typing import Any
 import pytest
 import yaml
 
+from tests.cluster.tools import ROOT
 from tests.helpers import code_blocks
 
-ROOT = Path(__file__).parents[2]
 KUBERNETES = ROOT / "docker" / "kubernetes"
 #: The oldest kubectl that supports all features of the manifests (kustomize 4.1). Debian 12 has an older version.
 KUBECTL_MINOR_MIN = 22

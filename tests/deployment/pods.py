@@ -20,8 +20,8 @@ import pytest
 from bench.faults.namespaces import Networks, NoNamespaces
 from mufakat_server.services.launcher.access import access, call
 from mufakat_server.services.launcher.calls import RETRY_STATUSES
-from tests.cluster.tools import wait_until
-from tests.deployment.manifests import ROOT, Manifest, environment, of_kind
+from tests.cluster.tools import ROOT, wait_until
+from tests.deployment.manifests import Manifest, environment, of_kind
 
 #: The timeout for a pod to reach a state. Only a failing test waits this long.
 WITHIN_SECONDS = 60

@@ -12,7 +12,7 @@ import yaml
 from tests.deployment.manifests import KUBERNETES, rendered
 from tests.deployment.pods import PodSite
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
 FIRST = ("mufakat-0", "mufakat-1", "mufakat-2")
 FOURTH = "mufakat-3"

@@ -11,9 +11,7 @@ import pytest
 from mufakat_server.services.launcher.engine import detect_engine
 from mufakat_server.services.launcher.home import Home, Record, new_cluster
 from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, down, up
-from mufakat_server.services.launcher.nodes import start_nodes
-from mufakat_server.services.launcher.waiting import wait_ready
-from tests.cluster.tools import Cluster, free_port_offset
+from tests.cluster.tools import NODES, Cluster, free_port_offset
 
 #: The Compose project name. It separates the tests' containers and volumes from those of a real cluster.
 PROJECT = "mufakat-test"
@@ -74,9 +72,7 @@ def shared_combined(tmp_path_factory: pytest.TempPathFactory, built_image: str) 
 @pytest.fixture
 def combined(shared_combined: Cluster) -> Cluster:
     """Returns the shared cluster, after restarting any nodes that an earlier test stopped."""
-    nodes = shared_combined.backend.topology.nodes
-    start_nodes(shared_combined.surroundings, [node.id for node in nodes])
-    wait_ready(shared_combined.backend, nodes)
+    shared_combined.start(*NODES)
     return shared_combined
 
 

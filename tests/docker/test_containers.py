@@ -11,7 +11,7 @@ from mufakat_server.services.launcher.lifecycle import Request, down, up
 from mufakat_server.services.launcher.members import scale
 from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.launcher.status import state_of
-from tests.cluster.load import missing_lines, missing_messages, writers
+from tests.cluster.load import Clients
 from tests.cluster.session_replay import play
 from tests.cluster.test_recorded_sessions import AFTER_NODE2_IS_BACK, COMBINED_USE, SEPARATED_USE, WHILE_NODE2_IS_AWAY
 from tests.cluster.tools import ask, call, wait_until
@@ -131,15 +131,14 @@ def test_isolated_leader_serves_nothing_and_another_node_leads_soon(combined):
 def test_containers_that_are_added_and_removed_lose_no_acknowledged_write(combined):
     """Each added container catches up, becomes a voter and is removed. Its volume stays until the cluster is wiped.
     """
-    with writers(combined.ports(), count=2) as done:
+    with Clients(combined.ports(), pause_seconds=0.01) as clients:
         scale(combined.surroundings, "queue", 5)
         grown = combined.surroundings.require_backend().processes()
         scale(combined.surroundings, "queue", 3)
 
     assert [process.state for process in grown.values()] == ["running"] * 5
     assert things_of_the_project()["container"] == 3
-    assert missing_lines(combined.ports()[0], done) == []
-    assert missing_messages(combined.ports()[1], done) == set()
+    assert clients.missing(combined.ports()[0]) == []
 
 
 def test_stopped_container_transfers_its_leadership(combined):

@@ -21,7 +21,7 @@ from tests.chaos.operator.actions import ACTIONS, Action
 from tests.chaos.operator.checker import check_command, check_world
 from tests.chaos.operator.disasters import DISASTERS, MORE_ACTIONS, make_small_disk
 from tests.chaos.operator.healing import heal
-from tests.chaos.operator.world import TOPOLOGY, Fault, World, rng_for_step, wait
+from tests.chaos.operator.world import TOPOLOGY, Fault, World, wait
 
 #: A run of at least this length must try every action.
 ALL_TRIED_SECONDS_MIN = 300.0
@@ -29,6 +29,7 @@ ALL_TRIED_SECONDS_MIN = 300.0
 UNMOUNT_SECONDS_MAX = 10.0
 #: The number of actions between a disaster and the healing step.
 ACTIONS_MIN, ACTIONS_MAX = 2, 5
+NAMES = [action.name for action in (*ACTIONS, *DISASTERS, *MORE_ACTIONS)]
 
 
 def run(seed: int, folder: Path, *, seconds: float = float("inf"), rounds_max: int = sys.maxsize) -> World:
@@ -61,7 +62,7 @@ def _live(world: World, until: float, rounds_max: int) -> None:
     with world.clients:
         heal(world)
         for round_number in range(rounds_max):
-            chance = rng_for_step(world.seed, round_number)
+            chance = random.Random(f"{world.seed}/{round_number}")
             first = [each for each in ACTIONS if each.needs_healthy]
             if chance.random() < 0.85:
                 _do(world, chance, [*DISASTERS, *first])
@@ -77,7 +78,6 @@ def _do(world: World, chance: random.Random, choice: list[Action]) -> None:
     # Prefer actions that ran less often, so that a run of a few minutes tries all of them.
     weights = [each.weight / (1 + world.counts[each.name]) for each in choice]
     action = chance.choices(choice, weights)[0]
-    world.is_healthy = False
     world.note(f"--- {action.name}")
     if action.do(world, chance) is not False:
         world.counts[action.name] += 1
@@ -86,8 +86,7 @@ def _do(world: World, chance: random.Random, choice: list[Action]) -> None:
 
 def table(world: World) -> str:
     """Returns a table that shows how often each action ran."""
-    names = [action.name for action in (*ACTIONS, *DISASTERS, *MORE_ACTIONS)]
-    rows = [f"  {world.counts[name]:5}  {name}" for name in names]
+    rows = [f"  {world.counts[name]:5}  {name}" for name in NAMES]
     written = {kind: len(keys) for kind, keys in world.clients.acknowledged().items()}
     told = ", ".join(f"{count} of {kind}" for kind, count in written.items())
     return "\n".join(
@@ -101,8 +100,7 @@ def table(world: World) -> str:
 
 
 def never_tried(world: World) -> list[str]:
-    names = [action.name for action in (*ACTIONS, *DISASTERS, *MORE_ACTIONS)]
-    return [name for name in names if not world.counts[name] and (world.small_disk or name != "full disk")]
+    return [name for name in NAMES if not world.counts[name] and (world.small_disk or name != "full disk")]
 
 
 def main() -> int:

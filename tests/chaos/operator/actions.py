@@ -6,14 +6,14 @@ state. No action in this module destroys data; see `disasters.py` for those.
 
 import random
 import signal
-import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import Any
 
-from tests.chaos.operator.checker import is_ready, status_of
-from tests.chaos.operator.world import ADDED, GROUPS, TOPOLOGY, World, wait
+from tests.chaos.operator.checker import status_of
+from tests.chaos.operator.world import ADDED, World, wait
+from tests.cluster.tools import GROUPS, NODES, is_ready
 
 #: Maximum delay before a command is interrupted. `up` takes a few seconds for three nodes.
 CUT_OFF_SECONDS_MAX = 4.0
@@ -24,7 +24,7 @@ FREEZE_SECONDS_MAX = 3.0
 @dataclass(frozen=True, slots=True)
 class Action:
     name: str
-    do: Callable[[World, random.Random], bool | None]
+    do: Callable[[World, random.Random], object]
     #: The relative probability of choosing this action.
     weight: int = 4
     #: If True, the action only runs on a fully healthy cluster.
@@ -35,93 +35,69 @@ def _any_node(world: World, chance: random.Random) -> str:
     return chance.choice(world.node_ids())
 
 
-def up(world: World, chance: random.Random) -> None:
-    world.up()
-
-
-def up_again(world: World, chance: random.Random) -> None:
+def up_again(world: World, chance: random.Random):
     """Runs `up` twice, then checks that `up` with another port offset is rejected."""
     if world.up().exit_code != 0:
         return
-    again = world.up()
-    if again.exit_code != 0:
-        raise world.fault(f"rule 3: a second `up` fails: {again.text}")
-    other = world.mufakat("up", "--topology", "combined", "--mode", "local", "--port-offset", "7")
-    if other.exit_code != 3:
-        raise world.fault(f"rule 3: `up` on other ports beside a cluster that is up is not refused: {other}")
+    world.require(world.up(), 0)
+    world.require(world.mufakat("up", "--topology", "combined", "--mode", "local", "--port-offset", "7"), 3)
 
 
-def down(world: World, chance: random.Random) -> None:
-    done = world.mufakat("down")
-    if done.exit_code not in (0, 4):
-        raise world.fault(f"rule 3: `down` failed: {done.text}")
+def down(world: World, chance: random.Random):
+    world.require(world.mufakat("down"), 0, 4)
 
 
-def start(world: World, chance: random.Random) -> None:
+def start(world: World, chance: random.Random):
     node_ids = chance.sample(world.node_ids(), chance.randint(1, 2))
     world.mufakat("start", *node_ids)
 
 
-def start_twice(world: World, chance: random.Random) -> None:
+def start_twice(world: World, chance: random.Random):
     node_id = _any_node(world, chance)
     world.mufakat("start", node_id, node_id)
 
 
-def start_running(world: World, chance: random.Random) -> bool | None:
+def start_running(world: World, chance: random.Random):
     runs = sorted(set(world.processes().values()))
     if not runs or world.status()[0] != 0:
         return False
     done = world.mufakat("start", chance.choice(runs))
     if done.exit_code == 0 and "runs" not in done.out:
         raise world.fault(f"rule 3: `{done}` of a node that runs says {done.text!r}")
-    return None
 
 
-def stop(world: World, chance: random.Random) -> None:
-    world.mufakat("stop", _any_node(world, chance))
-
-
-def stop_twice(world: World, chance: random.Random) -> None:
+def stop_twice(world: World, chance: random.Random):
     node_id = _any_node(world, chance)
     world.mufakat("stop", node_id, node_id)
 
 
-def kill(world: World, chance: random.Random) -> None:
+def kill(world: World, chance: random.Random):
     world.mufakat("kill", *chance.sample(world.node_ids(), chance.randint(1, 3)))
 
 
-def kill_leader(world: World, chance: random.Random) -> None:
-    world.mufakat("kill-leader", "--group", chance.choice(GROUPS))
-
-
-def unknown_node(world: World, chance: random.Random) -> None:
-    command = chance.choice((("start",), ("stop",), ("kill",), ("repair",), ("logs",)))
+def unknown_node(world: World, chance: random.Random):
+    command = chance.choice((("start",), ("stop", "node1"), ("kill",), ("repair",), ("logs",)))
     before = world.processes()
-    done = world.mufakat(*command, "node1", "nodeX") if command[0] == "stop" else world.mufakat(*command, "nodeX")
-    if done.exit_code not in (2, 4, 3):
-        raise world.fault(f"rule 3: `{done}` of a node that there is not: {done.text}")
+    done = world.mufakat(*command, "nodeX")
+    world.require(done, 2, 3, 4)
     if set(before) != set(world.processes()):
         raise world.fault(f"rule 3: `{done}` was refused, and did something: {before}, then {world.processes()}")
 
 
-def sigkill(world: World, chance: random.Random) -> bool | None:
-    pids = sorted(world.processes())
-    if not pids:
+def sigkill(world: World, chance: random.Random):
+    if not (processes := sorted(world.processes().items())):
         return False
-    pid = chance.choice(pids)
-    world.note(f"SIGKILL to {world.processes().get(pid)}")
+    pid, node_id = chance.choice(processes)
+    world.note(f"SIGKILL to {node_id}")
     world.send(pid, signal.SIGKILL)
     wait(lambda: pid not in world.processes(), 5)
-    return None
 
 
-def freeze(world: World, chance: random.Random) -> bool | None:
+def freeze(world: World, chance: random.Random):
     """Pauses one node with SIGSTOP, either for a random time or while a command runs."""
-    pids = sorted(world.processes())
-    if not pids:
+    if not (processes := sorted(world.processes().items())):
         return False
-    pid = chance.choice(pids)
-    node_id = world.processes().get(pid, "?")
+    pid, node_id = chance.choice(processes)
     world.note(f"SIGSTOP to {node_id}")
     world.freeze(pid)
     what = chance.choice(("wait", "wait", "status", "kill", "list", "start"))
@@ -136,23 +112,19 @@ def freeze(world: World, chance: random.Random) -> bool | None:
     else:
         world.mufakat("start", node_id, cut_off=(signal.SIGINT, 3.0))
     world.thaw()
-    return None
 
 
-def freeze_and_stop(world: World, chance: random.Random) -> bool | None:
+def freeze_and_stop(world: World, chance: random.Random):
     """Runs `stop` on a paused node, so that the command must kill the node."""
-    pids = sorted(world.processes())
-    if not pids:
+    if not (processes := sorted(world.processes().items())):
         return False
-    pid = chance.choice(pids)
-    node_id = world.processes().get(pid, "?")
+    pid, node_id = chance.choice(processes)
     world.freeze(pid)
     world.mufakat("stop", node_id)
     world.thaw()
-    return None
 
 
-def cut_off(world: World, chance: random.Random) -> None:
+def cut_off(world: World, chance: random.Random):
     """Interrupts a random command with a signal."""
     node_id = _any_node(world, chance)
     commands: tuple[tuple[str, ...], ...] = (
@@ -174,25 +146,15 @@ def cut_off(world: World, chance: random.Random) -> None:
     world.mufakat(*chance.choice(commands), cut_off=when)
 
 
-def cut_off_down(world: World, chance: random.Random) -> None:
+def cut_off_down(world: World, chance: random.Random):
     """Checks that a second `down` completes an interrupted `down`."""
     number = chance.choice((signal.SIGKILL, signal.SIGINT))
     world.mufakat("down", cut_off=(number, chance.uniform(0.1, 1.5)))
     down(world, chance)
-    left = world.processes()
-    if left:
-        raise world.fault(f"rule 2: after `down`, cut off and asked again, {left} run")
+    world.require_no_process()
 
 
-def member_add_new(world: World, chance: random.Random) -> None:
-    world.mufakat("member", "add", ADDED)
-
-
-def member_remove(world: World, chance: random.Random) -> None:
-    world.mufakat("member", "remove", chance.choice([*world.founders, ADDED]))
-
-
-def member_remove_and_add(world: World, chance: random.Random) -> bool | None:
+def member_remove_and_add(world: World, chance: random.Random):
     """Removes a random node of a running cluster and adds it again. The node may be a leader."""
     if world.status()[0] != 0:
         return False
@@ -201,19 +163,14 @@ def member_remove_and_add(world: World, chance: random.Random) -> bool | None:
         if chance.random() < 0.5:
             world.mufakat("stop", node_id)
         world.mufakat("member", "add", node_id)
-    return None
 
 
-def member_list(world: World, chance: random.Random) -> None:
-    world.mufakat("member", "list")
-
-
-def backup_online(world: World, chance: random.Random) -> None:
+def backup_online(world: World, chance: random.Random):
     for group in GROUPS:
         world.mufakat("backup", "--group", group, str(world.folder / f"{group}.online"))
 
 
-def backup_offline(world: World, chance: random.Random) -> bool | None:
+def backup_offline(world: World, chance: random.Random):
     """Backs up a node's data directory. The backup must be rejected if the node is running."""
     node_id, group = _any_node(world, chance), chance.choice(GROUPS)
     data_dir, file = world.data_dir(node_id), world.folder / f"{group}.offline"
@@ -223,10 +180,9 @@ def backup_offline(world: World, chance: random.Random) -> bool | None:
     done = world.mufakat("backup", "--data-dir", str(data_dir), "--group", group, str(file))
     if runs and done.exit_code == 0 and world.pids(node_id):
         raise world.fault(f"rule 3: the disk of {node_id} was backed up although it runs")
-    return None
 
 
-def stray_variable(world: World, chance: random.Random) -> None:
+def stray_variable(world: World, chance: random.Random):
     """Checks that an environment variable that conflicts with the cluster's settings is rejected."""
     name, text = chance.choice(
         (("MUFAKAT_SNAPSHOT_ENTRIES", "123"), ("MUFAKAT_CLUSTER_SECRET", "x" * 20), ("MUFAKAT_CLUSTER_ID", "ab" * 8))
@@ -234,18 +190,15 @@ def stray_variable(world: World, chance: random.Random) -> None:
     command = chance.choice((("start", _any_node(world, chance)), ("member", "add", ADDED), ("repair", "node1")))
     before = set(world.processes())
     done = world.mufakat(*command, environ={name: text})
-    if done.exit_code not in (3, 4):
-        raise world.fault(f"rule 3: {name} in the environment is not refused by `{done}`: {done.text}")
+    world.require(done, 3, 4)
     if set(world.processes()) - before:
         raise world.fault(f"rule 3: `{done}` was refused and started a node")
 
 
-def config_and_rolling_restart(world: World, chance: random.Random) -> None:
+def config_and_rolling_restart(world: World, chance: random.Random):
     """Changes a setting, then restarts the nodes one at a time and waits until each is ready."""
     entries = str(chance.choice((150, 300, 500, 2_000)))
-    done = world.mufakat("config", "set", f"MUFAKAT_SNAPSHOT_ENTRIES={entries}")
-    if done.exit_code != 0:
-        raise world.fault(f"rule 3: `{done}` failed: {done.text}")
+    world.require(world.mufakat("config", "set", f"MUFAKAT_SNAPSHOT_ENTRIES={entries}"), 0)
     world.settings["MUFAKAT_SNAPSHOT_ENTRIES"] = entries
     for node_id in world.founders:
         for command in ("stop", "start"):
@@ -256,74 +209,57 @@ def config_and_rolling_restart(world: World, chance: random.Random) -> None:
             raise world.fault(f"{node_id} is not ready 60 s after a restart: {told.get('not_ready')}")
 
 
-def several_at_once(world: World, chance: random.Random) -> None:
+def several_at_once(world: World, chance: random.Random):
     """Runs commands concurrently. Some may be rejected, but they must not leave an untracked node running."""
-    faults: list[BaseException] = []
-
-    def run(arguments: tuple[str, ...], options: dict[str, Any]) -> None:
-        try:
-            world.mufakat(*arguments, alone=False, **options)
-        except BaseException as error:
-            faults.append(error)
-
     some, other = (_any_node(world, chance) for _ in range(2))
-    offset = str(world.port_offset)
     commands: tuple[tuple[str, ...], ...] = (
         *(("start", some), ("start", other), ("stop", some), ("kill", other), ("down",), ("status",)),
         *(("member", "add", some), ("repair", other), ("kill-leader",), ("member", "remove", other)),
-        ("up", "--topology", TOPOLOGY, "--mode", "local", "--port-offset", offset),
+        world.up_arguments,
     )
     chosen = chance.sample(commands, chance.randint(2, 3))
     # The first command may be paused for a moment while it holds its locks.
-    stands = chance.choice(({}, {"cut_off": (signal.SIGSTOP, chance.uniform(0.2, 2.0))}))
-    threads = [
-        threading.Thread(target=run, args=(arguments, stands if number == 0 else {}))
-        for number, arguments in enumerate(chosen)
-    ]
-    for thread in threads:
-        thread.start()
-        time.sleep(chance.uniform(0, 0.4))
-    for thread in threads:
-        thread.join()
-    if faults:
-        raise faults[0]
+    pause = chance.choice((None, (signal.SIGSTOP, chance.uniform(0.2, 2.0))))
+    with ThreadPoolExecutor(len(chosen)) as pool:
+        runs = []
+        for arguments in chosen:
+            runs.append(pool.submit(world.mufakat, *arguments, alone=False, cut_off=None if runs else pause))
+            time.sleep(chance.uniform(0, 0.4))
+        for run in runs:
+            run.result()
 
 
-def look_around(world: World, chance: random.Random) -> None:
+def look_around(world: World, chance: random.Random):
     command = chance.choice((("status",), ("config", "show"), ("logs", "--lines", "5"), ("member", "list")))
     world.mufakat(*command)
 
 
-def calm(world: World, chance: random.Random) -> None:
-    time.sleep(chance.uniform(0.5, 2.0))
-
-
 ACTIONS = (
-    Action("up", up),
+    Action("up", lambda world, _: world.up()),
     Action("up again", up_again, 2),
     Action("down", down, 3),
     Action("start", start, 6),
     Action("start, named twice", start_twice),
     Action("start of one that runs", start_running, 2),
-    Action("stop", stop, 6),
+    Action("stop", lambda world, chance: world.mufakat("stop", _any_node(world, chance)), 6),
     Action("stop, named twice", stop_twice, 2),
     Action("kill", kill, 6),
-    Action("kill-leader", kill_leader, 6),
+    Action("kill-leader", lambda world, chance: world.mufakat("kill-leader", "--group", chance.choice(GROUPS)), 6),
     Action("an unknown node", unknown_node, 2),
     Action("SIGKILL", sigkill, 6),
     Action("freeze", freeze, 6),
     Action("freeze and stop", freeze_and_stop, 1),
     Action("a command that is cut off", cut_off, 14),
     Action("down, cut off and again", cut_off_down, 3),
-    Action("member add node4", member_add_new),
-    Action("member remove", member_remove),
+    Action("member add node4", lambda world, _: world.mufakat("member", "add", ADDED)),
+    Action("member remove", lambda world, chance: world.mufakat("member", "remove", chance.choice([*NODES, ADDED]))),
     Action("member remove and add", member_remove_and_add),
-    Action("member list", member_list, 2),
+    Action("member list", lambda world, _: world.mufakat("member", "list"), 2),
     Action("backup", backup_online, 3),
     Action("backup of a disk", backup_offline),
     Action("a stray variable", stray_variable, 3),
     Action("several commands at once", several_at_once, 8),
     Action("a look around", look_around, 2),
-    Action("calm", calm, 3),
+    Action("calm", lambda _, chance: time.sleep(chance.uniform(0.5, 2.0)), 3),
     Action("config set, rolling restart", config_and_rolling_restart, 2, needs_healthy=True),
 )

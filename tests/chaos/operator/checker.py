@@ -11,13 +11,14 @@ Each failure report includes the seed and the preceding actions.
 import os
 import re
 import signal
+import time
 from collections.abc import Callable
 from pathlib import Path
 
 from mufakat_server.raft.storage import StorageError
 from mufakat_server.raft.storage.backup import verify_backup
-from tests.chaos.operator.world import GROUPS, TOPOLOGY, Command, World, wait
-from tests.cluster.tools import call
+from tests.chaos.operator.world import TOPOLOGY, Command, World, wait
+from tests.cluster.tools import GROUPS, call, is_ready
 
 #: `status` must reflect the start or the death of a node within this time.
 SEEN_SECONDS_MAX = 8.0
@@ -136,22 +137,11 @@ def check_world(world: World) -> None:
     if world.clients.surprises:
         raise world.fault(f"a client was answered what it should not be: {world.clients.surprises[:3]}")
     check_logs(world)
-    why = wait_for_truth(world)
-    if why:
-        raise world.fault(f"rule 2: {why}")
-
-
-def wait_for_truth(world: World) -> str:
-    """Waits until `status` matches the running processes. Returns the remaining mismatch, or ""."""
-    found = ""
-
-    def is_true() -> bool:
-        nonlocal found
-        found = _status_mismatch(world)
-        return not found
-
-    wait(is_true, SEEN_SECONDS_MAX)
-    return found
+    until = time.monotonic() + SEEN_SECONDS_MAX
+    while why := _status_mismatch(world):
+        if time.monotonic() > until:
+            raise world.fault(f"rule 2: {why}")
+        time.sleep(0.1)
 
 
 def _status_mismatch(world: World) -> str:
@@ -195,13 +185,6 @@ def status_of(port: int) -> dict | None:
     except (OSError, ValueError):
         return None
     return told if status == 200 else None
-
-
-def is_ready(port: int) -> bool:
-    try:
-        return call(port, "/readyz", timeout_seconds=3)[0] == 200
-    except (OSError, ValueError):
-        return False
 
 
 def files_below(folder: Path) -> list[str]:

@@ -14,9 +14,10 @@ import time
 from pathlib import Path
 
 from tests.chaos.operator.actions import Action
-from tests.chaos.operator.checker import check_world, files_below, is_ready, status_of
+from tests.chaos.operator.checker import check_world, files_below, status_of
 from tests.chaos.operator.healing import check_no_lost_writes, heal
-from tests.chaos.operator.world import ADDED, GROUPS, TOPOLOGY, World, wait
+from tests.chaos.operator.world import ADDED, TOPOLOGY, World, wait
+from tests.cluster.tools import GROUPS, is_ready
 
 #: A node must exit within this time after its data directory was deleted.
 ENDS_SECONDS_MAX = 15.0
@@ -37,7 +38,7 @@ def empty(folder: Path) -> None:
             path.unlink(missing_ok=True)
 
 
-def damage_wal(world: World, chance: random.Random) -> bool | None:
+def damage_wal(world: World, chance: random.Random):
     """Kills a node and flips a bit in the middle of its newest log segment. Usually also repairs the node."""
     node_id, group = chance.choice(world.founders), chance.choice(GROUPS)
     world.mufakat("kill", node_id)
@@ -56,13 +57,10 @@ def damage_wal(world: World, chance: random.Random) -> bool | None:
     if chance.random() < 0.5:
         world.mufakat("repair", node_id, cut_off=(signal.SIGKILL, chance.uniform(0.3, 5)))
     if chance.random() < 0.7:
-        done = world.mufakat("repair", node_id)
-        if done.exit_code not in (0, 1):
-            raise world.fault(f"rule 3: `{done}`: {done.text}")
-    return None
+        world.require(world.mufakat("repair", node_id), 0, 1)
 
 
-def wipe_disk(world: World, chance: random.Random) -> None:
+def wipe_disk(world: World, chance: random.Random):
     """Stops a node, deletes its data and restarts it. Sometimes also removes and adds the node, as documented."""
     node_id = chance.choice(world.founders)
     world.mufakat(chance.choice(("stop", "kill")), node_id)
@@ -74,7 +72,7 @@ def wipe_disk(world: World, chance: random.Random) -> None:
         world.mufakat("member", "add", node_id)
 
 
-def delete_while_running(world: World, chance: random.Random) -> bool | None:
+def delete_while_running(world: World, chance: random.Random):
     """Deletes data of a running node, and checks that the node exits."""
     node_id = chance.choice(world.founders)
     pids = world.pids(node_id)
@@ -93,32 +91,28 @@ def delete_while_running(world: World, chance: random.Random) -> bool | None:
         shutil.rmtree(data_dir, ignore_errors=True)
     if not wait(lambda: not set(pids) & set(world.processes()), ENDS_SECONDS_MAX):
         raise world.fault(f"rule 2: {node_id} runs {ENDS_SECONDS_MAX:.0f} s after {what} of its data was deleted")
-    return None
 
 
-def fill_disk(world: World, chance: random.Random) -> bool | None:
+def fill_disk(world: World, chance: random.Random):
     """Fills the small disk of node3, runs some commands, and frees the space again."""
     if world.small_disk is None:
         return False
     filler = world.small_disk / "filler"
     world.note("the disk of node3 is full")
     try:
-        with open(filler, "wb", buffering=0) as file, contextlib.suppress(OSError):
-            while True:
-                file.write(b"\0" * FILL_BYTES)
-        with open(filler, "ab", buffering=0) as file, contextlib.suppress(OSError):
-            while True:
-                file.write(b"\0" * 512)
+        for size in (FILL_BYTES, 512):
+            with open(filler, "ab", buffering=0) as file, contextlib.suppress(OSError):
+                while True:
+                    file.write(b"\0" * size)
         time.sleep(chance.uniform(0.5, 3.0))
         for command in chance.sample((("status",), ("stop", "node3"), ("start", "node3"), ("kill", "node3")), 2):
             world.mufakat(*command)
     finally:
         filler.unlink(missing_ok=True)
         world.note("the disk of node3 has room again")
-    return None
 
 
-def restore_from_backups(world: World, chance: random.Random) -> bool | None:
+def restore_from_backups(world: World, chance: random.Random):
     """Backs up all groups, wipes and restores the cluster, and checks the writes from before the backups."""
     kept = world.clients.acknowledged()
     files = {group: world.folder / f"{group}.backup" for group in GROUPS}
@@ -132,17 +126,12 @@ def restore_from_backups(world: World, chance: random.Random) -> bool | None:
             world.mufakat("down", "--wipe", cut_off=(signal.SIGKILL, chance.uniform(0.2, 1.0)))
             if files_below(world.home / TOPOLOGY):
                 check_world(world)
-        wiped = world.mufakat("down", "--wipe")
-        if wiped.exit_code != 0:
-            raise world.fault(f"rule 3: `down --wipe` failed: {wiped.text}")
+        world.require(world.mufakat("down", "--wipe"), 0)
         world.clients.reset_ledger(kept)
         for group in chance.sample(GROUPS, len(GROUPS)):
             _restore(world, chance, files[group])
-        up = world.up()
-        if up.exit_code != 0:
-            raise world.fault(f"rule 3: `up` after a restore failed: {up.text}")
+        world.require(world.up(), 0)
         check_no_lost_writes(world)
-    return None
 
 
 def _restore(world: World, chance: random.Random, file: Path) -> None:
@@ -159,16 +148,14 @@ def _restore(world: World, chance: random.Random, file: Path) -> None:
                 world.mufakat("restore", "--abandon")
         elif cut.exit_code == 0 or any(map(files_below, _folders(world, file.stem))):
             return
-    done = world.mufakat(*command)
-    if done.exit_code != 0:
-        raise world.fault(f"rule 3: `{done}` failed: {done.text}")
+    world.require(world.mufakat(*command), 0)
 
 
 def _folders(world: World, group: str) -> list[Path]:
     return [world.data_dir(node_id) / group for node_id in world.founders]
 
 
-def recover_from_one(world: World, chance: random.Random) -> bool | None:
+def recover_from_one(world: World, chance: random.Random):
     """Deletes the data of all nodes but one, recovers from that node, and checks that no write is lost."""
     survivor = chance.choice(world.founders)
     if ADDED in world.node_ids():
@@ -188,21 +175,14 @@ def recover_from_one(world: World, chance: random.Random) -> bool | None:
         world.note(f"all data but that of {survivor} was deleted")
         if chance.random() < 0.3:
             world.mufakat("recover", str(world.data_dir(survivor)), "--yes", cut_off=(signal.SIGKILL, 0.6))
-        done = world.mufakat("recover", str(world.data_dir(survivor)), "--yes")
-        if done.exit_code != 0:
-            raise world.fault(f"rule 3: `{done}` failed: {done.text}")
+        world.require(world.mufakat("recover", str(world.data_dir(survivor)), "--yes"), 0)
         for node_id in (survivor, *others):
-            started = world.mufakat("start", node_id)
-            if started.exit_code != 0:
-                raise world.fault(f"rule 3: `{started}` after a recovery failed: {started.text}")
+            world.require(world.mufakat("start", node_id), 0)
             if node_id == survivor and not wait(lambda: is_ready(world.port(survivor)), READY_SECONDS_MAX):
                 raise world.fault(f"{survivor} is not ready alone after it was recovered")
             if node_id != survivor:
-                added = world.mufakat("member", "add", node_id, f"127.0.0.1:{world.port(node_id)}")
-                if added.exit_code != 0:
-                    raise world.fault(f"rule 3: `{added}` after a recovery failed: {added.text}")
+                world.require(world.mufakat("member", "add", node_id, f"127.0.0.1:{world.port(node_id)}"), 0)
         heal(world)
-    return None
 
 
 def _holds_all(world: World, node_id: str) -> bool:
@@ -213,7 +193,7 @@ def _holds_all(world: World, node_id: str) -> bool:
     return all(told[node_id]["groups"][group]["durable_index"] >= commits[group] for group in GROUPS)
 
 
-def another_cluster(world: World, chance: random.Random) -> None:
+def another_cluster(world: World, chance: random.Random):
     """Starts another cluster on our ports while our cluster is down. Our commands must not affect it."""
     home = world.folder / "another"
     with world.clients.quiet():
@@ -223,10 +203,7 @@ def another_cluster(world: World, chance: random.Random) -> None:
         # An added node may still be running after the kill.
         if not was_killed or world.processes():
             world.mufakat("down")
-        offset = ("--port-offset", str(world.port_offset))
-        up = world.mufakat("up", "--topology", TOPOLOGY, "--mode", "local", *offset, home=home)
-        if up.exit_code != 0:
-            raise world.fault(f"rule 3: another cluster on the ports of ours, which is down, is refused: {up.text}")
+        world.require(world.mufakat(*world.up_arguments, home=home), 0)
         theirs = world.processes(home)
         commands = (
             *(("start", world.founders[0]), ("stop", world.founders[0]), ("kill", *world.founders), ("kill-leader",)),
@@ -246,12 +223,10 @@ def another_cluster(world: World, chance: random.Random) -> None:
         if not members or set(members["members"]) != set(world.founders):
             raise world.fault(f"rule 3: the other cluster's members were changed: {members}")
         world.mufakat("down", "--wipe", home=home)
-        left = world.processes(home)
-        if left:
-            raise world.fault(f"rule 2: {left} of the other cluster run after its `down`")
+        world.require_no_process(home)
 
 
-def spoil_process_file(world: World, chance: random.Random) -> bool | None:
+def spoil_process_file(world: World, chance: random.Random):
     """Corrupts a PROCESS file. Commands must still detect the running node by its file lock."""
     node_id = chance.choice(world.node_ids())
     path = world.data_dir(node_id) / "PROCESS"
@@ -264,10 +239,9 @@ def spoil_process_file(world: World, chance: random.Random) -> bool | None:
         file.write(text)
     world.spoilt.add(node_id)
     world.mufakat(*chance.choice((("status",), ("stop", node_id), ("kill", node_id), ("start", node_id), ("down",))))
-    return None
 
 
-def spoil_cluster_file(world: World, chance: random.Random) -> None:
+def spoil_cluster_file(world: World, chance: random.Random):
     """Corrupts cluster.json, checks that commands report the file, and follows their advice."""
     path = world.home / "cluster.json"
     if not path.exists():
@@ -281,25 +255,19 @@ def spoil_cluster_file(world: World, chance: random.Random) -> None:
         if done.exit_code != 1 or "cluster.json" not in done.err:
             raise world.fault(f"rule 3: `{done}` with a damaged cluster.json: {done.text}")
     world.mufakat("down")
-    if left := world.processes():
-        raise world.fault(f"rule 2: {left} run after the `down` that the message advised")
+    world.require_no_process()
     path.unlink()
-    done = world.up()
-    if done.exit_code != 0:
-        raise world.fault(f"rule 3: `up` after the damaged cluster.json was deleted failed: {done.text}")
+    world.require(world.up(), 0)
 
 
-def delete_cluster_file(world: World, chance: random.Random) -> None:
+def delete_cluster_file(world: World, chance: random.Random):
     """Deletes cluster.json while nodes run. `down` must find the nodes by their data directories."""
     (world.home / "cluster.json").unlink(missing_ok=True)
     world.note("cluster.json was deleted")
     if chance.random() < 0.5:
         world.mufakat("down")
-        if left := world.processes():
-            raise world.fault(f"rule 2: {left} run after `down`")
-    done = world.up()
-    if done.exit_code != 0:
-        raise world.fault(f"rule 3: `up` without a cluster.json failed: {done.text}")
+        world.require_no_process()
+    world.require(world.up(), 0)
 
 
 def make_small_disk(folder: Path, size_mib: int = 48) -> Path | None:

@@ -7,9 +7,10 @@ import re
 import time
 from typing import Any
 
-from tests.chaos.operator.checker import check_world, is_ready
-from tests.chaos.operator.clients import look, missing
-from tests.chaos.operator.world import ADDED, GROUPS, World
+from tests.chaos.operator.checker import check_world
+from tests.chaos.operator.world import ADDED, World
+from tests.cluster.load import look
+from tests.cluster.tools import GROUPS, is_ready
 
 #: Time limit for healing the cluster.
 HEAL_SECONDS_MAX = 240.0
@@ -34,7 +35,6 @@ def heal(world: World) -> None:
     check_world(world)
     check_no_lost_writes(world)
     check_replicas_agree(world)
-    world.is_healthy = True
     world.spoilt.clear()
     world.counts["healings"] += 1
 
@@ -112,17 +112,14 @@ def _shown(world: World) -> list[str]:
 
 def check_no_lost_writes(world: World) -> None:
     """Raises `Fault` if an acknowledged write is lost (rule 1)."""
-    ledger = world.clients.acknowledged()
     ready = [node_id for node_id in world.founders if is_ready(world.port(node_id))]
-    if not ready:
-        return
-    lost = missing(world.port(ready[0]), ledger)
-    if lost:
+    # No node is ready during an election. The check then waits for the first node.
+    if lost := world.clients.missing(world.port((ready or world.founders)[0])):
         raise world.fault(f"rule 1: {len(lost)} acknowledged writes are gone, among them {lost[:5]}")
 
 
 def check_replicas_agree(world: World) -> None:
-    """Raises `Fault` if replicas at the same applied index have different states."""
+    """Raises `Fault` if replicas at the same applied index have different states, or cannot be compared."""
     for group in GROUPS:
         until = time.monotonic() + ALIKE_SECONDS_MAX
         while True:
@@ -135,4 +132,4 @@ def check_replicas_agree(world: World) -> None:
             if len(by_index) < len(told):
                 break
             if time.monotonic() > until:
-                break
+                raise world.fault(f"rule 1: no two nodes reach the same index of {group}: {told}")

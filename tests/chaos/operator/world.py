@@ -7,7 +7,6 @@ through /proc, never through the output of the commands under test.
 import contextlib
 import json
 import os
-import random
 import signal
 import subprocess
 import sys
@@ -19,14 +18,15 @@ from pathlib import Path
 from typing import Any
 
 from mufakat_server.services.launcher.topology import TOPOLOGIES, Topology
-from tests.chaos.operator.clients import Clients
+from tests.cluster.load import Clients
 from tests.cluster.tools import free_port_offset
 
 TOPOLOGY = "combined"
-GROUPS = ("lock", "queue", "cache")
 #: The node that the operator adds to the topology.
 ADDED = "node4"
 COMMAND_SECONDS_MAX = 120.0
+#: Pause between the writes of one client, so that the writes of a ten-minute run can be checked in seconds.
+PAUSE_SECONDS = 0.1
 #: Small log segments and frequent snapshots, so that a short run produces many of both.
 SETTINGS = {"MUFAKAT_SNAPSHOT_ENTRIES": "400", "MUFAKAT_WAL_SEGMENT_BYTES": str(1 << 20)}
 
@@ -42,7 +42,6 @@ class Command:
     exit_code: int
     out: str
     err: str
-    seconds: float
     #: The signal that interrupted the command, or 0.
     cut_off: int = 0
     #: True if nothing else changed the cluster while the command ran.
@@ -73,8 +72,6 @@ class World:
     commands: Counter[str] = field(default_factory=Counter)
     #: The current cluster settings, which are passed to `up`.
     settings: dict[str, str] = field(default_factory=lambda: dict(SETTINGS))
-    #: True if no action has run since the cluster was last healed.
-    is_healthy: bool = False
     #: Nodes whose PROCESS file was corrupted since the cluster was last healed.
     spoilt: set[str] = field(default_factory=set)
     frozen: set[int] = field(default_factory=set)
@@ -84,7 +81,7 @@ class World:
 
     def __post_init__(self) -> None:
         self.topology = TOPOLOGIES[TOPOLOGY].shifted(self.port_offset)
-        self.clients = Clients([node.client_port for node in self.topology.nodes])
+        self.clients = Clients([node.client_port for node in self.topology.nodes], pause_seconds=PAUSE_SECONDS)
 
     @property
     def home(self) -> Path:
@@ -93,6 +90,10 @@ class World:
     @property
     def founders(self) -> tuple[str, ...]:
         return tuple(node.id for node in self.topology.nodes)
+
+    @property
+    def up_arguments(self) -> tuple[str, ...]:
+        return ("up", "--topology", TOPOLOGY, "--mode", "local", "--port-offset", str(self.port_offset))
 
     def node_ids(self) -> list[str]:
         """Returns the nodes of the topology and all other nodes that have a data directory."""
@@ -113,6 +114,15 @@ class World:
     def fault(self, what: str) -> Fault:
         history = "\n  ".join(self.history[-60:])
         return Fault(f"seed {self.seed}: {what}\nActions so far (the last 60):\n  {history}")
+
+    def require(self, command: Command, *codes: int) -> None:
+        """Raises `Fault` unless the command ended with one of the exit codes."""
+        if command.exit_code not in codes:
+            raise self.fault(f"rule 3: `{command}` should end with one of {codes}: {command.text}")
+
+    def require_no_process(self, home: Path | None = None) -> None:
+        if left := self.processes(home):
+            raise self.fault(f"rule 2: {left} run after `down`")
 
     # Commands
 
@@ -135,7 +145,6 @@ class World:
         Raises:
             Fault: the command timed out or its output is false.
         """
-        began = time.monotonic()
         process = subprocess.Popen(
             [sys.executable, "-m", "mufakat_server.services.cli", *arguments],
             env={"PATH": "/usr/bin:/bin", "MUFAKAT_HOME": str(home or self.home), **(environ or {})},
@@ -163,7 +172,7 @@ class World:
             raise self.fault(
                 f"rule 4: `mufakat {' '.join(arguments)}` took longer than {COMMAND_SECONDS_MAX:.0f} s: {out}{err}"
             ) from None
-        command = Command(arguments, process.returncode, out, err, time.monotonic() - began, sent, alone)
+        command = Command(arguments, process.returncode, out, err, sent, alone)
         self.commands[arguments[0]] += 1
         self.note(f"{command}{': ' + err.strip()[:300] if err else ''}")
         if home is None:
@@ -171,11 +180,7 @@ class World:
         return command
 
     def up(self, **options: Any) -> Command:
-        return self.mufakat(
-            *("up", "--topology", TOPOLOGY, "--mode", "local", "--port-offset", str(self.port_offset)),
-            environ=self.settings,
-            **options,
-        )
+        return self.mufakat(*self.up_arguments, environ=self.settings, **options)
 
     def status(self) -> tuple[int, dict[str, Any]]:
         """Returns the exit code and the output of `status --json`. These frequent calls are not added to `history`.
@@ -238,8 +243,3 @@ def wait(condition: Callable[[], Any], seconds: float) -> Any:
     while not (value := condition()) and time.monotonic() < until:
         time.sleep(0.1)
     return value
-
-
-def rng_for_step(seed: int, step: int) -> random.Random:
-    """Returns a random number generator that depends only on the seed and the step."""
-    return random.Random(f"{seed}/{step}")

@@ -17,8 +17,8 @@ import mufakat
 import mufakat.sync
 from tests.chaos.upgrade.checker import CHANGE, ERRORS, MISSED, OVERLAPS, VALUE, Checker
 from tests.chaos.upgrade.jobs import noted
+from tests.cluster.tools import ROOT
 
-ROOT = Path(__file__).parents[3]
 #: The commands are installed next to the Python interpreter.
 BIN = Path(sys.executable).parent
 
@@ -137,14 +137,6 @@ def _check_wait(run: Run, call: str, wait: float, asked_s: float) -> None:
     waited_s = time.monotonic() - asked_s
     if abs(waited_s - wait) > INEXACT_SECONDS:
         run.judge.find(ERRORS, f"{call}(wait={wait:g}) got nothing, and said so after {waited_s:.1f} s")
-
-
-async def busy_taker(run: Run) -> None:
-    await taker(run, "taken", 1.0)
-
-
-async def idle_taker(run: Run) -> None:
-    await taker(run, "idle", 60.0)
 
 
 async def polls_empty_queue(run: Run) -> None:

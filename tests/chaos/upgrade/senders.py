@@ -18,7 +18,7 @@ import mufakat
 import mufakat.celery
 from mufakat.taskiq import MufakatBroker
 from tests.chaos.upgrade import programs
-from tests.chaos.upgrade.programs import LONG_SECONDS, SHORT_SECONDS, Program, Run, broker_of
+from tests.chaos.upgrade.programs import LONG_SECONDS, SHORT_SECONDS, Program, Run, broker_of, taker
 
 #: If a job is overdue by this time, the sender continues with the next job.
 PATIENCE_SECONDS = 10.0
@@ -63,8 +63,8 @@ class QueueSetup:
 IN_PROCESS = (
     QueueSetup("coroutines", (programs.coroutine_worker,) * 2),
     QueueSetup("threads", (programs.thread_worker,) * 2),
-    QueueSetup("taken", (programs.busy_taker,) * 12, (*(SHORT_SECONDS,) * 6, LONG_SECONDS), 0.05),
-    QueueSetup("idle", (programs.idle_taker,) * 3, (SHORT_SECONDS,), 3.0),
+    QueueSetup("taken", (lambda run: taker(run, "taken", 1.0),) * 12, (*(SHORT_SECONDS,) * 6, LONG_SECONDS), 0.05),
+    QueueSetup("idle", (lambda run: taker(run, "idle", 60.0),) * 3, (SHORT_SECONDS,), 3.0),
 )
 #: Queues with consumers that run as subprocesses.
 COMMANDS = (
