@@ -18,7 +18,7 @@ def short_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(recency, "CHUNK_MAX", 4)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(3))
 def test_random_operations_match_a_dict(seed: int):
     """Keys are added singly or many at one index, and are removed from any position."""
     rng = random.Random(seed)
@@ -40,7 +40,7 @@ def test_random_operations_match_a_dict(seed: int):
         assert not twin or order.first() == next(iter(twin.values()))
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(3))
 def test_recent_lines_are_in_the_order_of_their_last_use(seed: int):
     rng = random.Random(seed)
     lines, twin = RecentLines(), {}

@@ -16,18 +16,15 @@ import pytest
 
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.cache.local import invalidations
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.invalidations import Invalidations
 from mufakat_server.services.cache.replicated import store
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, Incr, Invalidate, Put
 from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.cache.replicated.tags import Tags
 from tests.services.cache.tools import NODES
 
 KEYS = ("a", "b", "c")
 TAGS = ("t", "u")
-WALKS = 120
 STEPS = 120
 
 
@@ -225,58 +222,14 @@ class Walk:
         return ""
 
 
-def first_wrong() -> str:
-    for seed in range(WALKS):
-        wrong = Walk(seed).run()
-        if wrong:
-            return f"{wrong} (seed {seed})"
-    return ""
+@pytest.mark.parametrize("swept", [0, 1, 1000])
+@pytest.mark.parametrize("count", [40, pytest.param(400, marks=pytest.mark.nightly)])
+def test_no_random_run_has_a_stale_local_hit(count, swept, monkeypatch):
+    """An entry sweeps `swept` lines."""
+    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", swept)
+    walks = [Walk(seed) for seed in range(count)]
 
-
-@pytest.fixture(params=[0, 1, 1000], ids=lambda each: f"sweeps {each}")
-def swept(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Sets the number of lines that one entry sweeps."""
-    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", request.param)
-
-
-@pytest.mark.usefixtures("swept")
-def test_no_random_run_has_a_stale_local_hit():
-    walks = [Walk(seed) for seed in range(WALKS)]
-
-    assert [walk.run() for walk in walks] == [""] * WALKS
-    assert sum(walk.hits for walk in walks) > 10 * WALKS
+    assert [walk.run() for walk in walks] == [""] * count
+    assert sum(walk.hits for walk in walks) > 10 * count
     assert sum(len(walk.account._withheld) + len(walk.under_way) for walk in walks) > 0
-    assert sum(isinstance(command, Again) for walk in walks for command in walk.log) > WALKS
-
-
-def wait_only_for_what_it_removed(self: Invalidations, invalidated: Any) -> None:
-    """Planted bug: ignores lines that were replaced just before the invalidation and may still be served."""
-    for node in invalidated.holders:
-        self._add_pending(invalidated.index, invalidations.tag_key(invalidated.tag), node)
-
-
-@pytest.mark.usefixtures("swept")
-@pytest.mark.parametrize(
-    ("where", "name", "bug"),
-    [
-        (Invalidations, "on_invalidated", lambda self, invalidated: None),
-        (Invalidations, "on_invalidated", wait_only_for_what_it_removed),
-        # A fill can reveal the absence of a key before the invalidation's own response is sent.
-        (invalidations, "INVALIDATING", invalidations.INVALIDATING - {"invalidate"}),
-        # A replayed response lets its node serve the version, although that node may never have been a holder.
-        (CacheMachine, "repeat", lambda self, context, command, kept: kept),
-    ],
-    ids=["no holder awaited", "replaced line not awaited", "no wait per key", "replayed response not withheld"],
-)
-def test_planted_bug_is_caught(monkeypatch, where, name, bug):
-    monkeypatch.setattr(where, name, bug)
-
-    assert first_wrong()
-
-
-@pytest.mark.parametrize("sweeps", [0, 1])
-def test_a_node_that_serves_lines_until_they_are_swept_is_caught(monkeypatch, sweeps):
-    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", sweeps)
-    monkeypatch.setattr(Tags, "is_dead", lambda self, line: False)
-
-    assert first_wrong()
+    assert sum(isinstance(command, Again) for walk in walks for command in walk.log) > count

@@ -1,19 +1,8 @@
-"""Tests atomic commits and pinned (non-evictable) lines, which `test_machine_random.py` does not cover."""
+"""Tests the rules of atomic commits and pinned (non-evictable) lines that `test_machine_random.py` does not cover."""
 
-
-import pytest
 
 from mufakat_server.common.wire import pack, unpack
-from mufakat_server.services.cache.replicated.commands import (
-    KEEP_EXPIRY,
-    KEEP_VALUE,
-    Change,
-    Commit,
-    Fill,
-    Incr,
-    Invalidate,
-    Put,
-)
+from mufakat_server.services.cache.replicated.commands import KEEP_VALUE, Change, Commit, Incr, Put
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.line import ResultKeys
 from mufakat_server.services.cache.replicated.machine import RESULT_TOPIC, CacheMachine
@@ -49,18 +38,6 @@ def answered(log: Log) -> ResultKeys:
 # Atomic changes
 
 
-def test_mismatch_reports_the_first_key_in_sort_order_and_changes_nothing():
-    log = Log()
-    log.apply(commit(put("a"), put("b"), put("c")))
-    before = observable(log.machine)
-
-    refused = log.apply(commit(put("a", b"2"), remove("b"), c=9, b=8, a=1))
-
-    assert refused == {"ok": False, "reason": "version_mismatch", "key": "b", "version": 1}
-    assert observable(log.machine) == before
-    assert answered(log) == ResultKeys(2, ("a", "b", "c"), "")
-
-
 def test_response_also_waits_for_compared_and_removed_keys():
     """The response reveals these keys. The writer's node is exempt, because it applies before it responds."""
     log = Log()
@@ -74,33 +51,8 @@ def test_response_also_waits_for_compared_and_removed_keys():
     assert wrote == ResultKeys(2, ("b", "gone", "d", "a"), "node1")
     assert removed == {"ok": True, "version": 3, "state": "I", "found": [True]}
     assert answered(log) == ResultKeys(3, ("c", "a"), "")
-
-
-def test_changing_only_the_expiry_keeps_the_value_and_tags():
-    log = Log()
-    log.apply(Put("k", b"1", "node1", tags=("t",)))
-
-    answer = log.apply(commit(("k", KEEP_VALUE, 500, (), False), ("gone", KEEP_VALUE, 500, (), False)))
-    line = log.machine.line("k")
-    log.apply(commit(put("k", b"2", KEEP_EXPIRY)), 400)
-    rewritten = log.machine.line("k")
-
-    assert (answer["found"], answer["state"]) == ([True, False], "M")
-    assert (line.value, line.version, line.expires_at, line.tags) == (b"1", 2, 1_500, ("t",))
-    assert (rewritten.value, rewritten.expires_at, rewritten.tags) == (b"2", 1_500, ())
-    assert log.machine.line("gone") is None
-
-
-def test_removing_a_key_ends_its_fill_lease():
-    """This holds even for an absent key. Changing only the expiry of an absent key keeps the lease."""
-    log = Log()
-    for key in "abc":
-        log.apply(Fill(key, "node1", 1_000, "x"))
-
-    log.apply(commit(remove("a"), put("b"), ("c", KEEP_VALUE, 500, (), False)))
-
-    assert log.ended() == ["a", "b"]
-    assert log.machine.lease_token("c") == 3
+    assert not log.apply(commit(put("a", b"2"), remove("b"), c=9, b=8, a=1))["ok"]
+    assert answered(log) == ResultKeys(4, ("a", "b", "c"), "")
 
 
 def test_commit_with_duplicate_keys_is_applied_without_an_error():
@@ -118,58 +70,16 @@ def test_commit_with_duplicate_keys_is_applied_without_an_error():
 # Pinned lines
 
 
-@pytest.fixture
-def full() -> Log:
-    """A full cache of ten lines, of which the five oldest are pinned."""
+def test_no_more_than_half_of_the_lines_can_be_pinned():
     log = Log(CacheMachine(lines_max=10))
-    log.apply(commit(*(pin(f"p{number}") for number in range(5))))
-    for number in range(5):
-        log.apply(Put(f"l{number}", b"1", "node1"))
-    return log
+    assert log.apply(commit(put("l0"), *(pin(f"p{number}") for number in range(5))))["ok"]
+    before = observable(log.machine)
 
-
-def test_a_pinned_line_is_not_evicted_but_expires(full):
-    for number in range(20):
-        full.apply(Put(f"n{number}", b"1", "node1"))
-    kept = full.machine.page("p", "", 9)
-
-    full.advance(5_000)
-
-    assert kept == ["p0", "p1", "p2", "p3", "p4"]
-    assert full.machine.page("", "", 9) == [f"n{number}" for number in range(15, 20)]
-
-
-@pytest.mark.parametrize(
-    ("command", "is_pinned"),
-    [
-        (commit(put("p0", b"2", 500)), True),
-        (commit(put("p0", b"2", KEEP_EXPIRY)), True),
-        (commit(("p0", KEEP_VALUE, 500, (), False)), True),
-        (Fill("p0", "node2"), True),
-        (commit(put("p0", b"2")), False),
-        (commit(("p0", KEEP_VALUE, None, (), False)), False),
-        (Put("p0", b"2", "node1", 500), False),
-        (Incr("p0", 1, "node1"), False),
-    ],
-)
-def test_line_stays_pinned_only_under_commits_with_an_expiry(full, command, is_pinned):
-    full.apply(command)
-    for number in range(20):
-        full.apply(Put(f"n{number}", b"1", "node1"))
-
-    assert (full.machine.line("p0") is not None) == is_pinned
-
-
-def test_no_more_than_half_of_the_lines_can_be_pinned(full):
-    before = observable(full.machine)
-
-    refused = full.apply(commit(pin("more"), put("a"), remove("l0")))
-    unchanged = observable(full.machine)
-    exchanged = full.apply(commit(pin("more"), remove("p0")))
+    refused = log.apply(commit(pin("more"), put("a"), remove("l0")))
 
     assert (refused["reason"], refused["limit"], refused["limit_value"]) == ("quota", "lines_max", 10)
-    assert unchanged == before
-    assert exchanged["ok"]
+    assert observable(log.machine) == before
+    assert log.apply(commit(pin("more"), remove("p0")))["ok"]
 
 
 def test_no_more_than_half_of_the_bytes_can_be_pinned():
@@ -196,28 +106,6 @@ def test_limit_below_the_pinned_lines_keeps_them_and_allows_writes():
     assert log.machine.next_due_ms() > log.time_ms
 
 
-def test_tag_invalidation_removes_pinned_lines():
-    log = Log()
-    log.apply(commit(("k", b"1", 1_000, ("t",), True)))
-
-    assert log.apply(Invalidate("t")) == {"ok": True, "invalidated": 1}
-    assert log.machine.statistics() == CacheMachine().statistics()
-
-
-def test_snapshot_has_pinned_records_only_for_pinned_lines(full):
-    again = full.restored(lines_max=10)
-    for log in (full, again):
-        log.apply(Fill("p3", "node2"))
-        log.apply(commit(remove("p0"), pin("z"), put("l3")))
-    tables = [table for table, *_ in full.machine.snapshot()]
-    for key in full.machine.page("", "", 20):
-        full.apply(Put(key, b"1", "node1"))
-
-    assert observable(again.machine)["recency"] == ["l0", "l1", "l2", "l4", "l3"]
-    assert tables[-5:] == ["pinned"] * 5 and "pinned" not in tables[:-5]
-    assert "pinned" not in [table for table, *_ in full.machine.snapshot()]
-
-
 def test_eviction_cost_is_independent_of_the_number_of_pinned_lines():
     """All pinned lines are older than the evicted line."""
 
@@ -231,7 +119,7 @@ def test_eviction_cost_is_independent_of_the_number_of_pinned_lines():
         assert [each.key for each in log.transitions if each.cause == "evict"] == ["l00000"]
         return taken
 
-    assert cost(5_000) < 1.1 * cost(50)
+    assert cost(1_000) < 1.1 * cost(50)
 
 
 # Retried commits

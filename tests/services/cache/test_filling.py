@@ -1,5 +1,4 @@
-"""Tests stampede protection over HTTP. One caller gets a fill lease to compute the value, and others wait or retry.
-"""
+"""Tests stampede protection over HTTP. One caller gets a fill lease to compute the value, and the others wait."""
 
 import asyncio
 from typing import Any
@@ -7,17 +6,12 @@ from typing import Any
 from mufakat_server.common.config import load_settings
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.services.cache.local import filling
-from mufakat_server.services.cache.local.filling import FillCoordinator
 from mufakat_server.services.cache.replicated.commands import Fill
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.replicated.limits import SetLimits
 from tests.helpers import eventually
-from tests.services.cache.tools import MISS
+from tests.services.cache.tools import MISS, coordinator
 from tests.services.cluster import Cluster
-
-
-def lines(cluster: Cluster, node: str = "node1") -> FillCoordinator:
-    return cluster.hosts[node].parts[FillCoordinator]
 
 
 def ask(cluster: Cluster, node: str = "node1", **fields: Any) -> asyncio.Task:
@@ -26,15 +20,12 @@ def ask(cluster: Cluster, node: str = "node1", **fields: Any) -> asyncio.Task:
 
 async def in_line(cluster: Cluster, count: int, node: str = "node1") -> None:
     """Waits until `count` callers are waiting at the node and no `Fill` is in progress."""
-    await eventually(
-        lambda: (
-            lines(cluster, node).waiting == count
-            and all(caller.timer for line in lines(cluster, node)._wait_lists.values() for caller in line.callers)
-        )
-    )
+    fills = coordinator(cluster, node)
+    lists = fills._wait_lists.values()
+    await eventually(lambda: fills.waiting == count and all(each.timer for line in lists for each in line.callers))
 
 
-async def test_one_caller_gets_the_lease_and_the_others_get_a_retry_time(cluster):
+async def test_one_caller_gets_the_lease_until_the_key_is_written(cluster):
     first = await cluster.post("/cache/get", {"key": "k", "wait": 0})
     second = await cluster.post("/cache/get", {"key": "k", "wait": 0}, "node2")
     third = await cluster.get("/cache/read?key=k&wait=0", "node3")
@@ -43,8 +34,13 @@ async def test_one_caller_gets_the_lease_and_the_others_get_a_retry_time(cluster
     assert second == {**MISS, "filling": True, "retry_in_s": 1.0}
     assert third == {"ok": False, "reason": "not_found", "filling": True, "retry_in_s": 1.0}
     assert cluster.metric("cache_fill_leases") == 1
-    assert cluster.metric("cache_leases_granted_total") == 1
-    assert cluster.metric("cache_leases_granted_total", "node2") == 0
+    assert [cluster.metric("cache_leases_granted_total", node) for node in ("node1", "node2")] == [1, 0]
+
+    written = await cluster.post("/cache/put", {"key": "k", "val": "new"}, "node2")
+    refused = await cluster.post("/cache/put", {"key": "k", "val": "old", "lease": 1}, status=409)
+
+    assert (refused["reason"], refused["version"]) == ("lease_lost", written["version"])
+    assert cluster.metric("cache_leases_lost_total") == 1
 
 
 async def test_waiting_callers_on_all_nodes_get_the_filled_value(cluster):
@@ -67,25 +63,13 @@ async def test_waiting_callers_on_all_nodes_get_the_filled_value(cluster):
 async def test_stampede_costs_one_entry_per_round_trip_and_not_per_caller(cluster):
     cluster.log.way = asyncio.Event()
     asked = [ask(cluster, wait=0.01) for _ in range(50)]
-    await eventually(lambda: lines(cluster).waiting == 50)
+    await eventually(lambda: coordinator(cluster).waiting == 50)
 
     cluster.log.way.set()
     answers = await asyncio.gather(*asked)
 
     assert sorted("lease" in each for each in answers) == [False] * 49 + [True]
     assert cluster.log.index <= 2
-
-
-async def test_late_fill_is_rejected_with_lease_lost_and_counted(cluster):
-    token = (await cluster.post("/cache/get", {"key": "k", "wait": 0}))["lease"]
-    await cluster.post("/cache/put", {"key": "k", "val": "new"}, "node2")
-
-    refused = await cluster.post("/cache/put", {"key": "k", "val": "old", "lease": token}, status=409)
-
-    assert (refused["ok"], refused["reason"], refused["version"]) == (False, "lease_lost", 2)
-    assert "Read the key again" in refused["detail"]
-    assert cluster.metric("cache_leases_lost_total") == 1
-    assert (await cluster.post("/cache/get", {"key": "k"}))["val"] == "new"
 
 
 async def test_caller_with_time_left_waits_through_an_election(cluster, monkeypatch):
@@ -114,7 +98,7 @@ async def test_lease_that_ends_before_its_response_is_sent_is_not_returned(clust
 
     assert (await put)["ok"]
     assert (await asked)["val"] == 1
-    assert lines(cluster)._held_leases == {}
+    assert coordinator(cluster)._held_leases == {}
 
 
 async def test_callers_check_again_after_a_snapshot_is_installed(cluster):
@@ -186,34 +170,22 @@ async def test_invalid_idempotency_key_is_rejected(cluster):
     assert cluster.log.index == 0
 
 
-async def test_number_of_waiting_callers_is_limited(cluster, monkeypatch):
+async def test_waiting_callers_and_leases_are_limited(cluster, monkeypatch):
     monkeypatch.setattr(filling, "WAITING_MAX", 1)
+    cluster.log.apply(SetLimits((("fill_leases_max", 1),)))
     await cluster.post("/cache/get", {"key": "k", "wait": 0})
+    assert (await cluster.post("/cache/get", {"key": "other", "wait": 0}, status=429))["reason"] == "quota"
     waiting = ask(cluster, wait=30)
     await in_line(cluster, 1)
 
-    refused = await cluster.post("/cache/get", {"key": "k", "wait": 1}, status=429)
-
-    assert refused["reason"] == "quota"
+    assert (await cluster.post("/cache/get", {"key": "k", "wait": 1}, status=429))["reason"] == "quota"
     await cluster.post("/cache/put", {"key": "k", "val": 1})
     assert (await waiting)["val"] == 1
 
 
-async def test_leases_of_the_cluster_are_bounded(cluster):
-    cluster.log.apply(SetLimits((("fill_leases_max", 1),)))
-    cluster.log.apply(Fill("other", "node2", 60_000, "node2:x"))
-
-    assert (await cluster.post("/cache/get", {"key": "k", "wait": 0}, status=429))["reason"] == "quota"
-
-
 async def test_reader_role_cannot_wait_because_it_cannot_fill(cluster):
-    here = cluster.hosts["node1"]
-    here.settings = load_settings(
-        {
-            "MUFAKAT_NODE_ID": "node1",
-            "MUFAKAT_AUTH_TOKENS": "reader:read-only-token-1,client:a-client-token-22",
-        }
-    )
+    tokens = "reader:read-only-token-1,client:a-client-token-22"
+    cluster.hosts["node1"].settings = load_settings({"MUFAKAT_NODE_ID": "node1", "MUFAKAT_AUTH_TOKENS": tokens})
     reader = {"Authorization": "Bearer read-only-token-1"}
     client = {"Authorization": "Bearer a-client-token-22"}
 

@@ -86,7 +86,7 @@ class Crowd:
         self.log.apply(RaiseVersion(version))
         #: The token and claim of each lease that a caller received, in order.
         self.tokens: list[tuple[int, str]] = []
-        self.outcomes: dict[str, int] = {}
+        self.outcomes: set[str] = set()
 
     async def caller(self) -> None:
         chance = self.chance
@@ -101,14 +101,14 @@ class Crowd:
         try:
             answer = await read
         except asyncio.CancelledError:
-            self._count("gone")
+            self.outcomes.add("gone")
         except (NoLeader, OutcomeUnknown):
-            self._count("error")
+            self.outcomes.add("error")
         else:
-            self._count("hit" if answer["hit"] else "filling" if "filling" in answer else "lease")
+            self.outcomes.add("hit" if answer["hit"] else "filling" if "filling" in answer else "lease")
             if "lease" in answer:
                 if chance.random() < 0.2:
-                    self._count("lost")
+                    self.outcomes.add("lost")
                     self.lines[node].undo(key, answer["lease"])
                     return
                 self.tokens.append((answer["lease"], claim))
@@ -140,12 +140,9 @@ class Crowd:
             await turns(5)
             self.log.advance(self.chance.randrange(20))
 
-    def _count(self, outcome: str) -> None:
-        self.outcomes[outcome] = self.outcomes.get(outcome, 0) + 1
-
 
 @pytest.mark.parametrize("version", [FIRST_VERSION, KNOWN])
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 20))])
 async def test_no_caller_waits_forever_and_no_lease_is_duplicated_or_leaked(seed, version, monkeypatch):
     monkeypatch.setattr(filling, "RETRY_S", 0)
     monkeypatch.setattr(cancellations, "RETRY_S", 0)
@@ -160,7 +157,7 @@ async def test_no_caller_waits_forever_and_no_lease_is_duplicated_or_leaked(seed
     unclaimed = [token for token, claim in crowd.tokens if not claim]
     assert len(set(unclaimed)) == len(unclaimed)
     assert len({token for token, _ in crowd.tokens}) == len(set(crowd.tokens))
-    assert set(crowd.outcomes) >= {"gone", "hit", "filling", "lease", "lost"}
+    assert crowd.outcomes >= {"gone", "hit", "filling", "lease", "lost"}
     assert sum(node.faults for node in crowd.nodes.values()) > 0
     for lines in crowd.lines.values():
         assert (lines._wait_lists, lines._held_leases, len(lines._to_return), lines.waiting) == ({}, {}, 0, 0)

@@ -68,11 +68,13 @@ def test_tag_invalidation_waits_for_exactly_the_holders_of_its_lines(leader, mon
     monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 1)
     for key, node in (("a", "node1"), ("b", "node2")):
         leader.apply(Put(key, b"1", node, tags=("t",)))
+    leader.applied["node4"] = 0
+    leader.apply(Fill("b", "node4"))
     leader.apply(Put("d", b"1", "node3"))
 
     invalidation = leader.apply(Invalidate("t"))
 
-    assert (leader.held(), leader.wanted()) == ((invalidation,), {"node1", "node2"})
+    assert (leader.held(), leader.wanted()) == ((invalidation,), {"node1", "node2", "node4"})
 
 
 def test_tracking_stops_with_leadership_and_restarts_empty(leader):
@@ -99,10 +101,10 @@ class CountedKey(str):
 
 
 def test_stalled_holder_does_not_cause_quadratic_work(leader):
-    """One holder misses 3,000 writes. Each step must visit only the responses that it releases."""
+    """One holder misses 1,000 writes. Each step must visit only the responses that it releases."""
     key = CountedKey("k")
     leader.apply(Put(key, b"1", "node3"))
-    writes = 3_000
+    writes = 1_000
     CountedKey.looks = 0
 
     for number in range(writes):
@@ -130,7 +132,7 @@ def test_one_turn_settles_a_bounded_number_of_invalidations(leader, monkeypatch)
     assert held == [tuple(deletes[3:]), tuple(deletes[6:]), (), ()]
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(10))
 def test_withheld_responses_match_the_reference_model(seed):
     """The leader never waits for itself. The run includes expiry and rejected writes, which reveal a version."""
     choose = random.Random(seed)

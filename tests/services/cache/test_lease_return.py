@@ -5,20 +5,18 @@ import socket
 from collections.abc import Callable
 from typing import Any
 
+import aiohttp
 from aiohttp import web
 
 from mufakat_server.common.web import has_hung_up
 from mufakat_server.raft.errors import NoLeader, Stopping
-from mufakat_server.services.cache.local.filling import FillCoordinator
 from mufakat_server.services.cache.replicated.commands import Fill
 from mufakat_server.services.http import routes
 from mufakat_server.services.replicated import cancellations
+from mufakat_server.services.simulation.world import mufakat_world
 from tests.helpers import eventually
+from tests.services.cache.tools import coordinator
 from tests.services.cluster import Cluster
-
-
-def lines(cluster: Cluster, node: str = "node1") -> FillCoordinator:
-    return cluster.hosts[node].parts[FillCoordinator]
 
 
 def token(cluster: Cluster, key: str = "k") -> int | None:
@@ -45,7 +43,7 @@ async def test_lease_is_returned_if_the_connection_closes_before_the_response(cl
 
     await eventually(lambda: cluster.log.index == 2)
     assert token(cluster) is None
-    assert lines(cluster)._held_leases == {}
+    assert coordinator(cluster)._held_leases == {}
 
 
 async def test_lease_is_returned_if_the_client_hangs_up_just_before_the_write(cluster, monkeypatch):
@@ -77,7 +75,7 @@ async def test_leases_of_many_disconnected_callers_are_returned_in_few_entries(c
     """A mass disconnect must not cost one log entry per lease."""
     cluster.log.way = asyncio.Event()
     keys = [f"k{number}" for number in range(300)]
-    callers = [asyncio.create_task(lines(cluster).read(key, lease_ms=300_000, wait_s=30)) for key in keys]
+    callers = [asyncio.create_task(coordinator(cluster).read(key, lease_ms=300_000, wait_s=30)) for key in keys]
     await eventually(lambda: cluster.log.index == len(keys))
     for caller in callers:
         caller.cancel()
@@ -102,11 +100,11 @@ async def test_leases_from_a_snapshot_are_returned_if_they_have_no_caller(cluste
 
 
 async def test_closed_node_stops_retrying_to_return_a_lease(cluster):
-    answer = await lines(cluster).read("k", lease_ms=300_000, wait_s=0)
+    answer = await coordinator(cluster).read("k", lease_ms=300_000, wait_s=0)
     cluster.log.broken = Stopping("stopping")
     cluster.replica().close(cluster.log.broken)
 
-    lines(cluster).undo("k", answer["lease"])
+    coordinator(cluster).undo("k", answer["lease"])
 
     await eventually(lambda: not cluster.hosts["node1"].background)
     assert token(cluster) == 1
@@ -127,8 +125,50 @@ async def test_stopping_node_responds_at_once_and_returns_its_leases(cluster, mo
     await asyncio.sleep(0)
     cluster.log.broken = NoLeader("changing hands")
     cluster.log.way.set()
-    await eventually(lambda: len(lines(cluster)._to_return) == 2)
+    await eventually(lambda: len(coordinator(cluster)._to_return) == 2)
     cluster.log.broken = None
 
     await leaving
     assert (token(cluster), token(cluster, "l")) == (None, None)
+
+
+def test_retry_on_another_node_keeps_its_lease_while_the_first_node_starts():
+    """A client calls a node that has not applied its log yet, disconnects, and gets the lease from another node.
+
+    The first node later receives the same lease, but has no caller for it. It must return only its own grant.
+    """
+    body = {"key": "k", "lease_ttl": 20, "wait": 5}
+    claim = {"Idempotency-Key": "of both"}
+    with mufakat_world(seed=3, groups=("cache",)) as world:
+        world.sleep(2)
+        leader = world.leader("cache")
+        assert leader is not None
+        late = next(node for node in world.nodes.values() if node is not leader)
+        late.stop()
+        world.sleep(2)
+        for node in world.nodes.values():
+            if node is not late:
+                world.network.link(late.host, node.host).delay_us = (50_000, 80_000)
+
+        async def ask_and_leave(session: aiohttp.ClientSession) -> None:
+            late.start()
+            while True:
+                try:
+                    async with asyncio.timeout(0.01):
+                        await session.post(world.url(late.name) + "/cache/get", json=body, headers=claim)
+                except aiohttp.ClientConnectionError:
+                    await asyncio.sleep(0.001)
+                except TimeoutError:
+                    return
+
+        async def fill() -> dict[str, object]:
+            async with aiohttp.ClientSession() as session:
+                url = world.url(leader.name)
+                asked = session.post(url + "/cache/get", json=body, headers=claim)
+                _, told = await asyncio.gather(ask_and_leave(session), asked)
+                lease = (await told.json())["lease"]
+                await asyncio.sleep(2)
+                put = await session.post(url + "/cache/put", json={"key": "k", "val": 1, "lease": lease})
+                return await put.json()
+
+        assert world.run(fill())["ok"]

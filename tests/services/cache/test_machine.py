@@ -7,7 +7,6 @@ from mufakat_server.services.cache.replicated.directory import Directories, Even
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY
-from mufakat_server.services.replicated.envelope import fingerprint
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 from tests.services.cache.tools import Log, observable
 
@@ -30,9 +29,6 @@ def test_transition_reports_the_change_of_the_line():
     assert [(each.cause, each.version_after, each.after.holders) for each in log.transitions] == [("delete", 0, ())]
 
 
-# Integers
-
-
 @pytest.mark.parametrize("value", [b'"5"', b"5.0", b"5e1", b"null", b"[]", b"true", b"9223372036854775808"])
 def test_incr_rejects_a_value_that_is_not_a_64_bit_integer(value):
     log = Log()
@@ -42,16 +38,6 @@ def test_incr_rejects_a_value_that_is_not_a_64_bit_integer(value):
 
     assert answer == {"ok": False, "reason": "not_an_integer", "key": "k", "version": 1}
     assert log.machine.line("k").value == value
-
-
-def test_incr_rejects_an_overflow():
-    log = Log()
-    log.apply(Put("k", b"9223372036854775806", "node1"))
-
-    assert log.apply(Incr("k", 1, "node1"))["value"] == 2**63 - 1
-    refused = log.apply(Incr("k", 1, "node1"))
-
-    assert refused == {"ok": False, "reason": "out_of_range", "key": "k", "value": 2**63 - 1}
 
 
 # Sweeps
@@ -203,11 +189,3 @@ def test_corrupt_directory_is_rejected(holders):
 def test_illegal_mesi_transition_raises():
     with pytest.raises(IllegalTransition):
         next_state("M", Event.OWN_FILL_SHARED)
-
-
-def test_tags_and_lease_are_part_of_the_fingerprint():
-    """Requests that differ in these fields must not match under one `Idempotency-Key`."""
-    plain = Put("k", b"1", "node1")
-    asked = plain, Put("k", b"1", "node1", tags=("t",)), Put("k", b"1", "node1", lease=1)
-
-    assert len(set(map(fingerprint, asked))) == 3

@@ -29,7 +29,7 @@ LINES_MAX = 4
 KEYS = ("a", "b", "c", "d", "e", "f")
 VALUES = (b"1", b"1", b"-7", b'"text"', b"null")
 TAGS = ((), (), ("t",), ("u",), ("t", "u"))
-WALKS, STEPS = 150, 60
+STEPS = 60
 
 
 @dataclass
@@ -248,9 +248,7 @@ def check_invariants(log: Log, last_write: dict[str, int], invalidated: dict[str
     assert {node: machine.count_by_state(node) for node in NODES} == count_by_state
     carried = {(tag, line.version) for line in lines_of(machine) for tag in line.tags}
     tags = {tag for tag, version in carried if invalidated.get(tag, 0) < version}
-    assert machine.statistics().bytes == 640 * len(tags) + sum(
-        line.counted_bytes for line in lines_of(machine)
-    )
+    assert machine.statistics().bytes == 640 * len(tags) + sum(line.counted_bytes for line in lines_of(machine))
     assert machine.statistics().lines <= LINES_MAX
 
 
@@ -262,13 +260,14 @@ def _has_gone_by(machine: CacheMachine, time_ms: int) -> bool:
 
 
 @pytest.mark.parametrize("swept", [0, 2, 1000])
-def test_state_machine_matches_the_reference_model(swept, monkeypatch):
+@pytest.mark.parametrize("walks", [40, pytest.param(500, marks=pytest.mark.nightly)])
+def test_state_machine_matches_the_reference_model(walks, swept, monkeypatch):
     """Compares results, lines and leases after each command and restore. An entry sweeps `swept` lines."""
     monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", swept)
     met: set[str] = set()
 
-    for seed in range(WALKS):
-        walk(Random(seed), met)
+    for seed in range(walks):
+        walk(Random(f"{swept} {seed}"), met)
 
     causes = {"evict", "expire", "invalidate"}
     assert met >= {"lease_lost", "version_mismatch", "not_an_integer", "quota", "replayed", *causes}
@@ -280,7 +279,8 @@ def walk(chance: Random, met: set[str]) -> None:
     The model drops expired and invalidated lines immediately, but the state machine sweeps them later. An unswept
     line can cause an eviction or a rejected pin, so the run stops when that may have happened.
     """
-    ttls = chance.choice(((None,), (None, 1, 15, 16, 100, 5000)))
+    # Long TTLs let pinned lines accumulate.
+    ttls = chance.choice(((None,), (None, 1, 15, 16, 100, 5000), (None, 5000, 5000, 5000)))
     log, twin = Log(CacheMachine(lines_max=LINES_MAX)), ReferenceCache()
     last_write: dict[str, int] = {}
     for number in range(STEPS):
@@ -288,12 +288,10 @@ def walk(chance: Random, met: set[str]) -> None:
         unswept = _has_gone_by(log.machine, log.time_ms + after_ms)
         leases = dict(twin.leases)
         answer = log.apply(command, after_ms)
+        expected = twin.apply(log.index, log.time_ms, command)
         if isinstance(command, Invalidate) and unswept and not command.exact:
             # An inexact count may include lines that had already expired.
-            answer = {**answer, "invalidated": None}
-        expected = twin.apply(log.index, log.time_ms, command)
-        if answer.get("invalidated", 0) is None:
-            expected = {**expected, "invalidated": None}
+            expected["invalidated"] = answer["invalidated"]
 
         met.update(t.cause for t in log.transitions)
         met.add("replayed" if "replayed" in answer else answer.get("reason", "ok"))
@@ -304,14 +302,11 @@ def walk(chance: Random, met: set[str]) -> None:
         answer.pop("detail", None)
         assert answer == expected
         seen = {key: log.machine.line(key) for key in KEYS if log.machine.line(key)}
-        assert {k: (r.value, r.version, r.expires_at) for k, r in twin.lines.items()} == {
-            k: (line.value, line.version, line.expires_at) for k, line in seen.items()
+        assert {k: (r.value, r.version, r.expires_at, r.tags, r.holders) for k, r in twin.lines.items()} == {
+            k: (r.value, r.version, r.expires_at, r.tags, dict(r.directory.holders)) for k, r in seen.items()
         }
         pinned = set(seen) & set(log.machine._pinned.by_key)
         assert {key for key, row in twin.lines.items() if row.is_pinned} == pinned
-        assert {k: r.holders for k, r in twin.lines.items()} == {
-            k: dict(line.directory.holders) for k, line in seen.items()
-        }
         assert {key: log.machine.lease_token(key) for key in KEYS if log.machine.lease_token(key)} == {
             key: lease[0] for key, lease in twin.leases.items()
         }

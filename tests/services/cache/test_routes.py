@@ -1,16 +1,26 @@
 """Tests the cache routes on three nodes that share an in-memory log."""
 
-
 import pytest
 
 from mufakat_server.services.cache import reading
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit
 from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.cache.tools import MISS, NODES
 
 
+@pytest.fixture
+def upgraded(cluster):
+    """A cluster that is upgraded to support `Commit`."""
+    cluster.log.apply(RaiseVersion(Commit.SINCE))
+    return cluster
+
+
+def items(*keys: str, **more: int) -> list[dict[str, object]]:
+    return [{"key": key, "val": key, **more} for key in keys]
+
+
 async def test_the_writer_reads_its_value_from_memory_as_owner(cluster):
-    """Follows a recorded session of a role-separated cluster."""
     value = {"name": "Arya", "score": 99}
 
     written = await cluster.post("/cache/put", {"key": "user:42", "val": value})
@@ -25,30 +35,19 @@ async def test_the_writer_reads_its_value_from_memory_as_owner(cluster):
     assert await cluster.post("/cache/get", {"key": "user:42"}) == {**read, "state": "S"}
 
 
-@pytest.mark.parametrize(
-    ("query", "site", "status"),
-    [
-        ("lease_ttl=5", "same-site", 403),
-        ("wait=1", "cross-site", 403),
-        ("wait=1", "same-origin", 200),
-        ("wait=1", None, 200),
-    ],
-)
-async def test_cross_site_get_cannot_take_a_lease(cluster, query, site, status):
-    """An `<img>` on another site could otherwise block all fills of a key. Non-browser clients are not affected."""
-    headers = {} if site is None else {"Sec-Fetch-Site": site}
+async def test_cross_site_get_cannot_take_a_lease(cluster):
+    """An `<img>` on another site could otherwise block all fills of a key."""
+    cases = [("lease_ttl=5", "same-site", 403), ("wait=1", "cross-site", 403), ("wait=1", "same-origin", 200)]
+    for query, site, status in cases:
+        response = await cluster.clients["node1"].get(f"/cache/read?key=k&{query}", headers={"Sec-Fetch-Site": site})
 
-    async with cluster.clients["node1"].get(f"/cache/read?key=k&{query}", headers=headers) as response:
-        answer = await response.json()
-
-    assert (response.status, "lease" in answer) == (status, status == 200)
+        assert (response.status, "lease" in await response.json()) == (status, status == 200), site
 
 
-@pytest.mark.parametrize("path", ["read?key=k&lease_ttl=5", "watch?key=k"])
-async def test_head_request_cannot_take_a_lease_or_watch(cluster, path):
+async def test_head_request_cannot_take_a_lease_or_watch(cluster):
     """A HEAD response has no body, so the lease token would be lost and the event stream could never end."""
-    async with cluster.clients["node1"].head(f"/cache/{path}") as response:
-        assert response.status == 405
+    for path in ("/cache/read?key=k&lease_ttl=5", "/cache/watch?key=k"):
+        assert (await cluster.clients["node1"].head(path)).status == 405
 
     assert cluster.log.index == 0
 
@@ -77,28 +76,34 @@ async def test_an_absent_key_costs_no_log_entry(cluster):
 
     assert await cluster.post("/cache/get", {"key": "k"}) == MISS
     assert await cluster.get("/cache/read?key=k") == {"ok": False, "reason": "not_found"}
-    assert cluster.log.index == 0
-    assert cluster.replica().read_rounds == 2
+    assert (cluster.log.index, cluster.replica().read_rounds) == (0, 2)
+    await cluster.post("/cache/put", {"key": "k", "val": 1})
+    read = await cluster.post("/cache/mget", {"keys": ["k", *(f"none{number}" for number in range(500))]})
+    assert [item["hit"] for item in read["items"]] == [True] + [False] * 500
+    assert (cluster.log.index, cluster.replica().read_rounds) == (1, 3)
 
 
 async def test_values_are_returned_byte_for_byte(cluster):
     """The JSON text is preserved, including numbers that fit no native type."""
-    body = b'{"key": "k", "val": [null, 1.10, 123456789012345678901234567890, "\xc3\xa9\\u00e9"]}'
-    async with cluster.clients["node1"].post(
-        "/cache/put", data=body, headers={"Content-Type": "application/json"}
-    ) as response:
+    value = b'[null, 1.10, 123456789012345678901234567890, "\xc3\xa9\\u00e9"]'
+    body, headers = b'{"key": "k", "val": %b}' % value, {"Content-Type": "application/json"}
+    async with cluster.clients["node1"].post("/cache/put", data=body, headers=headers) as response:
         assert response.status == 200
 
     async with cluster.clients["node2"].post("/cache/get", json={"key": "k"}) as response:
-        assert b'[null, 1.10, 123456789012345678901234567890, "\xc3\xa9\\u00e9"]' in await response.read()
+        assert value in await response.read()
 
 
 async def test_value_expires_on_every_node(cluster):
+    """The TTL applies even if no entry has advanced the state machine's time."""
     await cluster.post("/cache/put", {"key": "k", "val": 1, "ttl": 1.5})
+    await cluster.post("/cache/put", {"key": "long", "val": 1, "ttl": 60})
 
     cluster.log.time_ms += 1499
     assert (await cluster.post("/cache/get", {"key": "k"}))["source"] == "local"
     cluster.log.time_ms += 1
+    assert await cluster.get("/cache/line?key=k") == {"ok": False, "reason": "not_found"}
+    assert [line["key"] for line in (await cluster.get("/cache/lines"))["lines"]] == ["long"]
     for node in NODES:
         assert not (await cluster.post("/cache/get", {"key": "k"}, node))["hit"]
 
@@ -116,46 +121,19 @@ async def test_the_retry_of_a_conditional_write_succeeds_after_its_ttl(cluster):
 
 
 async def test_mput_and_mget_take_one_entry_each(cluster):
-    written = await cluster.post(
-        "/cache/mput", {"items": [{"key": "a", "val": 1}, {"key": "b", "value": [2], "ttl": 60}]}
-    )
-    assert (written["ok"], written["state"], cluster.log.index) == (True, "M", 1)
+    await cluster.post("/cache/mput", {"items": [{"key": "a", "val": 1}, {"key": "b", "value": [2], "ttl": 60}]})
+    assert cluster.log.index == 1
 
     read = await cluster.post("/cache/mget", {"keys": ["b", "none", "a"]}, "node2")
-
-    assert read == {
-        "ok": True,
-        "items": [
-            {"key": "b", "hit": True, "val": [2], "state": "S", "version": 1, "source": "fill"},
-            {"key": "none", "hit": False, "val": None, "state": "I"},
-            {"key": "a", "hit": True, "val": 1, "state": "S", "version": 1, "source": "fill"},
-        ],
-    }
-    assert cluster.log.index == 2
     again = await cluster.post("/cache/mget", {"keys": ["a", "b"]}, "node2")
+
+    assert read["items"] == [
+        {"key": "b", "hit": True, "val": [2], "state": "S", "version": 1, "source": "fill"},
+        {"key": "none", "hit": False, "val": None, "state": "I"},
+        {"key": "a", "hit": True, "val": 1, "state": "S", "version": 1, "source": "fill"},
+    ]
     assert [item["source"] for item in again["items"]] == ["local", "local"]
     assert cluster.log.index == 2
-
-
-async def test_mget_of_many_absent_keys_takes_one_read_round(cluster):
-    """The reads write no log entry."""
-    cluster.log.advance(60_000)
-    await cluster.post("/cache/put", {"key": "k", "val": 1})
-    before = cluster.log.index
-
-    read = await cluster.post("/cache/mget", {"keys": ["k", *(f"none{number}" for number in range(500))]})
-
-    assert [item["hit"] for item in read["items"]] == [True] + [False] * 500
-    assert (cluster.replica().read_rounds, cluster.log.index) == (1, before)
-
-
-async def test_mget_response_size_is_limited(cluster, monkeypatch):
-    monkeypatch.setattr(reading, "MGET_BYTES_MAX", 10)
-    await cluster.post("/cache/put", {"key": "a", "val": "x" * 9})
-
-    refused = await cluster.post("/cache/mget", {"keys": ["a"]}, status=413)
-
-    assert refused["reason"] == "too_large"
 
 
 async def test_a_read_ignores_the_idempotency_key(cluster):
@@ -173,45 +151,60 @@ WRONG = (
     ("value", 1), ("tll", 5), ("ttl", 0), ("ttl", 4e7), ("if_version", -1), ("key", 7), ("key", "x" * 10_000),
     ("lease", 0), ("tags", ["t"] * (TAGS_PER_LINE_MAX + 1)), ("tags", [""]), ("tags", ["\0k"]), ("tags", "t"),
 )  # fmt: skip
+KEYS = [f"k{number}" for number in range(KEYS_MAX + 1)]
+#: The path, the body and a part of the error message.
+BAD_REQUESTS = [
+    ("put", {"val": 1}, "key"),
+    ("put", {"key": "k"}, "val"),
+    *(("put", {"key": "k", "val": 1, field: value}, field) for field, value in WRONG),
+    ("get", {"key": ""}, "key"),
+    ("get", {"key": "a\nb"}, "key"),
+    ("get", {"key": "k", "wait": -1}, "wait"),
+    ("get", {"key": "k", "wait": 301}, "wait"),
+    ("get", {"key": "k", "lease_ttl": 0}, "lease_ttl"),
+    ("get", {"key": "k", "lease_ttl": 301}, "lease_ttl"),
+    ("get", {"key": "k", "wait": 1, "stale_ok": True}, "stale_ok"),
+    ("incr", {"key": "n", "by": 1.5}, "by"),
+    ("incr", {"key": "n", "by": 2**63}, "by"),
+    ("mget", {"keys": []}, "keys"),
+    ("mget", {"keys": ["k"] * 1001}, "keys"),
+    ("mput", {"items": [{"key": "a", "val": 1}, {"key": "a", "val": 2}]}, "items"),
+    ("mput", {"items": [{"key": "a"}]}, "val"),
+    ("mput", {"items": [{"key": "k", "val": 1, "lease": 1}]}, "lease"),
+    ("invalidate", {"tag": "a\nb"}, "tag"),
+    ("invalidate", {"tag": "t", "key": "k"}, "key"),
+    ("commit", {}, "`if_versions`"),
+    ("commit", {"items": [], "delete": [], "if_versions": {}}, "`if_versions`"),
+    ("commit", {"items": items("a", "a")}, "a key twice"),
+    ("commit", {"items": items("a"), "delete": ["a"]}, "a key twice"),
+    ("commit", {"delete": ["a", "a"]}, "a key twice"),
+    ("commit", {"items": items("a", if_version=1), "if_versions": {"a": 2}}, "two versions"),
+    ("commit", {"items": items("a", lease=1)}, "lease"),
+    ("commit", {"if_versions": {"a": -1}}, "if_versions"),
+    ("commit", {"if_versions": {"a\nb": 1}}, "if_versions"),
+    ("commit", {"if_versions": ["a"]}, "if_versions"),
+    ("commit", {"delete": [""]}, "delete"),
+    ("commit", {"delete": KEYS}, "delete"),
+    ("commit", {"delete": KEYS[:600], "if_versions": dict.fromkeys(KEYS[600:], 1)}, "1001 keys"),
+]
 
 
-@pytest.mark.parametrize(
-    ("path", "body", "named"),
-    [
-        ("put", {"val": 1}, "key"),
-        ("put", {"key": "k"}, "val"),
-        *(("put", {"key": "k", "val": 1, field: value}, field) for field, value in WRONG),
-        ("get", {"key": ""}, "key"),
-        ("get", {"key": "a\nb"}, "key"),
-        ("get", {"key": "k", "wait": -1}, "wait"),
-        ("get", {"key": "k", "wait": 301}, "wait"),
-        ("get", {"key": "k", "lease_ttl": 0}, "lease_ttl"),
-        ("get", {"key": "k", "lease_ttl": 301}, "lease_ttl"),
-        ("get", {"key": "k", "wait": 1, "stale_ok": True}, "stale_ok"),
-        ("incr", {"key": "n", "by": 1.5}, "by"),
-        ("incr", {"key": "n", "by": 2**63}, "by"),
-        ("mget", {"keys": []}, "keys"),
-        ("mget", {"keys": ["k"] * 1001}, "keys"),
-        ("mput", {"items": [{"key": "a", "val": 1}, {"key": "a", "val": 2}]}, "items"),
-        ("mput", {"items": [{"key": "a"}]}, "val"),
-        ("mput", {"items": [{"key": "k", "val": 1, "lease": 1}]}, "lease"),
-        ("invalidate", {"tag": "a\nb"}, "tag"),
-        ("invalidate", {"tag": "t", "key": "k"}, "key"),
-    ],
-)
-async def test_bad_request_is_rejected_and_names_the_field(cluster, path, body, named):
-    refused = await cluster.post(f"/cache/{path}", body, status=400)
+async def test_bad_request_is_rejected_and_names_the_field(upgraded):
+    for path, body, named in BAD_REQUESTS:
+        refused = await upgraded.post(f"/cache/{path}", body, status=400)
 
-    assert refused["reason"] == "bad_request"
-    assert named in refused["detail"]
-    assert cluster.log.index == 0
+        assert refused["reason"] == "bad_request" and named in refused["detail"], (body, refused)
+    assert upgraded.log.index == 1
 
 
-async def test_a_value_over_the_limit_is_too_large(cluster):
+async def test_values_and_mget_responses_are_limited_in_size(cluster, monkeypatch):
+    monkeypatch.setattr(reading, "MGET_BYTES_MAX", (1 << 20) - 1)
+
     refused = await cluster.post("/cache/put", {"key": "k", "val": "x" * (1 << 20)}, status=413)
 
     assert refused["reason"] == "too_large"
     assert (await cluster.post("/cache/put", {"key": "k", "val": "x" * ((1 << 20) - 2)}))["ok"]
+    assert (await cluster.post("/cache/mget", {"keys": ["k"]}, status=413))["reason"] == "too_large"
 
 
 async def test_line_shows_the_state_at_every_node(cluster):
@@ -270,12 +263,62 @@ async def test_metrics_count_reads_and_writes(cluster):
     assert cluster.metric("cache_transitions_total", **{"from": "M", "to": "S"}) == 2
 
 
-async def test_expired_line_is_not_listed(cluster):
-    """The TTL applies even if no entry has advanced the state machine's time."""
-    await cluster.post("/cache/put", {"key": "short", "val": 1, "ttl": 1})
-    await cluster.post("/cache/put", {"key": "long", "val": 1, "ttl": 60})
+# Commits
 
-    cluster.log.time_ms += 1000
 
-    assert await cluster.get("/cache/line?key=short") == {"ok": False, "reason": "not_found"}
-    assert [line["key"] for line in (await cluster.get("/cache/lines"))["lines"]] == ["long"]
+async def test_many_changes_are_one_entry_and_every_node_shows_them(upgraded):
+    await upgraded.post("/cache/mput", {"items": items("a", "b", "c")})
+    for node in NODES:
+        await upgraded.post("/cache/mget", {"keys": ["a", "b", "c"]}, node)
+    index = upgraded.log.index
+    changes = {"items": [{"key": "d", "val": [1], "ttl": 5}], "delete": ["b", "gone"]}
+
+    answer = await upgraded.post("/cache/commit", changes | {"if_versions": {"a": 2, "gone": 0}}, "node2")
+
+    assert answer == {"ok": True, "version": upgraded.log.index, "state": "M", "deleted": 1}
+    assert upgraded.log.index == index + 1
+    for node in ("node2", *NODES):
+        read = (await upgraded.post("/cache/mget", {"keys": ["a", "b", "c", "d"]}, node))["items"]
+        assert [item["val"] for item in read] == ["a", None, "c", [1]]
+
+
+async def test_writer_serves_only_the_written_keys_from_memory(upgraded):
+    """The commit does not allow the node to serve keys that it only compared."""
+    await upgraded.post("/cache/put", {"key": "a", "val": 1}, "node2")
+
+    await upgraded.post("/cache/commit", {"if_versions": {"a": 2}, "items": items("b")})
+
+    read = (await upgraded.post("/cache/mget", {"keys": ["a", "b"]}))["items"]
+    assert [(item["source"], item["state"]) for item in read] == [("fill", "S"), ("local", "M")]
+
+
+@pytest.mark.parametrize("versions", [{"if_versions": {"a": 9}}, {"items": items("a", if_version=9)}])
+async def test_version_mismatch_changes_nothing(upgraded, versions):
+    await upgraded.post("/cache/put", {"key": "a", "val": 1})
+
+    refused = await upgraded.post("/cache/commit", {"delete": ["b"], "items": items("c")} | versions, status=409)
+
+    assert (refused["reason"], refused["key"], refused["version"]) == ("version_mismatch", "a", 2)
+    assert [line["version"] for line in (await upgraded.get("/cache/lines"))["lines"]] == [2]
+
+
+async def test_commit_is_rejected_until_all_nodes_are_upgraded(cluster):
+    refused = await cluster.post("/cache/commit", {"items": items("a")}, status=503)
+
+    assert refused["reason"] == "not_ready"
+
+
+async def test_compare_only_commit_succeeds_and_is_replayed(upgraded):
+    headers = {"Idempotency-Key": "k"}
+
+    answer = await upgraded.post("/cache/commit", {"if_versions": {"a": 0}}, headers=headers)
+    again = await upgraded.post("/cache/commit", {"if_versions": {"a": 0}}, "node2", headers=headers)
+
+    assert answer == {"ok": True, "version": 2, "state": "I", "deleted": 0}
+    assert again == {**answer, "replayed": True}
+
+
+async def test_maximum_number_of_keys_can_all_be_compared(upgraded):
+    body = {"items": [{"key": key, "val": 1, "if_version": 0} for key in KEYS[1:]]}
+
+    assert (await upgraded.post("/cache/commit", body))["ok"]

@@ -1,15 +1,71 @@
-"""Tests the sweep steps, counts and cost of tag invalidation, which `test_machine_random.py` does not cover."""
+"""Tests the routes, sweep steps, counts and cost of tag invalidation. `test_machine_random.py` covers its results."""
 
 import pytest
 
 from mufakat_server.services.cache.replicated import store
-from mufakat_server.services.cache.replicated.commands import Delete, Fill, Invalidate, Put
+from mufakat_server.services.cache.replicated.commands import Delete, Invalidate, Put
 from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC
-from tests.services.cache.tools import Log
+from mufakat_server.services.replicated.versions import RaiseVersion
+from tests.services.cache.tools import MISS, NODES, Log
 
 
 def put(key: str, *tags: str, node: str = "node1", ttl_ms: int | None = None) -> Put:
     return Put(key, b"1", node, ttl_ms, tags=tags)
+
+
+async def test_invalidation_removes_the_lines_on_every_node(cluster):
+    await cluster.post("/cache/put", {"key": "a", "val": 1, "tags": ["users", "eu"]})
+    await cluster.post("/cache/write", {"key": "b", "value": 1, "tags": ["users"]}, "node2")
+    await cluster.post("/cache/mput", {"items": [{"key": "c", "val": 1, "tags": ["eu"]}, {"key": "d", "val": 1}]})
+    for node in NODES:
+        await cluster.post("/cache/mget", {"keys": ["a", "b", "c", "d"]}, node)
+    index = cluster.log.index
+
+    answer = await cluster.post("/cache/invalidate", {"tag": "users"}, "node3")
+
+    assert answer == {"ok": True, "invalidated": 2}
+    assert cluster.log.index == index + 1
+    for node in NODES:
+        items = (await cluster.post("/cache/mget", {"keys": ["a", "b", "c", "d"]}, node))["items"]
+        assert [item["hit"] for item in items] == [False, False, True, True]
+        assert [item["source"] for item in items[2:]] == ["local", "local"]
+    assert cluster.metric("cache_invalidated_total", "node2") == 2
+    assert cluster.metric("cache_tags") == 1
+
+
+async def test_a_value_that_another_tag_removed_does_not_count_again(cluster, monkeypatch):
+    """This holds even if the line is not swept yet. A request from before an upgrade still matches its key."""
+    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 0)
+    key = {"headers": {"Idempotency-Key": "k"}}
+    await cluster.post("/cache/put", {"key": "a", "val": 1, "tags": ["s", "t"]})
+    before = await cluster.post("/cache/invalidate", {"tag": "s"}, **key)
+    cluster.log.apply(RaiseVersion(Invalidate.FIELDS_SINCE["exact"]))
+
+    again = await cluster.post("/cache/invalidate", {"tag": "s"}, **key)
+    other = await cluster.post("/cache/invalidate", {"tag": "t"})
+
+    assert before["invalidated"] == 1
+    assert again == {**before, "replayed": True}
+    assert other["invalidated"] == 0
+
+
+async def test_no_node_serves_a_line_that_is_not_swept_yet(cluster, monkeypatch):
+    """A local hit checks the line's tags. A miss takes a log entry, because only a fill waits for the holders."""
+    monkeypatch.setattr(store, "SWEPT_PER_ENTRY_MAX", 0)
+    for number in range(5):
+        await cluster.post("/cache/put", {"key": f"k{number}", "val": 1, "tags": ["t"]})
+    cluster.log.time_ms += 100_000
+
+    await cluster.post("/cache/invalidate", {"tag": "t"}, "node2")
+
+    assert await cluster.post("/cache/get", {"key": "k4"}, "node2") == MISS
+    assert cluster.log.index == 7
+    assert (await cluster.get("/cache/lines"))["lines"] == []
+    assert await cluster.get("/cache/line?key=k0") == {"ok": False, "reason": "not_found"}
+    assert await cluster.get("/cache/read?key=k0") == {"ok": False, "reason": "not_found"}
+    assert await cluster.post("/cache/get", {"key": "k1", "stale_ok": True}) == {**MISS, "stale": True}
+    items = (await cluster.post("/cache/mget", {"keys": ["k2", "k3"]}))["items"]
+    assert [item["hit"] for item in items] == [False, False]
 
 
 @pytest.mark.parametrize(("exact", "most", "count"), [(True, 9, 1), (True, 3, 4), (False, 9, 4)])
@@ -26,17 +82,6 @@ def test_exact_count_omits_expired_and_already_invalidated_lines(monkeypatch, ex
 
     (told,) = [body for topic, body in log.events if topic == INVALIDATED_TOPIC]
     assert answer["invalidated"] == told.lines == count
-
-
-def test_invalidation_event_lists_the_holders_of_all_tagged_lines():
-    log = Log()
-    for command in (put("a", "t", node="node3"), put("b", "t"), Fill("b", "node2"), put("c", node="node4")):
-        log.apply(command)
-
-    log.apply(Invalidate("t"))
-
-    (told,) = [body for topic, body in log.events if topic == INVALIDATED_TOPIC]
-    assert (told.holders, told.lines) == (("node1", "node2", "node3"), 2)
 
 
 def test_sweep_continues_with_every_entry_until_it_is_done(monkeypatch):

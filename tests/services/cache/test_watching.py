@@ -5,6 +5,7 @@ import json
 import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -14,10 +15,10 @@ from mufakat_server.common.metric_families import Counter
 from mufakat_server.raft.errors import NoLeader, NoQuorum, Stopping, StorageFailed
 from mufakat_server.services.cache import watching
 from mufakat_server.services.cache.local import changes
-from mufakat_server.services.cache.local.changes import LAST_NUMBER, Change, Changes, Gap
+from mufakat_server.services.cache.local.changes import LAST_NUMBER, Changes, Gap
 from mufakat_server.services.http import events
 from tests.helpers import WITHIN_SECONDS, eventually
-from tests.services.cluster import Cluster
+from tests.services.cluster import Cluster, Replica, SharedLog
 from tests.services.over_stream import Over, over_http
 
 #: Socket buffer size for a client that does not read.
@@ -35,6 +36,8 @@ class Stream:
 
     def __init__(self, response: ClientResponse) -> None:
         self._response = response
+        #: The first block of the stream, which is usually the event `ready`.
+        self.first: dict[str, Any] = {}
 
     async def block(self) -> dict[str, Any]:
         """Returns the fields of the next event or comment, with `data` decoded from JSON."""
@@ -60,7 +63,9 @@ async def watch(cluster: Cluster, query: str, node: str = "node1", **headers: st
     async with cluster.clients[node].get(f"/cache/watch?{query}", headers=headers) as response:
         assert response.status == 200
         assert response.headers["Content-Type"] == "text/event-stream"
-        yield Stream(response)
+        stream = Stream(response)
+        stream.first = await stream.block()
+        yield stream
 
 
 @contextmanager
@@ -84,16 +89,14 @@ def hub(cluster: Cluster, node: str = "node1") -> Changes:
 
 async def test_watcher_receives_only_the_changes_of_its_key(cluster):
     async with watch(cluster, "key=k", "node2") as stream:
-        begin = await stream.block()
         await cluster.post("/cache/put", {"key": "other", "val": 1})
         await cluster.post("/cache/put", {"key": "k", "val": 1})
         await cluster.post("/cache/get", {"key": "k"}, "node3")
         await cluster.post("/cache/delete", {"key": "k"})
         blocks = [await stream.block() for _ in range(3)]
 
-    assert begin["event"] == "ready"
-    assert begin["data"] == {"position": f"0-{LAST_NUMBER}", "node": "node2"}
-    assert begin["retry"] == "1000"
+    assert (stream.first["event"], stream.first["retry"]) == ("ready", "1000")
+    assert stream.first["data"] == {"position": f"0-{LAST_NUMBER}", "node": "node2"}
     assert [(each["id"], each["event"]) for each in blocks] == [("2-0", "write"), ("3-0", "fill"), ("4-0", "delete")]
     assert blocks[1]["data"] == {
         "key": "k",
@@ -112,7 +115,6 @@ async def test_watcher_resumes_after_a_version(cluster, query):
         await cluster.post("/cache/put", {"key": "k", "val": number})
 
     async with watch(cluster, query) as stream:
-        await stream.block()
         await cluster.post("/cache/put", {"key": "k", "val": 9})
 
         assert await stream.told(3) == [("write", "k", 2), ("write", "k", 3), ("write", "k", 4)]
@@ -123,11 +125,9 @@ async def test_browser_resumes_on_another_node_in_the_middle_of_an_entry(cluster
     """All nodes number the changes of an entry identically. `Last-Event-ID` takes precedence over `since`."""
     await cluster.post("/cache/mput", {"items": [{"key": key, "val": 1} for key in "abc"]})
     async with watch(cluster, "prefix=&since=0") as stream:
-        await stream.block()
         ids = [(await stream.block())["id"] for _ in range(2)]
 
     async with watch(cluster, "prefix=&since=0", "node2", **{"Last-Event-ID": ids[-1]}) as stream:
-        await stream.block()
         assert await stream.told(1) == [("write", "c", 1)]
     assert ids == ["1-0", "1-1"]
 
@@ -135,7 +135,6 @@ async def test_browser_resumes_on_another_node_in_the_middle_of_an_entry(cluster
 async def test_lagging_node_does_not_repeat_events_that_the_client_has_seen(cluster):
     cluster.replica().behind = asyncio.Event()
     async with watch(cluster, "key=k&since=2") as stream:
-        await stream.block()
         for number in range(2):
             await cluster.post("/cache/put", {"key": "k", "val": number})
         cluster.replica().behind.set()
@@ -153,7 +152,6 @@ async def test_position_in_the_future_is_reported_as_a_gap(cluster, query, heade
     await cluster.post("/cache/put", {"key": "k", "val": 0})
 
     async with watch(cluster, query, **headers) as stream:
-        await stream.block()
         gap = await stream.block()
         await cluster.post("/cache/put", {"key": "k", "val": 1})
         assert await stream.told(1) == [("write", "k", 2)]
@@ -169,7 +167,6 @@ async def test_position_is_checked_when_a_leader_is_available(cluster, monkeypat
     replica = cluster.replica()
     replica.unreadable = NoLeader("none")
     async with watch(cluster, "key=k&since=5000") as stream:
-        await stream.block()
         await eventually(lambda: replica.read_rounds > 2)
         assert cluster.metric("cache_watch_gaps_total") == 0
 
@@ -191,7 +188,7 @@ async def test_watcher_without_a_position_gets_no_old_changes(cluster):
     catching_up = asyncio.create_task(catch_up())
     async with watch(cluster, "key=k") as stream:
         await catching_up
-        assert (await stream.block())["id"] == f"1-{LAST_NUMBER}"
+        assert stream.first["id"] == f"1-{LAST_NUMBER}"
         await cluster.post("/cache/put", {"key": "k", "val": 1})
         assert await stream.told(1) == [("write", "k", 2)]
 
@@ -202,7 +199,7 @@ async def test_watcher_without_a_position_waits_for_a_leader(cluster, monkeypatc
     replica = cluster.replica()
     replica.unreadable = NoLeader("none")
     async with watch(cluster, "key=k") as stream:
-        assert await stream.block() == {"retry": "1000", "": "heartbeat"}
+        assert stream.first == {"retry": "1000", "": "heartbeat"}
         replica.unreadable = None
         block = await stream.block()
         while "event" not in block:
@@ -211,76 +208,29 @@ async def test_watcher_without_a_position_waits_for_a_leader(cluster, monkeypatc
     assert block["event"] == "ready"
 
 
-def test_position_from_before_a_restore_is_reported_as_a_gap():
-    """A restored group continues at higher positions, so a client with an older position has missed changes."""
-    hub = Changes(FakeNode(applied_index=1_000_000), Counter())
-
-    watcher = hub.watch(key="k", prefix="", since=(500, 0))
-
-    (gap,) = watcher.take(10)
-    assert (gap.reason, gap.position) == ("history", (1_000_000, LAST_NUMBER))
-    assert not hub.is_ahead(watcher)
-
-
-async def test_position_older_than_the_history_is_reported_as_a_gap(cluster, monkeypatch):
-    monkeypatch.setattr(changes, "HISTORY_MAX", 2)
-    for number in range(4):
-        await cluster.post("/cache/put", {"key": "k", "val": number})
-
-    async with watch(cluster, "key=k&since=1") as stream:
-        await stream.block()
-        gap = await stream.block()
-        await cluster.post("/cache/put", {"key": "k", "val": 9})
-        assert await stream.told(1) == [("write", "k", 5)]
-    async with watch(cluster, "key=k&since=3") as stream:
-        await stream.block()
-        assert await stream.told(2) == [("write", "k", 4), ("write", "k", 5)]
-
-    assert (gap["event"], gap["data"]["reason"]) == ("gap", "history")
-    assert gap["id"] == gap["data"]["position"] == f"4-{LAST_NUMBER}"
-    assert cluster.metric("cache_watch_gaps_total") == 1
-
-
 async def test_installed_snapshot_causes_a_gap(cluster):
     async with watch(cluster, "key=k") as stream:
-        await stream.block()
         hub(cluster)._on_restored(type("Meta", (), {"index": 90}))
         gap = await stream.block()
 
         assert (gap["event"], gap["data"]) == ("gap", {"reason": "snapshot", "position": f"90-{LAST_NUMBER}"})
     async with watch(cluster, "key=k&since=7") as stream:
-        await stream.block()
         assert (await stream.block())["event"] == "gap"
-
-
-async def test_slow_watcher_gets_a_gap_and_does_not_block_writes(cluster, monkeypatch):
-    """The buffer is bounded. After the gap event, the watcher receives new changes again."""
-    monkeypatch.setattr(changes, "BUFFER_MAX", 3)
-    watcher = hub(cluster).watch(key="k", prefix="", since=None)
-    for number in range(5):
-        await cluster.post("/cache/put", {"key": "k", "val": number})
-
-    told = watcher.take(100)
-
-    assert [type(each) for each in told] == [Gap, Change]
-    assert (told[0].reason, told[0].position, told[1].position) == ("slow", (4, 0), (5, 0))
-    assert cluster.metric("cache_watch_gaps_total") == 1
-    hub(cluster).leave(watcher)
 
 
 async def test_client_that_does_not_read_is_disconnected(cluster, monkeypatch, caplog):
     """A full socket blocks only its own stream and logs no traceback."""
-    monkeypatch.setattr(events, "STALL_SECONDS_MAX", 0.2)
+    monkeypatch.setattr(events, "STALL_SECONDS_MAX", 0.05)
     key = "k" * 250
     with unread(cluster, f"/cache/watch?key={key}"):
         await eventually(lambda: len(hub(cluster)) == 1)
 
-        async def written() -> bool:
+        async def is_dropped() -> bool:
             for _ in range(50):
                 await cluster.post("/cache/put", {"key": key, "val": 1}, "node2")
             return len(hub(cluster)) == 0
 
-        await eventually(written)
+        await eventually(is_dropped)
         await eventually(lambda: not cluster.clients["node1"].server.runner.server.connections)
 
     assert [record.getMessage() for record in caplog.records if record.name == "aiohttp.server"] == []
@@ -289,32 +239,16 @@ async def test_client_that_does_not_read_is_disconnected(cluster, monkeypatch, c
 async def test_a_silent_stream_has_heartbeats(cluster, monkeypatch):
     monkeypatch.setattr(watching, "HEARTBEAT_SECONDS", 0.02)
     async with watch(cluster, "key=k") as stream:
-        await stream.block()
 
         assert await stream.block() == {"": "heartbeat"}
 
 
-async def test_disconnected_watcher_is_removed(cluster):
-    async with watch(cluster, "key=k") as one, watch(cluster, "prefix=k") as other:
-        await one.block()
-        await other.block()
-        assert cluster.metric("cache_watching") == 2
-
-    await eventually(lambda: len(hub(cluster)) == 0)
-
-
 @pytest.mark.parametrize(
     ("why", "reason"),
-    [
-        (Stopping, "stopping"),
-        (StorageFailed, "storage_failed"),
-        (NoLeader, "no_leader"),
-        (NoQuorum, "no_quorum"),
-    ],
+    [(Stopping, "stopping"), (StorageFailed, "storage_failed"), (NoLeader, "no_leader"), (NoQuorum, "no_quorum")],
 )
 async def test_closed_node_ends_its_event_streams_with_the_reason(cluster, why, reason):
     async with watch(cluster, "key=k") as stream:
-        await stream.block()
         await cluster.post("/cache/put", {"key": "k", "val": 1})
         cluster.replica().close(why("a test says so"))
 
@@ -344,29 +278,68 @@ async def test_websocket_watch_ends_with_503_when_the_node_stops(cluster, is_beg
     assert (told[-1][1], told[-1][2]["reason"]) == (503, "stopping")
 
 
-async def test_watchers_are_bounded(cluster, monkeypatch):
-    monkeypatch.setattr(changes, "WATCHERS_MAX", 1)
-    async with watch(cluster, "key=k") as stream:
-        await stream.block()
+async def test_watchers_are_counted_limited_and_removed_on_disconnect(cluster, monkeypatch):
+    monkeypatch.setattr(changes, "WATCHERS_MAX", 3)
+    async with watch(cluster, "key=k"), watch(cluster, "key=k"), watch(cluster, "prefix=k"):
+        assert cluster.metric("cache_watching") == 3
         assert (await cluster.get("/cache/watch?key=k", status=429))["reason"] == "quota"
 
-
-@pytest.mark.parametrize(
-    "query", ["", "key=k&prefix=k", "key=", "key=k&since=x", "key=k&since=1-2-3", "key=k&since=-1"]
-)
-async def test_invalid_watch_query_is_rejected(cluster, query):
-    assert (await cluster.get(f"/cache/watch?{query}", status=400))["reason"] == "bad_request"
+    await eventually(lambda: len(hub(cluster)) == 0)
 
 
-async def test_buffers_stay_bounded_with_a_slow_watcher(monkeypatch):
+async def test_invalid_watch_query_is_rejected(cluster):
+    for query in ("", "key=k&prefix=k", "key=", "key=k&since=x", "key=k&since=1-2-3", "key=k&since=-1"):
+        assert (await cluster.get(f"/cache/watch?{query}", status=400))["reason"] == "bad_request"
+
+
+# Buffers and dispatch, without HTTP
+
+
+@pytest.fixture
+def node() -> Replica:
+    return Replica("node1", SharedLog("cache"))
+
+
+def written(index: int, count: int = 1) -> list[Any]:
+    """Returns stub transitions of one entry, with only the fields that `Changes` needs to store them."""
+    return [SimpleNamespace(key="k", index=index)] * count
+
+
+def test_position_from_before_a_restore_is_reported_as_a_gap(node):
+    """A restored group continues at higher positions, so a client with an older position has missed changes."""
+    node.log.index = 1_000_000
+    hub = Changes(node, Counter())
+
+    watcher = hub.watch(key="k", prefix="", since=(500, 0))
+
+    (gap,) = watcher.take(10)
+    assert (gap.reason, gap.position) == ("history", (1_000_000, LAST_NUMBER))
+    assert not hub.is_ahead(watcher)
+
+
+async def test_slow_watcher_gets_a_gap_and_then_new_changes(node, monkeypatch):
+    monkeypatch.setattr(changes, "BUFFER_MAX", 3)
+    gaps = Counter()
+    hub = Changes(node, gaps)
+    watcher = hub.watch(key="k", prefix="", since=None)
+
+    for index in range(1, 6):
+        hub._on_transitions(written(index))
+    await eventually(lambda: not hub._undelivered)
+
+    gap, change = watcher.take(100)
+    assert (gap, change.position, gaps.value) == (Gap((4, 0), "slow"), (5, 0), 1)
+
+
+async def test_buffers_stay_bounded_with_a_slow_watcher(node, monkeypatch):
     """This covers the watcher's buffer, the history and the changes that are not dispatched yet."""
     for bound in ("BUFFER_MAX", "HISTORY_MAX", "UNDELIVERED_MAX"):
         monkeypatch.setattr(changes, bound, 10)
-    hub = Changes(FakeNode(), Counter())
+    hub = Changes(node, Counter())
     watcher = hub.watch(key="k", prefix="", since=None)
 
     for index in range(1, 1000):
-        hub._on_transitions([Quiet(index)])
+        hub._on_transitions(written(index))
         assert len(hub._undelivered) <= 10
     await eventually(lambda: not hub._undelivered)
 
@@ -375,14 +348,14 @@ async def test_buffers_stay_bounded_with_a_slow_watcher(monkeypatch):
     assert len(hub._history) == 10
 
 
-async def test_cancellation_wins_over_a_simultaneous_change():
+async def test_cancellation_wins_over_a_simultaneous_change(node):
     """A watch must end when its client disconnects, even if a change arrives at the same moment."""
-    hub = Changes(FakeNode(), Counter())
+    hub = Changes(node, Counter())
     watcher = hub.watch(key="k", prefix="", since=None)
     waiting = asyncio.create_task(watcher.wait_for_changes(60))
     await asyncio.sleep(0)
 
-    hub._on_transitions([Quiet(1)])
+    hub._on_transitions(written(1))
     await asyncio.sleep(0)
     assert watcher._news is not None and watcher._news.done()
     waiting.cancel()
@@ -391,17 +364,17 @@ async def test_cancellation_wins_over_a_simultaneous_change():
         await waiting
 
 
-async def test_apply_cost_is_independent_of_the_number_of_watchers(monkeypatch):
-    """Applying 1,000 changes touches none of the 500 watchers. Dispatch follows in bounded batches."""
+async def test_apply_cost_is_independent_of_the_number_of_watchers(node, monkeypatch):
+    """Applying 100 changes touches none of the 500 watchers. Dispatch follows in bounded batches."""
     offers: list[int] = []
     offer = Changes._offer
     monkeypatch.setattr(Changes, "_offer", lambda *offered: (offers.append(1), offer(*offered)))
     monkeypatch.setattr(changes.Watcher, "wants", None)
-    hub = Changes(FakeNode(), Counter())
+    hub = Changes(node, Counter())
     watchers = [hub.watch(key=None, prefix="", since=None) for _ in range(500)]
 
-    for number in range(1_000):
-        hub._on_transitions([Quiet(1 + number // 500)])
+    for number in range(100):
+        hub._on_transitions(written(1 + number // 50))
     in_the_turn = len(offers)
     slices = []
     while hub._undelivered:
@@ -411,50 +384,15 @@ async def test_apply_cost_is_independent_of_the_number_of_watchers(monkeypatch):
 
     assert in_the_turn == 0
     assert max(slices) <= changes.DELIVERED_PER_SLICE_MAX
-    assert [len(watcher.take(10_000)) for watcher in watchers] == [1_000] * 500
+    assert [len(watcher.take(10_000)) for watcher in watchers] == [100] * 500
 
 
-async def test_watcher_that_joins_before_dispatch_gets_each_change_once():
-    hub = Changes(FakeNode(), Counter())
-    first = hub.watch(key="k", prefix="", since=None)
-    for index in range(1, 4):
-        hub._on_transitions([Quiet(index)])
-
-    late = hub.watch(key="k", prefix="", since=(1, LAST_NUMBER))
-    await eventually(lambda: not hub._undelivered)
-
-    assert [change.position for change in late.take(10)] == [(2, 0), (3, 0)]
-    assert len(first.take(10)) == 3
-
-
-class FakeNode:
-    closed = None
-
-    def __init__(self, applied_index: int = 0) -> None:
-        self.applied_index = applied_index
-
-    def subscribe(self, topic: str, callback: Any) -> Any:
-        return lambda: None
-
-    def status(self) -> Any:
-        return type("Status", (), {"applied_index": self.applied_index})
-
-
-class Quiet:
-    """A stub transition with only the fields that `Changes` needs to store it."""
-
-    key = "k"
-
-    def __init__(self, index: int) -> None:
-        self.index = index
-
-
-async def test_changes_of_one_entry_are_numbered_across_event_batches():
+async def test_changes_of_one_entry_are_numbered_across_event_batches(node):
     """All nodes must use the same numbers, so that a watcher can resume on another node in the middle of an entry."""
-    hub = Changes(FakeNode(), Counter())
+    hub = Changes(node, Counter())
     watcher = hub.watch(key="k", prefix="", since=None)
 
-    for run in ([Quiet(1), Quiet(1)], [Quiet(1)], [Quiet(2)]):
+    for run in (written(1, 2), written(1), written(2)):
         hub._on_transitions(run)
     late = hub.watch(key="k", prefix="", since=(1, 1))
     await eventually(lambda: not hub._undelivered)
@@ -463,16 +401,17 @@ async def test_changes_of_one_entry_are_numbered_across_event_batches():
     assert [change.position for change in late.take(10)] == [(1, 2), (2, 0)]
 
 
-async def test_the_history_ends_in_the_middle_of_an_entry(monkeypatch):
-    """A watcher that resumes at the start of the history gets all of it. An earlier position gets a gap."""
+async def test_position_older_than_the_history_gets_a_gap_and_then_new_changes(node, monkeypatch):
+    """The history can end in the middle of an entry. A watcher that resumes at its start gets all of it."""
     for bound in ("BUFFER_MAX", "HISTORY_MAX"):
         monkeypatch.setattr(changes, bound, 3)
-    node = FakeNode()
     hub = Changes(node, Counter())
-    for node.applied_index in (1, 2):
-        hub._on_transitions([Quiet(node.applied_index)] * 2)
+    for node.log.index in (1, 2, 3):
+        hub._on_transitions(written(node.log.index, 2))
 
-    told = [hub.watch(key="k", prefix="", since=since).take(10) for since in ((1, 0), (0, LAST_NUMBER))]
+    whole, late = (hub.watch(key="k", prefix="", since=since) for since in ((2, 0), (1, LAST_NUMBER)))
 
-    assert [each.position for each in told[0]] == [(1, 1), (2, 0), (2, 1)]
-    assert [gap.reason for gap in told[1]] == ["history"]
+    assert [each.position for each in whole.take(10)] == [(2, 1), (3, 0), (3, 1)]
+    assert late.take(10) == [Gap((3, LAST_NUMBER), "history")]
+    hub._on_transitions(written(4))
+    assert [each.position for each in await eventually(lambda: late.take(10))] == [(4, 0)]

@@ -16,6 +16,11 @@ from tests.services.over_stream import OverStream
 
 
 @pytest.fixture
+def over():
+    return OverStream
+
+
+@pytest.fixture
 def write_batcher(cluster):
     return cluster.hosts["node1"].parts[WriteBatcher]
 
@@ -24,35 +29,25 @@ def item(key: str, value: bytes = b"1", ttl_ms: int | None = None) -> tuple[str,
     return key, value, ttl_ms, None
 
 
-async def test_batched_writes_are_one_entry_and_visible_on_every_node(cluster, write_batcher):
-    index = cluster.log.index
+async def test_writes_share_an_entry_unless_they_have_the_same_key(cluster, write_batcher):
+    """With one version for both values, the first writer could overwrite the second value in a compare-and-set."""
+    items = [item("a", b"1"), item("b", b"2", 5000), item("a", b"3")]
 
-    written = [write_batcher.write(item(key, ttl_ms=ttl_ms)) for key, ttl_ms in (("a", None), ("b", 5000))]
-    answers = await asyncio.gather(*written)
+    answers = await asyncio.gather(*(write_batcher.write(each) for each in items))
 
-    assert answers == [{"ok": True, "version": index + 1, "state": "M"}] * 2
-    assert cluster.log.index == index + 1
+    assert answers == [{"ok": True, "version": version, "state": "M"} for version in (1, 1, 2)]
+    assert cluster.log.index == 2
     for node in NODES:
         read = (await cluster.post("/cache/mget", {"keys": ["a", "b"]}, node))["items"]
-        assert [each["val"] for each in read] == [1, 1]
-
-
-async def test_writes_to_the_same_key_get_different_versions(cluster, write_batcher):
-    """Otherwise the first writer could use its version in a compare-and-set to overwrite the second value."""
-    items = [item("a", b"1"), item("b", b"2"), item("a", b"3")]
-    first, beside, second = [write_batcher.write(each) for each in items]
-
-    assert (await first)["version"] == (await beside)["version"] == (await second)["version"] - 1
-    assert (await cluster.post("/cache/get", {"key": "a"}))["val"] == 3
+        assert [each["val"] for each in read] == [3, 2]
 
 
 async def test_a_large_value_has_an_entry_of_its_own(cluster, write_batcher):
-    index = cluster.log.index
     large = b"1" * BATCH_BYTES_MAX
 
     await asyncio.gather(*(write_batcher.write(item(key, value)) for key, value in (("a", b"1"), ("b", large))))
 
-    assert cluster.log.index == index + 2
+    assert cluster.log.index == 2
 
 
 async def test_error_reaches_every_writer_in_the_batch(cluster, write_batcher):
@@ -65,7 +60,6 @@ async def test_error_reaches_every_writer_in_the_batch(cluster, write_batcher):
             await each
 
 
-@pytest.mark.parametrize("over", [OverStream])
 async def test_cancelled_writer_does_not_affect_the_rest_of_the_batch(cluster):
     cluster.log.way, is_proposed = asyncio.Event(), asyncio.Event()
     cluster.replica().before_append = is_proposed.set
@@ -80,9 +74,8 @@ async def test_cancelled_writer_does_not_affect_the_rest_of_the_batch(cluster):
     assert cluster.log.index == 1, "they shared an entry"
 
 
-@pytest.mark.parametrize("over", [OverStream])
 @pytest.mark.parametrize("under_way_max", [QUOTA, 2])
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(3, 20))])
 async def test_requests_on_one_stream_are_applied_in_order(cluster, seed, under_way_max, monkeypatch):
     """The order also holds if the stream sends more requests than flow control admits at once."""
     monkeypatch.setattr(flow_control, "QUOTA", under_way_max)

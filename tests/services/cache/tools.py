@@ -3,10 +3,12 @@
 from typing import Any
 
 from mufakat_server.common.wire import pack, unpack
+from mufakat_server.services.cache.local.filling import FillCoordinator
 from mufakat_server.services.cache.replicated.directory import STATES
 from mufakat_server.services.cache.replicated.line import Line, Transition
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import LEASE_ENDED_TOPIC, TRANSITION_TOPIC
+from tests.services.cluster import Cluster
 from tests.services.log import MachineLog
 
 #: The response of a get for an absent key.
@@ -33,6 +35,10 @@ class Log(MachineLog):
     def ended(self) -> list[str]:
         """Returns the keys whose fill leases ended in the last entry."""
         return [body for topic, body in self.events if topic == LEASE_ENDED_TOPIC]
+
+
+def coordinator(cluster: Cluster, node: str = "node1") -> FillCoordinator:
+    return cluster.hosts[node].parts[FillCoordinator]
 
 
 def lines_of(machine: CacheMachine) -> list[Line]:
