@@ -26,16 +26,17 @@ async def test_concurrent_commands_share_an_entry(redis):
 
 
 async def test_a_pipeline_of_any_commands_is_one_entry(redis, client):
+    """A rejected command does not affect the others."""
     before = redis.cluster.log.index
 
     told = await client.together(
-        ("SET", "a", "x"), ("GET", "a"), ("INCR", "a"), ("APPEND", "a", "y"), ("NOSUCH",), ("GET", "a")
-    )
+        ("SET", "a", "x"), ("SET", "", 2), ("SET", "b", 3), ("SET", "c", 4, "EX", "x"), ("GET", "a"), ("INCR", "a"),
+        ("APPEND", "a", "y"), ("NOSUCH",), ("GET", "a"),
+    )  # fmt: skip
 
-    assert told[:2] == ["OK", b"x"]
-    assert [type(told[2]), type(told[4])] == [Refused, Refused]
-    assert told[3::2] == [2, b"xy"]
+    assert (told[::2], [type(each) for each in told[1::2]]) == (["OK", "OK", b"x", 2, b"xy"], [Refused] * 4)
     assert redis.cluster.log.index - before == 1
+    assert await client("MGET", "a", "b", "c") == [b"xy", b"3", None]
 
 
 async def test_a_failing_command_does_not_affect_other_clients(redis):

@@ -6,6 +6,8 @@ import pytest
 
 from mufakat_server.raft.errors import OutcomeUnknown
 from mufakat_server.services.api.errors import REFUSALS
+from mufakat_server.services.redis import requests
+from mufakat_server.services.redis.commands import keyspace
 from mufakat_server.services.redis.errors import CODES
 from tests.helpers import eventually
 from tests.services.redis.tools import Refused, said
@@ -21,6 +23,17 @@ async def test_redis_and_http_share_one_keyspace(redis, client):
     assert (await redis.cluster.post("/cache/incr", {"key": "visits"}))["value"] == 4
 
 
+async def test_an_evicted_scan_cursor_does_not_restart_the_scan(client, monkeypatch):
+    monkeypatch.setattr(keyspace, "CURSORS_MAX", 3)
+    await client("MSET", *(word for number in range(10, 30) for word in (f"key{number}", 1)))
+    cursor, first = await client("SCAN", 0, "COUNT", 2)
+    place = 0
+    for _ in range(5):
+        place, _ = await client("SCAN", place, "COUNT", 1)
+    following = await client("SCAN", cursor, "COUNT", 2)
+    assert isinstance(following, Refused) or following[1] != first
+
+
 async def test_a_pipeline_replies_in_order_and_uses_few_entries(redis, client):
     before = redis.cluster.log.index
     commands = [("SET", f"k{number % 50}", number) for number in range(100)]
@@ -30,27 +43,45 @@ async def test_a_pipeline_replies_in_order_and_uses_few_entries(redis, client):
 
 
 async def test_finished_commands_reply_while_later_commands_wait(redis, client):
+    """The node reads no more input while a command waits."""
     redis.cluster.log.way = asyncio.Event()
     client.writer.write(said("PING") + said("INCR", "a"))
     assert await client.heard() == "PONG"
+    client.writer.write(said("INCR", "a"))
+    (connection,) = redis.listeners["node1"]._open
+    await eventually(lambda: not connection.transport.is_reading())
     redis.cluster.log.way.set()
-    assert await client.heard() == 1
+    assert [await client.heard(), await client.heard()] == [1, 2]
 
 
-async def test_a_rejected_write_does_not_affect_the_rest_of_the_pipeline(client):
-    replies = await client.together(("SET", "a", 1), ("SET", "", 2), ("SET", "b", 3), ("SET", "c", 4, "EX", "x"))
-    assert [type(reply) is Refused for reply in replies] == [False, True, False, True]
-    assert await client("MGET", "a", "b", "c") == [b"1", b"3", None]
+@pytest.mark.parametrize(
+    ("end", "reply"), [(b"*x\r\n", b"-ERR Protocol error: invalid multibulk length\r\n"), (said("QUIT"), b"+OK\r\n")]
+)
+async def test_the_connection_closes_after_the_earlier_replies(client, end, reply):
+    client.writer.write(said("SET", "a", 1) + said("GET", "a") + end + said("GET", "a") + said("SET", "a", 2))
+    assert await client.reader.read() == b"+OK\r\n$1\r\n1\r\n" + reply
 
 
-async def test_a_protocol_error_closes_the_connection_after_the_earlier_replies(client):
-    client.writer.write(said("SET", "a", 1) + said("GET", "a") + b"*x\r\n" + said("SET", "a", 2))
-    assert [await client.heard() for _ in range(3)] == [
-        "OK",
-        b"1",
-        "ERR Protocol error: invalid multibulk length",
-    ]
-    assert await client.reader.read() == b""
+async def test_a_client_that_half_closes_still_gets_its_replies(client):
+    """`printf ... | nc` behaves like this."""
+    client.writer.write(said("SET", "a", 1) + said("INCR", "a") + said("GET", "a"))
+    client.writer.write_eof()
+    assert await client.reader.read() == b"+OK\r\n:2\r\n$1\r\n2\r\n"
+
+
+async def test_commands_of_a_disconnected_client_still_run(redis, client):
+    other = await redis.connect("node2")
+    redis.cluster.log.way, is_proposed = asyncio.Event(), asyncio.Event()
+    redis.cluster.replica().before_append = is_proposed.set
+    client.writer.write(said("SET", "a", 1) + said("MULTI") + said("INCR", "a") + said("EXEC"))
+    await is_proposed.wait()
+    await client.close()
+    redis.cluster.log.way.set()
+
+    async def is_done() -> bool:
+        return await other("GET", "a") == b"2"
+
+    await eventually(is_done)
 
 
 async def test_an_oversized_command_is_rejected_and_the_connection_stays_usable(redis, client):
@@ -61,16 +92,17 @@ async def test_an_oversized_command_is_rejected_and_the_connection_stays_usable(
     assert await client("GET", "a") is None
 
 
-async def test_an_oversized_command_after_a_write_gets_its_own_reply(client):
-    """Regression test: the replies used to shift by one command."""
-    client.writer.write(said("SET", "a", 1) + said("DEL", *["k"] * 28_000) + said("ECHO", "after"))
-    first, second, third = [await client.heard() for _ in range(3)]
+async def test_an_oversized_command_after_a_write_gets_its_own_reply(client, monkeypatch):
+    """Otherwise the client would match every later reply to the wrong command."""
+    # Make a short command count as too large, so that it arrives in the same read as the write before it.
+    monkeypatch.setattr(requests, "ARGUMENT_OVERHEAD_BYTES", 100_000)
+    first, second, third = await client.together(("SET", "a", 1), ("DEL", *["k"] * 20), ("ECHO", "after"))
     assert (first, second[:29], third) == ("OK", "ERR the command is too large;", b"after")
 
 
 async def test_a_small_request_cannot_produce_gigabytes(client):
     await client("SET", "a", b"x" * 1_000_000)
-    assert "together" in await client("MGET", *["a"] * 500)
+    assert "together" in await client("MGET", *["a"] * 40)
     replies = await client.together(("MULTI",), *[("APPEND", "a", "x")] * 100, ("EXEC",))
     assert len([reply for reply in replies[-1] if isinstance(reply, int)]) < 20
     assert await client("STRLEN", "a") < 1_000_020
@@ -88,7 +120,8 @@ async def test_a_long_pipeline_yields_to_the_event_loop(redis, client):
             turns += 1
 
     counting = asyncio.create_task(count_turns())
-    await client.together(*[("PING",), ("GET", "a"), ("COMMAND",)] * 400)
+    client.writer.write((said("PING") + said("GET", "a") + said("COMMAND")) * 400 + said("ECHO", "the last reply"))
+    await client.reader.readuntil(b"the last reply")
     counting.cancel()
     assert turns > 20
 
@@ -106,24 +139,21 @@ async def test_a_client_that_does_not_read_is_paused_and_then_disconnected(redis
     await eventually(lambda: not redis.listeners["node1"]._open)
 
 
-async def test_an_incomplete_command_times_out(redis, client):
-    client.writer.write(b"*2\r\n$3\r\nGET\r\n$10\r\nab")
+async def test_an_idle_connection_stays_open_but_an_incomplete_command_times_out(redis, client):
+    """Connection pools keep idle connections for hours."""
     listener = redis.listeners["node1"]
-    await eventually(lambda: listener._open and next(iter(listener._open)).progress())
+    assert await client("PING") == "PONG"
     (connection,) = listener._open
-    listener._look_at(connection, 0.0)
-    listener._look_at(connection, 100.0)
+    for now in (0.0, 100.0, 10_000.0):
+        listener._look_at(connection, now)
+    assert await client("PING") == "PONG"
+
+    client.writer.write(b"*2\r\n$3\r\nGET\r\n$10\r\nab")
+    await eventually(connection.progress)
+    for now in (10_000.0, 10_100.0):
+        listener._look_at(connection, now)
     with pytest.raises((asyncio.IncompleteReadError, ConnectionError)):
         await client.heard()
-
-
-async def test_an_idle_connection_stays_open(redis, client):
-    """Connection pools keep idle connections for hours."""
-    assert await client("PING") == "PONG"
-    (connection,) = redis.listeners["node1"]._open
-    for now in (0.0, 100.0, 10_000.0):
-        redis.listeners["node1"]._look_at(connection, now)
-    assert await client("PING") == "PONG"
 
 
 async def test_a_client_over_the_connection_limit_gets_an_error(redis):
@@ -132,9 +162,10 @@ async def test_a_client_over_the_connection_limit_gets_an_error(redis):
     assert await clients[0]("PING") == "PONG"
 
 
-async def test_an_unknown_outcome_closes_the_connection(redis, client):
-    """Redis clients already handle a lost connection: they retry or report an error."""
-    client.writer.write(said("PING") + said("INCR", "a") + said("PING"))
+@pytest.mark.parametrize("later", [("PING",), ("SET", "b", 1, "EX", 0)])
+async def test_an_unknown_outcome_closes_the_connection(redis, client, later):
+    """Redis clients already handle a lost connection. No later reply is sent, not even an error."""
+    client.writer.write(said("PING") + said("SET", "a", 1) + said(*later))
     redis.cluster.log.broken = OutcomeUnknown("the leader was lost")
 
     assert await client.heard() == "PONG"

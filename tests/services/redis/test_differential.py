@@ -1,6 +1,6 @@
 """Differential test: sends random commands to a node and to a real Redis server, and compares the replies.
 
-The test is skipped if Redis is not installed. `test_commands` covers the most common commands.
+The test is skipped if Redis is not installed. `tests/released` has a recorded reply for each command.
 """
 
 import asyncio

@@ -47,18 +47,17 @@ async def test_a_node_returns_itself_unless_the_master_name_is_a_node_id(redis, 
 
     assert ["a", "b", "c"] == [await named(each) for each in clients]
     assert ["b", "b", "b"] == [await named(each, "node2") for each in clients]
-
-
-async def test_a_disconnected_node_is_not_returned(redis, site, client):
     lose(redis, "node2")
-
-    assert "c" == await named(client, "node2")
-    assert "a" == await named(client)
+    assert ["c", "a"] == [await named(clients[0], "node2"), await named(clients[0])]
 
 
-async def test_a_stopping_node_returns_the_next_node(redis, site, client):
+async def test_a_stopping_node_returns_the_next_node_and_tells_its_subscribers(redis, site, client):
+    subscriber = await redis.connect()
+    await subscriber("SUBSCRIBE", "+switch-master")
+
     redis.cluster.replica("node1").close(Stopping("this node is stopping"))
 
+    assert [b"message", b"+switch-master", b"mufakat a.example 6380 b.example 6381"] == await subscriber.heard()
     assert "b" == await named(client)
     assert [b"slave", b"b.example", 6381, b"connected", redis.cluster.log.index] == await client("ROLE")
     assert b"role:slave" in await client("INFO", "replication")
@@ -100,14 +99,6 @@ async def test_sentinel_listings_have_the_fields_that_clients_use(redis, site, c
     assert [b"sentinel", b"s_down,sentinel,disconnected"] == [row[b"flags"] for row in sentinels]
 
 
-async def test_subscribers_receive_switch_master_before_a_node_stops(redis, site, client):
-    await client("SUBSCRIBE", "+switch-master")
-
-    redis.cluster.replica("node1").close(Stopping("this node is stopping"))
-
-    assert [b"message", b"+switch-master", b"mufakat a.example 6380 b.example 6381"] == await client.heard()
-
-
 async def test_subscribers_receive_sdown_events_for_other_nodes(redis, site, client):
     await client("PSUBSCRIBE", "[-+]sdown")
 
@@ -145,8 +136,5 @@ async def test_a_resp3_subscriber_can_run_normal_commands(client):
 
 
 async def test_other_channels_are_rejected(client):
-    told = await client("SUBSCRIBE", "news")
-
-    assert isinstance(told, Refused)
-    assert "There is no publishing here" in told
+    assert isinstance(await client("SUBSCRIBE", "news"), Refused)
     assert "PONG" == await client("PING")

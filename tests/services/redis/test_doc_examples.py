@@ -18,6 +18,7 @@ PROGRAMS = {
 }
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("page", PROGRAMS)
 async def test_the_examples_print_their_documented_output(redis, page):
     program = PROGRAMS[page]

@@ -30,21 +30,26 @@ async def test_a_known_script_does_not_have_to_be_loaded(redis):
     assert await second("EVALSHA", IS_HELD.upper(), 1, "lock", 0, "me") == 1
 
 
-async def test_locks_are_never_evicted(redis):
-    """A full cache must not evict a lock, regardless of how the lock was acquired or extended."""
-    client = await redis.connect()
-    await client("SET", "redis-py", "me", "NX", "PX", 1000)
+async def test_locks_are_never_evicted(redis, client):
+    """A full cache must not evict a lock, regardless of how the lock was acquired or extended. A value is no lock."""
+    await client("SET", "value", "x", "PX", 10_000)
+    for key in ("redis-py", "pexpire", "set"):
+        await client("SET", key, "me", "NX", "PX", 1000)
     await client("EVAL", Lock.LUA_EXTEND_SCRIPT, 1, "redis-py", "me", 5000, 0)
+    assert await client("PEXPIRE", "pexpire", 20_000) == 1
+    await client("SET", "set", "me", "EX", 10)
     await client("EVAL", "return redis.call('set', KEYS[1], ARGV[1], 'NX', 'EX', 5)", 1, "laravel", "me")
     await client("EVALSHA", TO_WRITE, 1, "symfony", 0, "me", 1000)
     await client("EVALSHA", RENEW_HOLD, 1, "symfony", 0, "me", 5000)
 
-    assert sorted(redis.cluster.machine._pinned.by_key) == ["laravel", "redis-py", "symfony"]
+    assert sorted(redis.cluster.machine._pinned.by_key) == ["laravel", "pexpire", "redis-py", "set", "symfony"]
+    assert await client("DEL", "pexpire") == 1
 
 
 async def test_only_the_holder_extends_and_releases_a_lock(client):
     await client("SET", "lock", "me", "NX", "PX", 10_000)
 
+    assert await client("SET", "lock", "you", "NX", "PX", 10_000) is None
     for script in (Lock.LUA_EXTEND_SCRIPT, Lock.LUA_REACQUIRE_SCRIPT, Lock.LUA_RELEASE_SCRIPT):
         assert await client("EVAL", script, 1, "lock", "you", 5000, 0) == 0
     assert await client("EVAL", Lock.LUA_EXTEND_SCRIPT, 1, "lock", "me", 5000, 0) == 1
@@ -55,8 +60,7 @@ async def test_only_the_holder_extends_and_releases_a_lock(client):
     assert await client("EXISTS", "lock") == 0
 
 
-async def test_each_reader_holds_a_shared_lock_until_its_own_ttl_expires(redis):
-    client = await redis.connect()
+async def test_each_reader_holds_a_shared_lock_until_its_own_ttl_expires(redis, client):
     assert await client("EVALSHA", TO_READ, 1, "lock", 0, "me", 1000) == 1
     assert await client("EVALSHA", TO_READ, 1, "lock", 0, "you", 5000) == 1
     assert await client("EVALSHA", TO_WRITE, 1, "lock", 0, "you", 5000) is None
@@ -80,15 +84,12 @@ async def test_a_key_with_another_value_cannot_be_used_as_a_shared_lock(client):
         assert await client("GET", "lock") == value.encode()
 
 
-async def test_a_read_only_script_acquires_no_lock(client):
+async def test_an_invalid_or_read_only_call_acquires_no_lock(client):
+    assert isinstance(await client("EVALSHA", TO_WRITE, 0), Refused)
+    assert isinstance(await client("EVALSHA", TO_WRITE, 1, "lock", 0, "me"), Refused)
     assert (await client("EVALSHA_RO", TO_WRITE, 1, "lock", 0, "me", 1000)).startswith("ERR Write commands")
     assert await client("EVALSHA_RO", IS_HELD, 1, "lock", 0, "me") is None
     assert await client("EXISTS", "lock") == 0
-
-
-async def test_a_known_script_rejects_missing_arguments(client):
-    assert isinstance(await client("EVALSHA", TO_WRITE, 0), Refused)
-    assert isinstance(await client("EVALSHA", TO_WRITE, 1, "lock", 0, "me"), Refused)
 
 
 def test_the_plain_digest_ignores_comments_spacing_and_quote_style():
@@ -103,7 +104,7 @@ def test_the_plain_digest_ignores_comments_spacing_and_quote_style():
     assert plain_digest_of(b"return '--'") != plain_digest_of(b"return ''")
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 20))])
 async def test_a_writer_never_shares_the_lock(redis, seed):
     """Clients on all nodes acquire, renew and release the lock concurrently while time advances."""
     random = Random(seed)

@@ -163,9 +163,8 @@ def evaluate():
     return Interpreter()
 
 
-@pytest.mark.parametrize(("expression", "expected"), CASES, ids=[expression for expression, _ in CASES])
-def test_a_library_returns_the_same_value_as_in_redis(evaluate, expression, expected):
-    assert evaluate(expression) == expected
+def test_a_library_returns_the_same_value_as_in_redis(evaluate):
+    assert {expression: evaluate(expression) for expression, _ in CASES} == dict(CASES)
 
 
 def random_value(random: Random, depth: int = 0) -> str:

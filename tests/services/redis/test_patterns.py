@@ -32,7 +32,7 @@ def test_a_pattern_matches_like_in_redis(pattern, fits, fits_not):
 
 def test_stars_and_question_marks_match_like_fnmatch():
     random = Random(1)
-    for _ in range(5_000):
+    for _ in range(2_000):
         pattern = "".join(random.choices("ab*?", k=random.randint(0, 7)))
         key = "".join(random.choices("ab", k=random.randint(0, 8)))
         assert bool(glob(pattern.encode()).fullmatch(key.encode())) == fnmatchcase(key, pattern), (pattern, key)

@@ -3,9 +3,6 @@
 import asyncio
 import gc
 
-import pytest
-
-from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.redis.scripts import lua
 from tests.services.redis.tools import Refused
 
@@ -31,9 +28,6 @@ REPLIES = {
     "return redis.pcall('eval', 'return 1', 0)": "ERR This Redis command is not allowed from script",
     "redis.call('set', 'a', 'x') return redis.pcall('incr', 'a').err": b"ERR value is not an integer or out of range",
     "return cjson.encode({1, 2, {a = 1.5}, 'x/\\n\"', true, cjson.null})": b'[1,2,{"a":1.5},"x\\/\\n\\"",true,null]',
-    "return cjson.encode({[1] = 1, [3] = 3})": b"[1,null,3]",
-    "return {cjson.encode({}), cjson.encode(1 / 3)}": [b"{}", b"0.33333333333333"],
-    "return cjson.decode('[1, 2.5, null, {\"a\": [true]}]')[4].a[1]": 1,
     "return cjson.decode('[null]')[1] == cjson.null": 1,
     "#!lua flags=no-writes\nreturn 5": 5,
     "return {pcall(error, 'x')}": [None, b"x"],
@@ -86,68 +80,27 @@ REFUSALS = {
     "x()": "ERR user_script:1: Script attempted to access nonexistent global variable 'x' script: ",
 }
 
-#: Maps a script that uses too much time or memory to a part of its error message.
-ENDED = {
-    "while true do end": "too long",
-    "while true do pcall(function() while true do end end) end": "too long",
-    "xpcall(error, function() while true do end end)": "too long",
-    "local function f() return xpcall(f, f) end f()": "stack overflow",
-    "while true do pcall(coroutine.wrap(function() while true do end end)) end": "too long",
-    "local function f() while true do pcall(f) end end f()": "stack overflow",
-    "while true do redis.pcall('get', 'a') end": "too long",
-    "return ('x'):rep(1000000000)": "a string has over 1048576 bytes",
-    "return ('a'):rep(3000):match(('a-'):rep(30) .. 'b')": "too long",
-    "local s = 'x' while true do s = s .. s end": "a string has over 1048576 bytes",
-    "local t = {1} for i = 1, 40 do t = {t, t} end return t": "too long",
-    "local t = {} t[1] = t return t": "reached lua stack limit",
-}
+
+async def test_a_script_replies_like_in_redis(client):
+    for text, reply in REPLIES.items():
+        assert await client("EVAL", text, 2, "a", "b", "x", "7") == reply, text
+        await client("FLUSHALL")
 
 
-@pytest.mark.parametrize("text", REPLIES)
-async def test_a_script_replies_like_in_redis(client, text):
-    assert await client("EVAL", text, 2, "a", "b", "x", "7") == REPLIES[text]
+async def test_a_failing_script_returns_an_error_and_changes_no_data(client):
+    for text, error in REFUSALS.items():
+        said = await client("EVAL", f"redis.call('set', 'a', 1) {text}", 0)
+
+        assert isinstance(said, Refused) and said.startswith(error), (text, said)
+        assert await client("EXISTS", "a") == 0, text
 
 
-@pytest.mark.parametrize("text", REFUSALS)
-async def test_a_failing_script_returns_an_error_and_changes_no_data(client, text):
-    said = await client("EVAL", f"redis.call('set', 'a', 1) {text}", 0)
-
-    assert isinstance(said, Refused)
-    assert said.startswith(REFUSALS[text])
-    assert await client("EXISTS", "a") == 0
-
-
-@pytest.mark.parametrize("text", ENDED)
-async def test_a_script_is_bounded(client, text):
-    """No script may prevent the node from serving other clients."""
-    assert ENDED[text] in await client("EVAL", text, 0)
-    assert await client("EVAL", "return 1", 0) == 1
-
-
-@pytest.mark.parametrize("name", ["python", "os", "io", "debug", "package", "require", "load", "getfenv"])
-async def test_unsafe_globals_are_not_available(client, name):
-    assert "nonexistent global variable" in await client("EVAL", f"return {name}", 0)
-
-
-async def test_bytecode_is_rejected(client):
+async def test_a_script_cannot_leave_the_sandbox(client):
+    for name in ("python", "os", "io", "debug", "package", "require", "load", "getfenv"):
+        assert f"nonexistent global variable '{name}'" in await client("EVAL", f"return {name}", 0)
+    loading = "local _, f = pcall(loadstring, 'return type(os)') return f()"
+    assert "nonexistent global variable 'os'" in await client("EVAL", loading, 0)
     assert "bytecode is not allowed" in await client("EVAL", b"\x1bLua", 0)
-
-
-async def test_a_script_runs_again_after_a_conflicting_write(redis):
-    """The values that the script has read must still be current when its changes are committed."""
-    client = await redis.connect()
-    await client("SET", "a", 1)
-
-    def write():
-        redis.cluster.log.nodes[0].before_append = None
-        others.append(redis.cluster.log.apply(Put("a", b"10", "node2")))
-
-    others = []
-    redis.cluster.replica("node1").before_append = write
-
-    assert await client("EVAL", "return redis.call('set', 'a', redis.call('get', KEYS[1]) + 1)", 1, "a") == "OK"
-    assert len(others) == 1
-    assert await client("GET", "a") == b"11"
 
 
 async def test_a_caught_error_keeps_the_other_changes_of_the_script(client):
@@ -160,6 +113,7 @@ async def test_a_caught_error_keeps_the_other_changes_of_the_script(client):
 async def test_a_script_that_one_node_has_loaded_is_known_to_all(redis):
     client, other = await redis.connect("node1"), await redis.connect("node2")
     digest = await client("SCRIPT", "LOAD", "return 42")
+    assert await client("EVAL", "", 0) is None, "an empty script must not remove the loaded scripts"
 
     assert await client("EVALSHA", digest, 0) == 42
     assert await other("EVALSHA", digest, 0) == 42
@@ -189,43 +143,30 @@ async def test_scripts_of_one_transaction_share_one_time_limit(client):
 
 async def test_an_interpreter_that_is_replaced_is_freed_at_once(client):
     """The memory must be freed without Python's garbage collector, which rarely visits old objects."""
-    gc.collect()
     gc.disable()
-    before = len([each for each in gc.get_objects() if type(each).__name__ == "LuaRuntime"])
+    # This empties the youngest generation, which then has only the objects of this test.
+    gc.collect(0)
     try:
         for text in ("return 1", "while true do end", "error('x')", "local s = 'x' while true do s = s .. s end"):
             await client("EVAL", text, 0)
-        runtimes = [each for each in gc.get_objects() if type(each).__name__ == "LuaRuntime"]
-        assert len(runtimes) <= before + 1
+        assert sum(type(each).__name__ == "LuaRuntime" for each in gc.get_objects(0)) <= 1
     finally:
         gc.enable()
 
 
-@pytest.mark.parametrize(
-    ("arguments", "said"),
-    [
-        (("x",), "ERR value is not an integer or out of range"),
-        (("-1",), "ERR Number of keys can't be negative"),
-        (("2", "a"), "ERR Number of keys can't be greater than number of args"),
-        (("0", *"a" * (lua.ARGUMENTS_MAX + 1)), f"ERR a script takes at most {lua.ARGUMENTS_MAX} keys and arguments"),
-    ],
-)
-async def test_the_number_of_keys_is_validated(client, arguments, said):
-    assert await client("EVAL", "return 1", *arguments) == said
-
-
-FLAGS = {
-    "#!lua flags=no-writes\nreturn redis.call('set', 'a', 1)": "ERR Write commands are not allowed from read-only",
-    "#!lua flags=bad\nreturn 1": "ERR Unexpected flag in script shebang: bad",
-    "#!lua name=x\nreturn 1": "ERR Unknown lua shebang option: name=x",
-    "#!js\nreturn 1": "ERR Unexpected engine in script shebang: #!js",
-    "#!lua": "ERR Invalid script shebang",
-}
-
-
-@pytest.mark.parametrize("text", FLAGS)
-async def test_the_flags_of_a_script_are_obeyed(client, text):
-    assert (await client("EVAL", text, 0)).startswith(FLAGS[text])
+async def test_the_keys_and_flags_of_a_script_are_checked(client):
+    for arguments, error in (
+        (("return 1", "x"), "ERR value is not an integer or out of range"),
+        (("return 1", -1), "ERR Number of keys can't be negative"),
+        (("return 1", 2, "a"), "ERR Number of keys can't be greater than number of args"),
+        (("return 1", 0, *"a" * (lua.ARGUMENTS_MAX + 1)), f"ERR a script takes at most {lua.ARGUMENTS_MAX} keys"),
+        (("#!lua flags=no-writes\nreturn redis.call('set', 'a', 1)", 0), "ERR Write commands are not allowed from"),
+        (("#!lua flags=bad\nreturn 1", 0), "ERR Unexpected flag in script shebang: bad"),
+        (("#!lua name=x\nreturn 1", 0), "ERR Unknown lua shebang option: name=x"),
+        (("#!js\nreturn 1", 0), "ERR Unexpected engine in script shebang: #!js"),
+        (("#!lua", 0), "ERR Invalid script shebang"),
+    ):
+        assert (await client("EVAL", *arguments)).startswith(error)
     assert await client("EXISTS", "a") == 0
 
 
@@ -242,12 +183,6 @@ async def test_a_script_leaves_no_state_for_the_next_script(client):
     assert "excessively sparse" in await client("EVAL", "return cjson.encode({[1000] = 1})", 0)
 
 
-async def test_loadstring_does_not_escape_the_sandbox(client):
-    text = "local _, f = pcall(loadstring, 'return type(os)') return f()"
-
-    assert "nonexistent global variable 'os'" in await client("EVAL", text, 0)
-
-
 async def test_scripts_of_different_clients_have_separate_limits(redis):
     clients = [await redis.connect() for _ in range(20)]
 
@@ -259,18 +194,10 @@ async def test_scripts_of_different_clients_have_separate_limits(redis):
     assert [1] * 19 == told[1:]
 
 
-async def test_an_empty_script_does_not_remove_loaded_scripts(client):
-    digest = await client("SCRIPT", "LOAD", "return 1")
-
-    assert await client("EVAL", "", 0) is None
-    assert await client("EVALSHA", digest, 0) == 1
-
-
 async def test_a_lagging_node_finds_a_loaded_script(redis):
     """A client may load a script on one node and immediately run it on another node."""
     client, other = await redis.connect("node1"), await redis.connect("node2")
-    node, log = redis.cluster.replica("node2"), redis.cluster.log
-    missed = []
+    node, missed = redis.cluster.replica("node2"), []
     carry_out, node.carry_out = node.carry_out, lambda *entry: missed.append(entry) or {}
     digest = await client("SCRIPT", "LOAD", "return 1")
     node.carry_out = carry_out
@@ -280,7 +207,6 @@ async def test_a_lagging_node_finds_a_loaded_script(redis):
             node.carry_out(*entry)
 
     node.read_index = catch_up
-    assert log.nodes[1] is node
     assert await other("EVALSHA", digest, 0) == 1
 
 

@@ -3,9 +3,8 @@
 from itertools import count
 from types import SimpleNamespace
 
-import pytest
-
 from mufakat_server.services.redis.scripts import lua
+from tests.services.redis.tools import Refused
 
 #: A fake process clock that always advances, as if other threads were busy. It forces a read of the thread's clock.
 CLOCK = b"local now = 0; local os = {clock = function() now = now + 1 return now end} "
@@ -61,8 +60,7 @@ EXPENSIVE = {
 }
 
 #: The C functions that scripts can call. The hook in `limits.lua` assumes that each reads its arguments at most
-#: once.
-#: Any other function must report the amount of its work, like the functions in `functions.lua`.
+#: once. Any other function must report the amount of its work, like the functions in `functions.lua`.
 IN_C = """
     assert error getmetatable ipairs next rawequal rawget rawset select setmetatable tonumber tostring type
     coroutine.create coroutine.running coroutine.status coroutine.yield
@@ -90,25 +88,55 @@ LIST = """
 """
 LIBRARIES = ("string", "table", "math", "coroutine", "redis", "bit", "cjson", "cmsgpack", "struct")
 
+#: Maps a script that uses too much time or memory to a part of its error message.
+ENDED = {
+    "while true do end": "too long",
+    "while true do pcall(function() while true do end end) end": "too long",
+    "xpcall(error, function() while true do end end)": "too long",
+    "local function f() return xpcall(f, f) end f()": "stack overflow",
+    "while true do pcall(coroutine.wrap(function() while true do end end)) end": "too long",
+    "local function f() while true do pcall(f) end end f()": "stack overflow",
+    "while true do redis.pcall('get', 'a') end": "too long",
+    "return ('x'):rep(1000000000)": "a string has over 1048576 bytes",
+    "return ('a'):rep(3000):match(('a-'):rep(30) .. 'b')": "too long",
+    "local s = 'x' while true do s = s .. s end": "a string has over 1048576 bytes",
+    "local t = {1} for i = 1, 40 do t = {t, t} end return t": "too long",
+    "local t = {} t[1] = t return t": "reached lua stack limit",
+    "('a'):rep(1000):find('.-.-.-b%')": "too long",
+    "('a=b&c=d '):rep(100):find('(.-)=(.-)&(.-)=(.-)#[')": "too long",
+    "('^'):rep(20000):gmatch('^.-.-x')()": "too long",
+    "('a'):rep(1e5):find('[' .. ('a'):rep(1e5) .. ']*b')": "too long",
+    "('a'):rep(1e6):find(('a?'):rep(5e5))": "too long",
+    "('a'):rep(1e5):find('(a*)%1b')": "too long",
+    "('('):rep(1e6):find('%b()')": "too long",
+}
 
-@pytest.mark.parametrize("name", EXPENSIVE)
-async def test_the_clock_is_read_between_expensive_operations(client, monkeypatch, name):
+
+async def test_a_script_is_bounded(client):
+    """No script may prevent the node from serving other clients."""
+    for text, error in ENDED.items():
+        assert error in await client("EVAL", text, 0), text
+        assert await client("EVAL", "return 1", 0) == 1
+
+
+async def test_the_clock_is_read_between_expensive_operations(client, monkeypatch):
     """No Lua operation may block the node's other clients for long."""
     monkeypatch.setitem(lua._PARTS, b"limits", CLOCK + lua._PARTS[b"limits"])
     # Each read of the thread's clock advances it by one millisecond.
     monkeypatch.setattr(lua, "time", SimpleNamespace(thread_time=count(step=0.001).__next__, perf_counter=float))
-    text = f"""
-        local zeros, text, part, row, rows = ARGV[1], ARGV[2], ARGV[3], {{}}, {{}}
-        for i = 1, 2000 do row[i] = i end
-        for i = 1, 20 do rows[i] = part end
-        for i = 1, 100 do {EXPENSIVE[name]} end
-        return 'done'
-    """
+    for name, operation in EXPENSIVE.items():
+        text = f"""
+            local zeros, text, part, row, rows = ARGV[1], ARGV[2], ARGV[3], {{}}, {{}}
+            for i = 1, 2000 do row[i] = i end
+            for i = 1, 20 do rows[i] = part end
+            for i = 1, 100 do {operation} end
+            return 'done'
+        """
 
-    told = await client("EVAL", text, 1, "a", b"\0" * 500_000, b"1" * 500_000, b"x" * 200_000)
+        told = await client("EVAL", text, 1, "a", b"\0" * 500_000, b"1" * 500_000, b"x" * 200_000)
 
-    assert "too long" in told
-    assert await client("EVAL", "return 1", 0) == 1
+        assert isinstance(told, Refused) and "too long" in told, name
+        assert await client("EVAL", "return 1", 0) == 1
 
 
 async def test_cpu_time_of_other_threads_does_not_abort_a_script(client, monkeypatch):
@@ -135,9 +163,9 @@ async def test_scripts_can_call_only_the_listed_c_functions(client):
     assert sorted(name.decode() for name in found) == sorted(IN_C.split())
 
 
-@pytest.mark.parametrize(
-    ("text", "said"),
-    [
+async def test_memory_and_strings_are_bounded(client, monkeypatch):
+    monkeypatch.setattr(lua, "TIME_MS_MAX", 1500)
+    for text, said in (
         ("local t, s = {}, ('x'):rep(3e4) for i = 1, 1000 do t[i] = s .. i end", "not enough memory"),
         ("local s = 'x' while true do s = s .. s .. s end", "a string has over 1048576 bytes"),
         ("('x'):rep(1000):gsub('x', ('y'):rep(3000))", "a string has over 1048576 bytes"),
@@ -145,18 +173,14 @@ async def test_scripts_can_call_only_the_listed_c_functions(client):
         ("('x'):rep(2000):gsub('.+', ('%0'):rep(2000))", "a string has over 1048576 bytes"),
         ("local t = {} for i = 1, 9 do t[i] = ('x'):rep(2e5) end table.concat(t)", "a string has over 1048576 bytes"),
         ("local t = {} for i = 1, 20 do t[i] = ARGV[1] end return t", "its reply has over 8388608 bytes"),
-    ],
-)
-async def test_memory_and_strings_are_bounded(client, monkeypatch, text, said):
-    monkeypatch.setattr(lua, "TIME_MS_MAX", 1500)
-
-    assert said in await client("EVAL", text, 0, b"x" * 10**6)
-    assert await client("EVAL", "return 1", 0) == 1
+    ):
+        assert said in await client("EVAL", text, 0, b"x" * 10**6), text
+        assert await client("EVAL", "return 1", 0) == 1
 
 
-@pytest.mark.parametrize(
-    ("text", "said"),
-    [
+async def test_integer_arguments_are_truncated_to_32_bits(client):
+    """No C function may receive a number that makes it overflow or loop for seconds."""
+    for text, said in (
         ("unpack({}, -2 ^ 31)", "too many results to unpack"),
         ("unpack({}, 2 ^ 31)", "too many results to unpack"),
         ("unpack({}, -1, 2 ^ 31 - 1)", "too many results to unpack"),
@@ -165,13 +189,9 @@ async def test_memory_and_strings_are_bounded(client, monkeypatch, text, said):
         ("return ('ab'):rep(2 ^ 32 + 2)", b"abab"),
         ("local t = {1, 2} table.insert(t, -1, 9) return {t[-1], t[2], t[3]}", [9, 1, 2]),
         ("table.insert({}, -2 ^ 31 + 1, 9)", "ended"),
-    ],
-)
-async def test_integer_arguments_are_truncated_to_32_bits(client, text, said):
-    """No C function may receive a number that makes it overflow or loop for seconds."""
-    told = await client("EVAL", text, 0)
-
-    assert said in told if isinstance(said, str) else said == told
+    ):
+        told = await client("EVAL", text, 0)
+        assert said in told if isinstance(said, str) else said == told, text
 
 
 async def test_garbage_does_not_count_as_memory(client, monkeypatch):

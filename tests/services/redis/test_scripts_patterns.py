@@ -1,4 +1,4 @@
-"""Tests that pattern matching in scripts gives the same results as stock Lua, and that no pattern blocks a node."""
+"""Tests that pattern matching in scripts gives the same results as stock Lua."""
 
 from random import Random
 
@@ -51,14 +51,15 @@ def random_pattern(random: Random) -> str:
 
 
 @pytest.mark.parametrize("always_in_lua", [False, True])
-async def test_pattern_functions_return_the_same_results_as_stock_lua(client, monkeypatch, always_in_lua):
+@pytest.mark.parametrize("cases", [200, pytest.param(2_000, marks=pytest.mark.nightly)])
+async def test_pattern_functions_return_the_same_results_as_stock_lua(client, monkeypatch, cases, always_in_lua):
     if always_in_lua:
         limits = lua._PARTS[b"limits"].replace(b"UNENDED_STEPS_MAX = 60000", b"UNENDED_STEPS_MAX = -1")
         assert limits != lua._PARTS[b"limits"]
         monkeypatch.setitem(lua._PARTS, b"limits", limits)
     original = lua.LuaRuntime(encoding=None).execute(b"return function(...) " + DESCRIBE.encode() + b" end")
     random = Random(7)
-    for _ in range(400):
+    for _ in range(cases):
         text = "".join(random.choice("aaabbc01 =-.()[]%^$\0A\n") for _ in range(random.randint(0, 12)))
         replacement = random.choice(["x", "%0%0", "<%1>", "%2", "%%", ""])
         case = text, random_pattern(random), random.randint(-5, 14), replacement
@@ -78,24 +79,8 @@ ORDINARY = {
 }
 
 
-@pytest.mark.parametrize("text", ORDINARY)
-async def test_a_search_is_not_rejected_for_its_worst_case(client, monkeypatch, text):
+async def test_a_search_is_not_rejected_for_its_worst_case(client, monkeypatch):
     monkeypatch.setattr(lua, "TIME_MS_MAX", 1000)
 
-    assert await client("EVAL", text, 0, "{" + '"id":1,' * 10_000 + '"name":"Arya"}') == ORDINARY[text]
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        "('a'):rep(1000):find('.-.-.-b%')",
-        "('a=b&c=d '):rep(100):find('(.-)=(.-)&(.-)=(.-)#[')",
-        "('^'):rep(20000):gmatch('^.-.-x')()",
-        "('a'):rep(1e5):find('[' .. ('a'):rep(1e5) .. ']*b')",
-        "('a'):rep(1e6):find(('a?'):rep(5e5))",
-        "('a'):rep(1e5):find('(a*)%1b')",
-        "('('):rep(1e6):find('%b()')",
-    ],
-)
-async def test_a_slow_search_is_aborted(client, text):
-    assert "too long" in await client("EVAL", text, 0)
+    for text, found in ORDINARY.items():
+        assert await client("EVAL", text, 0, "{" + '"id":1,' * 10_000 + '"name":"Arya"}') == found, text

@@ -13,8 +13,8 @@ from tests.helpers import eventually
 from tests.services.redis.tools import Pushed, Refused, said
 
 
-async def keeping(redis, *options, node="node1"):
-    client = await redis.connect(node)
+async def keeping(redis, *options):
+    client = await redis.connect()
     await client("HELLO", "3")
     assert "OK" == await client("CLIENT", "TRACKING", "ON", *options)
     return client
@@ -58,30 +58,15 @@ async def test_a_change_sends_one_invalidation(keeper, writer, change):
     assert await quiet(keeper)
 
 
-async def test_creating_a_tracked_missing_key_sends_an_invalidation(keeper, writer):
-    assert [None, None] == await keeper("MGET", "a", "b")
-
-    await writer("SET", "b", 1)
-
-    assert forget(b"b") == await keeper.heard()
-
-
-async def test_a_change_over_http_sends_an_invalidation(redis, keeper):
+async def test_a_tag_invalidation_and_an_expiry_send_invalidations(redis, keeper, writer):
     await redis.cluster.post("/cache/put", {"key": "a", "val": 1, "tags": ["t"]})
-    await keeper("GET", "a")
+    await writer("SET", "b", 1, "PX", 1000)
+    await keeper("MGET", "a", "b")
 
     await redis.cluster.post("/cache/invalidate", {"tag": "t"})
-
     assert forget(b"a") == await keeper.heard()
-
-
-async def test_expiry_sends_an_invalidation(redis, keeper, writer):
-    await writer("SET", "a", 1, "PX", 1000)
-    await keeper("GET", "a")
-
     redis.cluster.log.advance(5000)
-
-    assert forget(b"a") == await keeper.heard()
+    assert forget(b"b") == await keeper.heard()
 
 
 async def test_a_change_during_a_read_is_invalidated_after_the_reply(redis, keeper, writer):
@@ -114,18 +99,14 @@ async def test_a_key_that_a_transaction_reads_and_changes_is_invalidated(keeper)
     assert forget(b"a") == await keeper.heard()
 
 
-async def test_installing_a_snapshot_invalidates_all_keys(redis, keeper):
-    await keeper("GET", "a")
-
-    with redis.cluster.replica("node1").behind_a_snapshot():
-        pass
-
+async def test_a_snapshot_and_the_loss_of_the_leader_invalidate_all_keys(redis, keeper):
+    node = redis.cluster.replica("node1")
+    node.tell(LEADERLESS_TOPIC, NoLeader("no leader is known"))
     assert forget() == await keeper.heard()
 
-
-async def test_losing_the_leader_invalidates_all_keys(redis, keeper):
-    redis.cluster.replica("node1").tell(LEADERLESS_TOPIC, NoLeader("no leader is known"))
-
+    await keeper("GET", "a")
+    with node.behind_a_snapshot():
+        pass
     assert forget() == await keeper.heard()
 
 
@@ -140,37 +121,25 @@ async def test_noloop_reports_only_the_changes_of_other_clients(redis, writer):
     assert forget(b"a") == await keeper.heard()
 
 
-async def test_bcast_invalidates_matching_prefixes_without_a_read(redis, writer):
-    keeper = await keeping(redis, "BCAST", "PREFIX", "user:", "PREFIX", "team:")
+@pytest.mark.parametrize(
+    ("options", "commands", "invalidated"),
+    [
+        ("", ["MGET b absent"], [b"b"]),
+        ("BCAST PREFIX user: PREFIX team:", [], [b"team:1", b"user:1"]),
+        # `CLIENT CACHING` applies only to the next command.
+        ("OPTIN", ["GET a", "CLIENT CACHING YES", "GET b", "GET c"], [b"b"]),
+        ("OPTOUT", ["CLIENT CACHING NO", "GET a", "CLIENT CACHING NO", "PING", "GET b"], [b"b"]),
+    ],
+)
+async def test_the_options_select_the_keys_that_are_invalidated(redis, writer, options, commands, invalidated):
+    """The keys do not exist yet when the client reads them."""
+    keeper = await keeping(redis, *options.split())
+    for command in commands:
+        await keeper(*command.split())
 
-    await writer("MSET", "user:1", 1, "other", 2, "team:1", 3)
+    await writer("MSET", "user:1", 1, "a", 1, "b", 1, "c", 1, "team:1", 1)
 
-    assert forget(b"team:1", b"user:1") == await keeper.heard()
-
-
-async def test_optin_tracks_only_the_read_after_caching_yes(redis, writer):
-    keeper = await keeping(redis, "OPTIN")
-
-    await keeper("GET", "a")
-    await keeper("CLIENT", "CACHING", "YES")
-    await keeper("GET", "b")
-    await keeper("GET", "c")
-    await writer("MSET", "a", 1, "b", 1, "c", 1)
-
-    assert forget(b"b") == await keeper.heard()
-
-
-async def test_optout_skips_only_the_command_after_caching_no(redis, writer):
-    keeper = await keeping(redis, "OPTOUT")
-
-    await keeper("CLIENT", "CACHING", "NO")
-    await keeper("GET", "a")
-    await keeper("CLIENT", "CACHING", "NO")
-    await quiet(keeper)
-    await keeper("GET", "b")
-    await writer("MSET", "a", 1, "b", 1)
-
-    assert forget(b"b") == await keeper.heard()
+    assert forget(*invalidated) == await keeper.heard()
 
 
 async def test_a_full_tracking_table_invalidates_the_oldest_key(monkeypatch, keeper):
@@ -229,24 +198,14 @@ async def test_pending_invalidations_are_dropped_when_tracking_ends(redis, keepe
     assert await quiet(keeper)
 
 
-async def test_tracking_requires_resp3(redis):
-    client = await redis.connect()
-
+async def test_tracking_starts_only_with_resp3_and_valid_options(client):
     assert "RESP3" in await client("CLIENT", "TRACKING", "ON")
-
-
-@pytest.mark.parametrize(
-    "options",
-    ["PREFIX a", "BCAST OPTIN", "OPTIN OPTOUT", "REDIRECT 5", "BCAST PREFIX a PREFIX ab", "NONSENSE", "PREFIX"],
-)
-async def test_invalid_tracking_options_are_rejected(redis, options):
-    client = await redis.connect()
     await client("HELLO", "3")
+    wrong = ("PREFIX a", "BCAST OPTIN", "OPTIN OPTOUT", "REDIRECT 5", "BCAST PREFIX a PREFIX ab", "NONE", "PREFIX")
+    for options in wrong:
+        assert isinstance(await client("CLIENT", "TRACKING", "ON", *options.split()), Refused), options
+        assert [b"off"] == (await client("CLIENT", "TRACKINGINFO"))[b"flags"]
 
-    assert isinstance(await client("CLIENT", "TRACKING", "ON", *options.split()), Refused)
-    assert [b"off"] == (await client("CLIENT", "TRACKINGINFO"))[b"flags"]
-
-
-async def test_trackinginfo_and_getredir_report_the_settings(keeper):
-    assert {b"flags": [b"on"], b"redirect": 0, b"prefixes": []} == await keeper("CLIENT", "TRACKINGINFO")
-    assert 0 == await keeper("CLIENT", "GETREDIR")
+    await client("CLIENT", "TRACKING", "ON")
+    assert {b"flags": [b"on"], b"redirect": 0, b"prefixes": []} == await client("CLIENT", "TRACKINGINFO")
+    assert 0 == await client("CLIENT", "GETREDIR")

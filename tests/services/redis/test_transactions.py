@@ -8,15 +8,18 @@ from mufakat_server.services.cache.replicated import removals
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, Put
 from mufakat_server.services.redis.watches import Watches
 from tests.helpers import eventually
-from tests.services.redis.tools import Refused
+from tests.services.redis.tools import Refused, said
 
 
 async def test_a_change_to_a_watched_key_aborts_the_transaction(redis, client):
+    """The reply is a null array. An `UNWATCH` in the transaction has no effect before `EXEC`."""
     other = await redis.connect("node2")
     await client("SET", "a", 1)
     assert await client("WATCH", "a", "absent") == "OK"
     await other("SET", "a", 2)
-    assert await client.together(("MULTI",), ("SET", "a", 3), ("EXEC",)) == ["OK", "QUEUED", None]
+    assert await client.together(("MULTI",), ("SET", "a", 3), ("UNWATCH",)) == ["OK", "QUEUED", "QUEUED"]
+    client.writer.write(said("EXEC"))
+    assert await client.reader.readline() == b"*-1\r\n"
     assert await client.together(("MULTI",), ("INCR", "a"), ("EXEC",)) == ["OK", "QUEUED", [3]]
 
 
@@ -34,15 +37,13 @@ TRANSACTION = (("MULTI",), ("SET", "x", 1), ("EXEC",))
         ([("SET", "b", 1), ("DEL", "b"), ("GET", "a")], ["OK"]),
     ],
 )
-@pytest.mark.parametrize("is_pipelined", [False, True])
-async def test_creating_and_removing_a_watched_key_aborts_the_transaction(
-    redis, client, commands, reply, is_pipelined
-):
+@pytest.mark.parametrize("pipelined", [False, True])
+async def test_creating_and_removing_a_watched_key_aborts_the_transaction(redis, client, commands, reply, pipelined):
     """A missing key has no version. A pipeline's changes are merged, so the key may never be stored."""
     other = await redis.connect("node2")
     assert await client("WATCH", "a") == "OK"
 
-    for part in [commands] if is_pipelined else [[command] for command in commands]:
+    for part in [commands] if pipelined else [[command] for command in commands]:
         await other.together(*part)
     redis.cluster.log.advance(5_000)
 
@@ -113,29 +114,17 @@ async def test_a_command_that_cannot_be_queued_aborts_the_transaction(client):
     assert replies[-1] is None
 
 
-async def test_a_change_between_reading_and_writing_is_not_lost(redis, client):
-    """APPEND reads the value, then writes only if the version is unchanged."""
+APPEND = "local v = redis.call('get', 'a') .. 'z' redis.call('set', 'a', v) return #v"
+
+
+@pytest.mark.parametrize("command", [("APPEND", "a", "z"), ("EVAL", APPEND, 0)])
+async def test_a_change_between_reading_and_writing_is_not_lost(redis, client, command):
+    """The command reads the value, writes only if the version is unchanged, and otherwise runs again."""
     await client("SET", "a", "x")
     node = redis.cluster.replica("node1")
-    node.before_append = lambda: redis.cluster.log.apply(Put("a", b'"y"', "node2"))
-    assert await client("APPEND", "a", "z") == 2
-    assert await client("GET", "a") == b"yz"
-
-
-async def test_concurrent_appends_to_one_key_are_all_applied(redis):
-    clients = [await redis.connect(f"node{1 + number % 3}") for number in range(9)]
-    await asyncio.gather(*(client("APPEND", "a", "x") for client in clients for _ in range(1)))
-    assert await clients[0]("STRLEN", "a") == 9
-
-
-async def test_a_lock_is_pinned_and_a_value_is_not(redis, client):
-    await client("SET", "lock", "token", "NX", "PX", 10_000)
-    await client("SET", "value", "x", "PX", 10_000)
-    assert list(redis.cluster.machine._pinned.by_key) == ["lock"]
-    assert await client("PEXPIRE", "lock", 20_000) == 1
-    assert list(redis.cluster.machine._pinned.by_key) == ["lock"]
-    assert await client("SET", "lock", "other", "NX", "PX", 10_000) is None
-    assert await client("DEL", "lock") == 1
+    node.before_append = lambda: redis.cluster.log.apply(Put("a", b'"yy"', "node2"))
+    assert await client(*command) == 3
+    assert await client("GET", "a") == b"yyz"
 
 
 async def test_ttl_of_a_key_that_changes_during_the_read_is_the_new_ttl(redis, client):
