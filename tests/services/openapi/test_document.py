@@ -36,6 +36,7 @@ def is_valid(body: Any, schema: Mapping[str, Any]) -> bool:
     return Draft202012Validator({**schema, "components": described()["components"]}).is_valid(body)
 
 
+@pytest.mark.long
 def test_the_document_is_valid_openapi_3_1():
     assert [error.message for error in OpenAPIV31SpecValidator(described()).iter_errors()] == []
 

@@ -30,6 +30,7 @@ def asked(port: int, name: str, body: Mapping[str, Any]) -> dict[str, Any]:
     return answer
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("before", "after"), LINKS, ids=str)
 def test_following_a_link_gives_a_successful_request(port, before, after):
     operation = OPERATIONS.by_name[before]

@@ -1,13 +1,15 @@
 """Serves the queue group in memory, with boto3 as its SQS client."""
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import cache, partial
 from typing import Any
 
 import boto3
+import pytest
 from botocore.config import Config
+from botocore.exceptions import ClientError
 
 from tests.services.queue.server import LoneNode, queues
 
@@ -24,6 +26,10 @@ class Sqs:
 
     def __getattr__(self, operation: str) -> Any:
         return partial(ask, getattr(self._client, operation))
+
+    def add_headers(self, headers: dict[str, str]) -> None:
+        """Sends these headers with all later requests."""
+        self._client.meta.events.register("before-send.sqs", lambda request, **_: request.headers.update(headers))
 
     async def queue(self, name: str = "jobs", tags: dict[str, str] | None = None, **attributes: str) -> str:
         """Creates a queue and returns its URL."""
@@ -49,10 +55,17 @@ async def ask(operation: Callable[..., dict[str, Any]], **members: Any) -> dict[
     return answer
 
 
+async def code_of(asking: Awaitable[Any]) -> str:
+    """Awaits a call that must fail and returns its error code."""
+    with pytest.raises(ClientError) as refused:
+        await asking
+    return str(refused.value.response["Error"]["Code"])
+
+
 @cache
 def _session() -> boto3.Session:
     """Returns a cached session, because loading the service model is slow."""
-    return boto3.Session("client", "secret", region_name="eu-central-1")
+    return boto3.Session("client", "token-of-client", region_name="eu-central-1")
 
 
 def client_of(port: int, **config: Any) -> Any:

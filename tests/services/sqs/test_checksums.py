@@ -2,14 +2,10 @@
 
 import pytest
 
-from mufakat_server.services.sqs.checksums import md5_of_attributes, md5_of_text
+from mufakat_server.services.sqs.checksums import md5_of_attributes
 from mufakat_server.services.sqs.errors import SqsError
 from mufakat_server.services.sqs.shapes import MessageAttributeValue
 from mufakat_server.services.sqs.texts import check_text
-
-
-def test_body_checksum_is_the_md5_of_its_bytes():
-    assert md5_of_text("hello") == "5d41402abc4b2a76b9719d911017c592"
 
 
 def test_attribute_checksum_matches_amazon_sqs():

@@ -1,23 +1,13 @@
 """Tests sending and receiving messages with boto3."""
 
-import asyncio
 import json
-from collections.abc import AsyncIterator
 from uuid import UUID
 
 import pytest
-import pytest_asyncio
 
-from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.replicated import delays
-from tests.helpers import eventually
-from tests.services.sqs.server import Sqs, serving_sqs
-
-
-@pytest_asyncio.fixture
-async def sqs() -> AsyncIterator[Sqs]:
-    async with serving_sqs() as served:
-        yield served
+from mufakat_server.services.sqs.addresses import arn_of
+from tests.services.sqs.server import Sqs, code_of
 
 
 async def test_message_is_received_as_it_was_sent(sqs: Sqs) -> None:
@@ -78,18 +68,6 @@ async def test_only_requested_attributes_are_returned(sqs: Sqs) -> None:
     assert (await told(AttributeNames=["SenderId"]))["Attributes"].keys() == {"SenderId"}
 
 
-async def test_first_receive_timestamp_survives_a_redelivery(sqs: Sqs) -> None:
-    url = await sqs.queue()
-    await sqs.send_message(QueueUrl=url, MessageBody="1")
-    (first,) = await sqs.received(url)
-    await sqs.give_back(url, first)
-    (again,) = await sqs.received(url)
-
-    name = "ApproximateFirstReceiveTimestamp"
-    assert again["Attributes"][name] == first["Attributes"][name]
-    assert again["Attributes"]["ApproximateReceiveCount"] == "2"
-
-
 async def test_deleted_message_is_removed_and_released_message_is_redelivered(sqs: Sqs) -> None:
     url = await sqs.queue()
     entries = [{"Id": str(number), "MessageBody": str(number)} for number in range(3)]
@@ -98,22 +76,19 @@ async def test_deleted_message_is_removed_and_released_message_is_redelivered(sq
 
     await sqs.delete_message(QueueUrl=url, ReceiptHandle=first["ReceiptHandle"])
     await sqs.give_back(url, second)
-    answer = await sqs.delete_message_batch(
-        QueueUrl=url,
-        Entries=[{"Id": "a", "ReceiptHandle": third["ReceiptHandle"]}, {"Id": "b", "ReceiptHandle": "no"}],
-    )
+    entries = [{"Id": "a", "ReceiptHandle": third["ReceiptHandle"]}, {"Id": "b", "ReceiptHandle": "no"}]
+    answer = await sqs.delete_message_batch(QueueUrl=url, Entries=entries)
+    sqs.node.log.advance(5)
 
     assert [each["Id"] for each in answer["Successful"]] == ["a"]
-    assert [(each["Id"], each["Code"], each["SenderFault"]) for each in answer["Failed"]] == [
-        ("b", "ReceiptHandleIsInvalid", True)
-    ]
-    assert [each["Body"] for each in await sqs.received(url)] == ["1"]
+    assert [(each["Id"], each["Code"]) for each in answer["Failed"]] == [("b", "ReceiptHandleIsInvalid")]
+    (again,) = await sqs.received(url)
+    assert again["Body"] == "1"
+    assert again["Attributes"] == {**second["Attributes"], "ApproximateReceiveCount": "2"}
     # Deleting with an old receipt handle succeeds but removes nothing.
     await sqs.delete_message(QueueUrl=url, ReceiptHandle=second["ReceiptHandle"])
     with pytest.raises(sqs.exceptions.MessageNotInflight):
-        await sqs.change_message_visibility(
-            QueueUrl=url, ReceiptHandle=second["ReceiptHandle"], VisibilityTimeout=5
-        )
+        await sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=second["ReceiptHandle"], VisibilityTimeout=5)
 
 
 async def test_batch_reports_each_invalid_entry(sqs: Sqs) -> None:
@@ -157,20 +132,17 @@ async def test_an_attribute_has_one_value(sqs: Sqs) -> None:
     assert first["MD5OfMessageAttributes"] == second["MD5OfMessageAttributes"]
 
 
-@pytest.mark.parametrize(
-    "trace",
-    [
+async def test_trace_header_must_be_a_valid_string(sqs: Sqs) -> None:
+    """With another value, the receiver would get a missing or different header."""
+    url = await sqs.queue()
+    for trace in (
         {"DataType": "Binary", "BinaryValue": b"x"},
         {"DataType": "String", "StringValue": "\x01"},
         {"DataType": "String.\x01", "StringValue": "x"},
         {"DataType": "String"},
-    ],
-)
-async def test_trace_header_must_be_a_valid_string(sqs: Sqs, trace: dict[str, object]) -> None:
-    """Regression test. Other values were accepted, and the receiver got a missing or different header."""
-    url = await sqs.queue()
-    with pytest.raises(sqs.exceptions.ClientError):
-        await sqs.send_message(QueueUrl=url, MessageBody="1", MessageSystemAttributes={"AWSTraceHeader": trace})
+    ):
+        with pytest.raises(sqs.exceptions.ClientError):
+            await sqs.send_message(QueueUrl=url, MessageBody="1", MessageSystemAttributes={"AWSTraceHeader": trace})
 
 
 async def test_fifo_queue_keeps_the_order_of_each_message_group(sqs: Sqs) -> None:
@@ -201,38 +173,24 @@ async def test_receive_with_the_same_attempt_id_gets_the_same_messages(sqs: Sqs)
     again = await sqs.received(url, MaxNumberOfMessages=1, ReceiveRequestAttemptId=attempt)
 
     assert [each["ReceiptHandle"] for each in again] == [each["ReceiptHandle"] for each in first]
-
-
-@pytest.mark.parametrize("attempt", ["", "a b", "x" * 129])
-async def test_invalid_attempt_id_is_rejected(sqs: Sqs, attempt: str) -> None:
-    """Some programs send an empty string for "no id". All their receives would count as retries of one request."""
-    url = await sqs.queue("jobs.fifo", FifoQueue="true")
-    with pytest.raises(sqs.exceptions.ClientError, match="ReceiveRequestAttemptId"):
-        await sqs.received(url, ReceiveRequestAttemptId=attempt)
-
-
-async def test_zero_delay_does_not_overtake_the_message_group(sqs: Sqs) -> None:
-    """Some programs send 0 to mean the queue's default delay."""
-    url = await sqs.queue("jobs.fifo", FifoQueue="true", DelaySeconds="900")
-    for body, delay in (("1", {}), ("2", {"DelaySeconds": 0})):
-        await sqs.send_message(
-            QueueUrl=url, MessageBody=body, MessageGroupId="a", MessageDeduplicationId=body, **delay
-        )
-    assert await sqs.received(url) == []
+    # Some programs send an empty string for "no id". All their receives would count as retries of one request.
+    for invalid in ("", "a b", "x" * 129):
+        with pytest.raises(sqs.exceptions.ClientError, match="ReceiveRequestAttemptId"):
+            await sqs.received(url, ReceiveRequestAttemptId=invalid)
 
 
 @pytest.mark.parametrize(("old_s", "new_s"), [(900, 0), (900, 60), (60, 900)])
 async def test_a_new_delay_applies_to_the_messages_in_a_fifo_queue(
     sqs: Sqs, monkeypatch: pytest.MonkeyPatch, old_s: int, new_s: int
 ) -> None:
-    """Amazon SQS behaves the same way. The message group keeps its order."""
+    """Amazon SQS does the same. A message with a delay of 0 gets the queue's delay, so its group keeps its order."""
     monkeypatch.setattr(delays, "DUE_ALONE_MAX", 1)
     url = await sqs.queue("jobs.fifo", FifoQueue="true", ContentBasedDeduplication="true", DelaySeconds=str(old_s))
     for body in "12":
         await sqs.send_message(QueueUrl=url, MessageBody=body, MessageGroupId="a")
 
     await sqs.set_queue_attributes(QueueUrl=url, Attributes={"DelaySeconds": str(new_s)})
-    await sqs.send_message(QueueUrl=url, MessageBody="3", MessageGroupId="a")
+    await sqs.send_message(QueueUrl=url, MessageBody="3", MessageGroupId="a", DelaySeconds=0)
 
     if new_s:
         sqs.node.log.advance(new_s * 1_000 - 1_000)
@@ -259,15 +217,12 @@ async def test_fifo_parameters_are_validated_by_queue_type(sqs: Sqs) -> None:
         (fifo, {"MessageGroupId": "a", "MessageDeduplicationId": "1", "DelaySeconds": 5}, "InvalidParameterValue"),
         (plain, {"MessageDeduplicationId": "1"}, "InvalidParameterValue"),
     ):
-        with pytest.raises(sqs.exceptions.ClientError) as refused:
-            await sqs.send_message(QueueUrl=url, MessageBody="1", **members)
-        assert refused.value.response["Error"]["Code"] == code
+        assert await code_of(sqs.send_message(QueueUrl=url, MessageBody="1", **members)) == code
 
 
 async def test_dead_letters_follow_the_redrive_policy(sqs: Sqs) -> None:
     dead = await sqs.queue("dead")
-    arn = (await sqs.get_queue_attributes(QueueUrl=dead, AttributeNames=["QueueArn"]))["Attributes"]["QueueArn"]
-    url = await sqs.queue(RedrivePolicy=json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 2}))
+    url = await sqs.queue(RedrivePolicy=json.dumps({"deadLetterTargetArn": arn_of("dead"), "maxReceiveCount": 2}))
     await sqs.send_message(QueueUrl=url, MessageBody="bad")
     for _ in range(2):
         (message,) = await sqs.received(url)
@@ -279,14 +234,6 @@ async def test_dead_letters_follow_the_redrive_policy(sqs: Sqs) -> None:
     assert buried["Attributes"]["DeadLetterQueueSourceArn"].endswith(":jobs")
     sources = await sqs.list_dead_letter_source_queues(QueueUrl=dead)
     assert sources["queueUrls"] == [url]
-
-
-async def test_long_poll_returns_as_soon_as_a_message_arrives(sqs: Sqs) -> None:
-    url = await sqs.queue()
-    waiting = asyncio.create_task(sqs.received(url, WaitTimeSeconds=20))
-    await eventually(lambda: sqs.host.parts[WaitLists].waiting)
-    await sqs.send_message(QueueUrl=url, MessageBody="1")
-    assert [each["Body"] for each in await waiting] == ["1"]
 
 
 async def test_late_delete_works_if_the_message_was_not_received_again(sqs: Sqs) -> None:

@@ -1,31 +1,27 @@
 """Tests SQS message move tasks, which move dead letters, with boto3."""
 
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
 from mufakat_server.services.queue.moves.commands import MoveOn, Step
 from mufakat_server.services.queue.replicated.commands import Delete
 from mufakat_server.services.sqs.addresses import arn_of
-from tests.services.sqs.server import Sqs, ask, client_of, serving_sqs
+from tests.services.sqs.server import Sqs, code_of
 
 DEAD = {"SourceArn": arn_of("dead")}
 POLICY = f'{{"deadLetterTargetArn": "{arn_of("dead")}", "maxReceiveCount": 1}}'
 
 
-@pytest_asyncio.fixture
-async def sqs() -> AsyncIterator[Sqs]:
-    """An SQS client with two dead letters from `jobs` in the queue `dead`."""
-    async with serving_sqs() as served:
-        await served.queue("dead")
-        url = await served.queue("jobs", RedrivePolicy=POLICY)
-        for body in ("tea", "rice"):
-            await served.send_message(QueueUrl=url, MessageBody=body)
-            (message,) = await served.received(url)
-            await served.give_back(url, message)
-        yield served
+@pytest.fixture(autouse=True)
+async def dead_letters(sqs: Sqs) -> None:
+    """Puts two dead letters from `jobs` into the queue `dead`."""
+    await sqs.queue("dead")
+    url = await sqs.queue("jobs", RedrivePolicy=POLICY)
+    for body in ("tea", "rice"):
+        await sqs.send_message(QueueUrl=url, MessageBody=body)
+        (message,) = await sqs.received(url)
+        await sqs.give_back(url, message)
 
 
 def go_on(sqs: Sqs, task: int, moved: int, count_max: int = 1) -> None:
@@ -68,13 +64,9 @@ async def test_one_task_runs_and_can_be_cancelled(sqs: Sqs) -> None:
 
 async def test_retry_returns_the_task_of_the_first_attempt(sqs: Sqs) -> None:
     """SDKs send the same invocation id with every attempt."""
-    client = client_of(sqs.port)
-    same_id = {"amz-sdk-invocation-id": "one"}
-    client.meta.events.register("before-send.sqs", lambda request, **_: request.headers.update(same_id))
+    sqs.add_headers({"amz-sdk-invocation-id": "one"})
 
-    first, second = [await ask(client.start_message_move_task, **DEAD) for _ in range(2)]
-
-    assert first == second
+    assert await sqs.start_message_move_task(**DEAD) == await sqs.start_message_move_task(**DEAD)
 
 
 async def test_failed_task_reports_the_reason(sqs: Sqs) -> None:
@@ -100,22 +92,16 @@ async def test_move_from_a_standard_queue_to_a_fifo_queue_is_rejected(sqs: Sqs) 
         await sqs.start_message_move_task(**DEAD, DestinationArn=arn_of("jobs.fifo"))
 
 
-@pytest.mark.parametrize(
-    ("operation", "members", "code"),
-    [
-        ("start_message_move_task", {"SourceArn": arn_of("jobs")}, "InvalidParameterValue"),
-        ("start_message_move_task", {"SourceArn": arn_of("none")}, "ResourceNotFoundException"),
-        ("start_message_move_task", {"SourceArn": "dead"}, "InvalidParameterValue"),
-        ("start_message_move_task", {**DEAD, "DestinationArn": arn_of("none")}, "ResourceNotFoundException"),
-        ("start_message_move_task", {**DEAD, "DestinationArn": arn_of("dead")}, "InvalidParameterValue"),
-        ("start_message_move_task", {**DEAD, "MaxNumberOfMessagesPerSecond": 501}, "InvalidParameterValue"),
-        ("list_message_move_tasks", {"SourceArn": arn_of("none")}, "ResourceNotFoundException"),
-        ("list_message_move_tasks", {**DEAD, "MaxResults": 11}, "InvalidParameterValue"),
-        ("cancel_message_move_task", {"TaskHandle": "one"}, "ResourceNotFoundException"),
-    ],
-)
-async def test_invalid_request_is_rejected(sqs: Sqs, operation: str, members: dict[str, Any], code: str) -> None:
-    with pytest.raises(sqs.exceptions.ClientError) as refused:
-        await getattr(sqs, operation)(**members)
-
-    assert refused.value.response["Error"]["Code"] == code
+async def test_invalid_request_is_rejected(sqs: Sqs) -> None:
+    for operation, members, code in (
+        (sqs.start_message_move_task, {"SourceArn": arn_of("jobs")}, "InvalidParameterValue"),
+        (sqs.start_message_move_task, {"SourceArn": arn_of("none")}, "ResourceNotFoundException"),
+        (sqs.start_message_move_task, {"SourceArn": "dead"}, "InvalidParameterValue"),
+        (sqs.start_message_move_task, {**DEAD, "DestinationArn": arn_of("none")}, "ResourceNotFoundException"),
+        (sqs.start_message_move_task, {**DEAD, "DestinationArn": arn_of("dead")}, "InvalidParameterValue"),
+        (sqs.start_message_move_task, {**DEAD, "MaxNumberOfMessagesPerSecond": 501}, "InvalidParameterValue"),
+        (sqs.list_message_move_tasks, {"SourceArn": arn_of("none")}, "ResourceNotFoundException"),
+        (sqs.list_message_move_tasks, {**DEAD, "MaxResults": 11}, "InvalidParameterValue"),
+        (sqs.cancel_message_move_task, {"TaskHandle": "one"}, "ResourceNotFoundException"),
+    ):
+        assert await code_of(operation(**members)) == code, members

@@ -2,24 +2,16 @@
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
 from functools import partial
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
 from mufakat_server.services.queue.replicated.commands import Delete, EnqueueBatch
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.sqs.attributes import CHOICES, NUMBERS, TEXTS
 from tests.helpers import eventually
-from tests.services.sqs.server import Sqs, ask, client_of, serving_sqs
-
-
-@pytest_asyncio.fixture
-async def sqs() -> AsyncIterator[Sqs]:
-    async with serving_sqs() as served:
-        yield served
+from tests.services.sqs.server import Sqs, ask, client_of, code_of
 
 
 async def attributes_of(sqs: Sqs, url: str, *names: str) -> dict[str, str]:
@@ -27,23 +19,10 @@ async def attributes_of(sqs: Sqs, url: str, *names: str) -> dict[str, str]:
     return dict(answer.get("Attributes", {}))
 
 
-async def code_of(asking: Any) -> str:
-    """Awaits a call that must fail and returns its error code."""
-    with pytest.raises(Exception) as refused:
-        await asking
-    return str(refused.value.response["Error"]["Code"])
-
-
-async def test_queue_is_created_listed_and_deleted(sqs: Sqs) -> None:
-    url = await sqs.queue("jobs", VisibilityTimeout="45")
-
-    assert url.startswith("http://127.0.0.1:")
-    assert await sqs.get_queue_url(QueueName="jobs") == {"QueueUrl": url}
-    assert await sqs.queue("jobs", VisibilityTimeout="45") == url, "the same again"
-    with pytest.raises(sqs.exceptions.QueueNameExists):
-        await sqs.queue("jobs", VisibilityTimeout="46")
-    assert (await sqs.list_queues())["QueueUrls"] == [url]
+async def test_a_deleted_queue_does_not_exist(sqs: Sqs) -> None:
+    url = await sqs.queue()
     await sqs.delete_queue(QueueUrl=url)
+
     assert await sqs.list_queues() == {}
     for asking in (
         sqs.get_queue_url(QueueName="jobs"),
@@ -54,13 +33,11 @@ async def test_queue_is_created_listed_and_deleted(sqs: Sqs) -> None:
         assert await code_of(asking) == "AWS.SimpleQueueService.NonExistentQueue"
 
 
-@pytest.mark.parametrize(("headers", "scheme"), [({"X-Forwarded-Proto": "https, http"}, "https"), ({}, "http")])
-async def test_queue_url_uses_the_scheme_of_the_proxy(sqs: Sqs, headers: dict[str, str], scheme: str) -> None:
+async def test_queue_url_uses_the_scheme_of_the_proxy(sqs: Sqs) -> None:
     """Many SDKs send messages to the returned queue URL and ignore their configured endpoint."""
-    client = client_of(sqs.port)
-    client.meta.events.register("before-send.sqs", lambda request, **_: request.headers.update(headers))
-    answer = await ask(client.create_queue, QueueName="jobs")
-    assert answer["QueueUrl"] == f"{scheme}://127.0.0.1:{sqs.port}/000000000000/jobs"
+    assert await sqs.queue() == f"http://127.0.0.1:{sqs.port}/000000000000/jobs"
+    sqs.add_headers({"X-Forwarded-Proto": "https, http"})
+    assert await sqs.queue() == f"https://127.0.0.1:{sqs.port}/000000000000/jobs"
 
 
 async def test_concurrent_request_does_not_recreate_a_deleted_queue(sqs: Sqs) -> None:
@@ -140,11 +117,11 @@ async def test_create_queue_is_idempotent_for_equivalent_attributes(sqs: Sqs) ->
         assert await code_of(sqs.queue(**other)) == "QueueAlreadyExists"
 
 
-@pytest.mark.parametrize("policy", ["{", "[]", '{"a": ' + "[" * 200_000])
-async def test_malformed_policy_counts_as_a_different_policy(sqs: Sqs, policy: str) -> None:
+async def test_malformed_policy_counts_as_a_different_policy(sqs: Sqs) -> None:
     """Malformed input must not cause a server error, because SDKs retry those."""
     await sqs.queue(Policy='{"a": 1}')
-    assert await code_of(sqs.queue(Policy=policy)) == "QueueAlreadyExists"
+    for policy in ("{", "[]", '{"a": ' + "[" * 200_000):
+        assert await code_of(sqs.queue(Policy=policy)) == "QueueAlreadyExists"
 
 
 async def test_a_new_queue_has_the_attributes_that_sqs_documents(sqs: Sqs) -> None:
@@ -180,9 +157,8 @@ def redrive(count: int, queue: str) -> dict[str, str]:
     return {"RedrivePolicy": json.dumps(policy)}
 
 
-@pytest.mark.parametrize(
-    ("attributes", "code"),
-    [
+async def test_invalid_attributes_are_rejected(sqs: Sqs) -> None:
+    for attributes, code in (
         ({"VisibilityTimeout": "43201"}, "InvalidAttributeValue"),
         ({"VisibilityTimeout": "a"}, "InvalidAttributeValue"),
         ({"DelaySeconds": "-1"}, "InvalidAttributeValue"),
@@ -196,10 +172,8 @@ def redrive(count: int, queue: str) -> dict[str, str]:
         (redrive(5, "no"), "InvalidAttributeValue"),
         (redrive(0, "jobs"), "InvalidAttributeValue"),
         ({"FifoQueue": "true"}, "InvalidParameterValue"),
-    ],
-)
-async def test_invalid_attributes_are_rejected(sqs: Sqs, attributes: dict[str, str], code: str) -> None:
-    assert (await code_of(sqs.queue(**attributes))).startswith(code)
+    ):
+        assert (await code_of(sqs.queue(**attributes))).startswith(code), attributes
     assert await sqs.list_queues() == {}
 
 

@@ -1,14 +1,11 @@
 """Tests the HTTP layer of SQS (routing, authentication and errors) with stub operations."""
 
 import asyncio
-import logging
 from urllib.parse import urlencode
 
-import boto3
 import pytest
 from aiohttp.test_utils import TestClient
 from botocore.auth import SigV4Auth
-from botocore.config import Config
 from botocore.credentials import Credentials
 
 from mufakat_server.common.config import load_settings
@@ -24,6 +21,7 @@ from mufakat_server.services.sqs.table import OPERATIONS, Row
 from mufakat_server.services.web_app import application
 from tests.helpers import NodeServer, eventually
 from tests.services.sqs.requests import parsed, serialized
+from tests.services.sqs.server import client_of
 
 TOKENS = "reader:token-of-reader,client:token-of-client,admin:token-of-admin"
 FORM = "application/x-www-form-urlencoded"
@@ -86,57 +84,35 @@ def error_of(answer):
     return answer["ResponseMetadata"]["HTTPStatusCode"], answer["Error"]["Code"]
 
 
-async def test_boto3_request_succeeds_end_to_end(serving):
-    """Covers the connection, the headers and the checksums of the response."""
-    node = await serving(auth_tokens=TOKENS)
-
-    def ask():
-        client = boto3.client(
-            "sqs", endpoint_url=node.address, region_name="eu-central-1", aws_access_key_id="client",
-            aws_secret_access_key="token-of-client",
-        )  # fmt: skip
-        return client.send_message(QueueUrl=f"{node.address}000000000000/a", MessageBody="hello")
-
-    answer = await asyncio.to_thread(ask)
-
-    ((call, asked),) = node.calls
-    assert answer["MessageId"] == "1"
-    assert answer["ResponseMetadata"]["RequestId"]
-    assert (asked.message_body, call.role, call.group) == ("hello", "client", "queue")
-
-
-async def test_boto3_retries_share_one_idempotency_key(serving):
+async def test_signed_boto3_retries_share_one_idempotency_key(serving, monkeypatch):
     """The message is therefore enqueued once, even if the sender did not receive the response."""
-    node = await serving()
+    monkeypatch.setattr("botocore.retries.standard.ExponentialBackoff.delay_amount", lambda *_: 0)
+    node = await serving(auth_tokens=TOKENS)
     troubles = [OutcomeUnknown(), NoLeader(), Overloaded()]
     node.does = lambda call, asked: troubles.pop(0) if troubles else shapes.SendMessageResult(message_id="1")
+    client = client_of(node.client.port, retries={"mode": "standard", "max_attempts": 4})
 
-    def ask():
-        client = boto3.client(
-            "sqs", endpoint_url=node.address, region_name="eu-central-1", aws_access_key_id="any",
-            aws_secret_access_key="any", config=Config(retries={"mode": "standard", "max_attempts": 4}),
-        )  # fmt: skip
-        return client.send_message(QueueUrl="u", MessageBody="hello")
+    answer = await asyncio.to_thread(client.send_message, QueueUrl="u", MessageBody="hello")
 
-    assert (await asyncio.to_thread(ask))["MessageId"] == "1"
-    assert len(node.calls) == 4
-    assert len({call.idempotency_key for call, _ in node.calls}) == 1
-    assert node.calls[0][0].idempotency_key
+    call, asked = node.calls[0]
+    assert answer["MessageId"] == "1" and answer["ResponseMetadata"]["RequestId"]
+    assert (asked.message_body, call.role, call.group) == ("hello", "client", "queue")
+    assert call.idempotency_key
+    assert [each.idempotency_key for each, _ in node.calls] == [call.idempotency_key] * 4
 
 
-@pytest.mark.parametrize("name", ["amz-sdk-invocation-id", "aws-sdk-invocation-id"])
-async def test_both_invocation_id_headers_set_the_idempotency_key(serving, name):
-    """The PHP SDK, which Laravel uses, sends the second header."""
+async def test_the_invocation_id_of_the_php_sdk_sets_the_idempotency_key(serving):
+    """That SDK, which Laravel uses, has `aws` instead of `amz` in the name of the header."""
     node = await serving()
 
-    await node.send(headers={name: "5b6c"})
+    await node.send(headers={"aws-sdk-invocation-id": "5b6c"})
 
     assert [call.idempotency_key for call, _ in node.calls] == ["5b6c"]
 
 
-@pytest.mark.parametrize(
-    ("raised", "error"),
-    [
+async def test_each_error_maps_to_an_sqs_error_code(serving):
+    node = await serving()
+    for raised, error in (
         (SqsError("QueueDoesNotExist", "No."), (400, "AWS.SimpleQueueService.NonExistentQueue")),
         (NoLeader(), (503, "ServiceUnavailable")),
         (OutcomeUnknown(), (503, "ServiceUnavailable")),
@@ -145,18 +121,12 @@ async def test_both_invocation_id_headers_set_the_idempotency_key(serving, name)
         (refused("bad_request"), (400, "InvalidParameterValue")),
         (refused("too_large"), (400, "InvalidParameterValue")),
         (KeyError("a fault"), (500, "InternalFailure")),
-    ],
-    ids=lambda value: getattr(value, "reason", None) or type(value).__name__,
-)
-async def test_each_error_maps_to_an_sqs_error_code(serving, caplog, raised, error):
-    node = await serving()
-    node.does = lambda call, asked: raised
-
-    with caplog.at_level(logging.CRITICAL):
+    ):
+        node.does = lambda call, asked, raised=raised: raised
         answer = await node.send()
 
-    assert error_of(answer) == error
-    assert "fault" not in answer["Error"]["Message"]
+        assert error_of(answer) == error, raised
+        assert "fault" not in answer["Error"]["Message"]
 
 
 async def test_query_protocol_gets_xml_responses(serving):
@@ -171,32 +141,18 @@ async def test_query_protocol_gets_xml_responses(serving):
     assert "<Code>MissingParameter</Code>" in refusal[1]
 
 
-@pytest.mark.parametrize(
-    ("role", "token", "error"),
-    [
-        ("admin", None, None),
-        ("client", None, None),
-        ("reader", None, (403, "AccessDenied")),
-        ("client", "token-of-admin", (403, "SignatureDoesNotMatch")),
-        ("nobody", None, (403, "InvalidClientTokenId")),
-        (None, None, (403, "MissingAuthenticationToken")),
-    ],
-)
-async def test_request_must_be_signed_if_tokens_are_configured(serving, role, token, error):
+async def test_request_must_be_signed_if_tokens_are_configured(serving):
+    """A bearer token is accepted instead of a signature."""
     node = await serving(auth_tokens=TOKENS)
 
-    answer = await node.send(role, token)
-
-    assert (error_of(answer) if "Error" in answer else None) == error
-    assert len(node.calls) == (error is None)
-
-
-async def test_bearer_token_is_accepted(serving):
-    node = await serving(auth_tokens=TOKENS)
-
-    await node.send(headers={"Authorization": "Bearer token-of-client"})
-
-    assert [call.role for call, _ in node.calls] == ["client"]
+    assert error_of(await node.send("reader")) == (403, "AccessDenied")
+    assert error_of(await node.send("client", "token-of-admin")) == (403, "SignatureDoesNotMatch")
+    assert error_of(await node.send("nobody")) == (403, "InvalidClientTokenId")
+    assert error_of(await node.send()) == (403, "MissingAuthenticationToken")
+    assert node.calls == []
+    for options in ({"role": "admin"}, {"role": "client"}, {"headers": {"Authorization": "Bearer token-of-client"}}):
+        assert "MessageId" in await node.send(**options)
+    assert [call.role for call, _ in node.calls] == ["admin", "client", "client"]
 
 
 @pytest.mark.parametrize(

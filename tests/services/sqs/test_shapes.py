@@ -5,12 +5,12 @@ from typing import Annotated, Any, Union, get_args, get_origin, get_type_hints
 
 import msgspec
 import pytest
-from botocore.session import get_session
 
 from mufakat_server.services.sqs import shapes
 from mufakat_server.services.sqs.errors import ERRORS
+from mufakat_server.services.sqs.table import OPERATIONS
+from tests.services.sqs.requests import MODEL
 
-MODEL = get_session().get_service_model("sqs")
 SCALARS = {"string": str, "blob": bytes, "boolean": bool, "integer": shapes.Integer, "long": shapes.Long}
 
 
@@ -65,5 +65,6 @@ def test_struct_names_match_the_model():
     assert ours - operations - set(MODEL.shape_names) == {"Shape", "MessageToSend"}
 
 
-def test_every_error_of_the_model_is_in_the_table():
-    assert {shape.name for shape in MODEL.error_shapes} <= set(ERRORS)
+def test_all_operations_and_errors_of_the_model_are_implemented():
+    assert OPERATIONS.keys() == {*MODEL.operation_names}
+    assert {shape.name for shape in MODEL.error_shapes} <= ERRORS.keys()

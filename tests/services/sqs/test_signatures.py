@@ -37,6 +37,10 @@ def authorization():
     return signed().headers["Authorization"]
 
 
+def authorized(header):
+    return signed(headers={"Authorization": header})
+
+
 @pytest.mark.parametrize(("role", "token"), TOKENS)
 @pytest.mark.parametrize("path", ["/", "/000000000000/a%20b%2Fc~", "/?b=2&a=1&c"])
 def test_valid_signature_returns_the_role(role, token, path):
@@ -60,19 +64,13 @@ def test_valid_signature_returns_the_role(role, token, path):
         (lambda: signed(role=""), "InvalidClientTokenId"),
         (lambda: signed(headers={"X-Amz-Date": "today"}), "IncompleteSignature"),
         (lambda: signed(headers={"X-Amz-Date": "20200101T000000Z"}), "IncompleteSignature"),
-        (lambda: signed(headers={"Authorization": "AWS4-HMAC-SHA256"}), "IncompleteSignature"),
-        (
-            lambda: signed(headers={"Authorization": "AWS4-HMAC-SHA256 Credential=client/1/2/3/4, Signature=\u00e9"}),
-            "IncompleteSignature",
-        ),
+        (lambda: authorized("AWS4-HMAC-SHA256"), "IncompleteSignature"),
+        (lambda: authorized("AWS4-HMAC-SHA256 Credential=client/1/2/3/4, Signature=\u00e9"), "IncompleteSignature"),
         # A repeated header name is rejected, because each repetition would hash the whole header again.
-        (
-            lambda: signed(headers={"Authorization": authorization().replace("host", "host;a;a")}),
-            "IncompleteSignature",
-        ),
-        (lambda: signed(headers={"Authorization": f"{authorization()}\udcff"}), "IncompleteSignature"),
-        (lambda: signed(headers={"Authorization": "Basic YTpi"}), "MissingAuthenticationToken"),
-        (lambda: signed(headers={"Authorization": ""}), "MissingAuthenticationToken"),
+        (lambda: authorized(authorization().replace("host", "host;a;a")), "IncompleteSignature"),
+        (lambda: authorized(f"{authorization()}\udcff"), "IncompleteSignature"),
+        (lambda: authorized("Basic YTpi"), "MissingAuthenticationToken"),
+        (lambda: authorized(""), "MissingAuthenticationToken"),
     ],
 )
 def test_modified_or_malformed_request_is_rejected(request_, code):

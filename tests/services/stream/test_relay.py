@@ -1,5 +1,6 @@
 """Tests the relay, with which a client opens the stream of another node through the node that it can reach."""
 
+import socket as sockets
 from collections.abc import AsyncIterator
 from typing import Any
 
@@ -16,8 +17,6 @@ from tests.helpers import eventually
 from tests.services.stream.toys import Served, toy_node
 
 TOKEN = "a-token-of-an-operator"
-#: No server listens on this address.
-DEAD = "127.0.0.1:9"
 
 
 @pytest.fixture(autouse=True)
@@ -35,8 +34,12 @@ async def far() -> AsyncIterator[Served]:
 @pytest.fixture
 async def near(far: Served) -> AsyncIterator[Served]:
     """Yields a node that knows the node `far` and an unreachable node."""
-    async with toy_node(site_nodes=f"far=127.0.0.1:{far.client.port},dead={DEAD}") as served:
-        yield served
+    # A bound socket that does not listen refuses connections, and no other program can take its port.
+    with sockets.socket() as dead:
+        dead.bind(("127.0.0.1", 0))
+        site = f"far=127.0.0.1:{far.client.port},dead=127.0.0.1:{dead.getsockname()[1]}"
+        async with toy_node(site_nodes=site) as served:
+            yield served
 
 
 async def greeting_of(served: Served, path: str, **options: Any) -> Any:
@@ -85,10 +88,8 @@ async def test_an_unreachable_node_is_reported_on_the_stream(near):
 
 
 async def test_an_unknown_node_returns_404(near):
-    with pytest.raises(WSServerHandshakeError) as refused:
+    with pytest.raises(WSServerHandshakeError, match=r"^404"):
         await near.client.ws_connect("/stream?node=nobody")
-
-    assert refused.value.status == 404
 
 
 async def test_the_target_node_checks_the_token():
@@ -123,9 +124,8 @@ async def test_the_number_of_relayed_streams_is_limited(far, near):
     near.client.server.app[STREAMS]._relays._count_max = 1
     socket, _ = await greeting_of(near, "/stream?node=far")
 
-    with pytest.raises(WSServerHandshakeError) as refused:
+    with pytest.raises(WSServerHandshakeError, match=r"^429"):
         await near.client.ws_connect("/stream?node=far")
 
-    assert refused.value.status == 429
     await socket.close()
     await eventually(lambda: near.client.server.app[STREAMS]._relays._count == 0)

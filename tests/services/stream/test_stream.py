@@ -122,9 +122,9 @@ async def test_events_are_limited_by_the_clients_credit(served):
 # Malformed frames
 
 
-@pytest.mark.parametrize(
-    ("frame", "says"),
-    [
+async def test_a_malformed_frame_gets_an_error_and_ends_the_stream(served):
+    """The node must not guess the meaning of a frame, and it runs no request of the frame."""
+    for frame, says in (
         ("[[1", "ends too early"),
         ("{}", "must be a list"),
         ("[[1]]", "at least length 2"),
@@ -132,60 +132,30 @@ async def test_events_are_limited_by_the_clients_credit(served):
         ('[["a", "lock.echo"]]', "whole number"),
         ('[[1, "lock.echo", {}, {"key": 1}]]', "no field"),
         ('[[1, "lock.echo", {}, {}, 5]]', "at most length 4"),
-        ('[[1, "lock.wait"], [1, "lock.echo"]]', "already in use"),
         ("[" * 100_000, "whole number"),
-    ],
-)
-async def test_a_malformed_frame_gets_an_error_and_ends_the_stream(served, frame, says):
-    """The node must not guess the meaning of a frame or run a request twice."""
-    socket = await served.connect()
-    await socket.send_str(frame)
+        ('[[1, "lock.echo", {"text": "\xff"}]]', "UTF-8"),
+        (b"[]", "send text"),
+        ('[[1, "lock.wait"], [2, "lock.wait"], [1, "lock.echo"]]', "already in use"),
+        ('[[1, "lock.echo"], [2, "lock.wait"], [1, "lock.echo"]]', "The id 1 "),
+        # The first request would fail immediately, before its duplicate is parsed.
+        ('[[1, "lock.ecko"], [2, "lock.wait"], [1, "lock.echo"]]', "The id 1 "),
+    ):
+        socket = await served.connect()
+        if isinstance(frame, bytes):
+            await socket.send_bytes(frame)
+        else:
+            await socket.send_frame(frame.encode("latin-1"), WSMsgType.TEXT)
 
-    answers = await socket.receive_json()
+        ((number, status, body),) = await socket.receive_json()
 
-    assert answers[0][:2] == [0, 400]
-    assert says in answers[0][2]["detail"]
-    assert await closed_with(socket) == 1008
-
-
-async def test_a_too_deeply_nested_body_fails_only_its_own_request(served):
-    socket = await served.connect()
-    nested = json.loads("[" * LEVELS_MAX + "]" * LEVELS_MAX)
-    await ask(socket, [1, "lock.echo", {"text": nested}], [2, "lock.echo", {"text": "b"}])
-
-    first, second = await told(socket, 2)
-
-    assert (first[:2], "nested too deeply" in first[2]["detail"]) == ([1, 400], True)
-    assert second == [2, 200, {"ok": True, "text": "b"}]
-
-
-@pytest.mark.parametrize("first", ["lock.echo", "lock.ecko"])
-async def test_no_request_of_a_frame_with_a_duplicate_id_runs(served, first):
-    """This also holds if the first request fails immediately, before its duplicate is parsed."""
-    socket = await served.connect()
-    await ask(socket, [1, first], [2, "lock.wait"], [1, "lock.echo"])
-
-    ((number, status, body),) = await socket.receive_json()
-
-    assert (number, status) == (0, 400)
-    assert "The id 1 " in body["detail"]
-    assert await closed_with(socket) == 1008
+        assert (number, status) == (0, 400) and says in body["detail"], (frame[:80], body)
+        assert await closed_with(socket) == 1008
     assert served.toys.withdrawn == 0
 
 
-async def test_binary_frames_and_invalid_utf8_are_rejected(served):
+async def test_an_invalid_request_does_not_affect_the_rest_of_its_frame(served):
     socket = await served.connect()
-    await socket.send_bytes(b"[]")
-    assert "send text" in (await socket.receive_json())[0][2]["detail"]
-    socket = await served.connect()
-    await socket.send_frame(b'[[1, "lock.echo", {"text": "\xff"}]]', WSMsgType.TEXT)
-
-    assert "UTF-8" in (await socket.receive_json())[0][2]["detail"]
-
-
-@pytest.mark.parametrize(
-    ("request_", "status", "says"),
-    [
+    for request, status, says in (
         ([1, "lock.ecko"], 404, "try lock.echo"),
         ([1, "queue.enq"], 404, "no operation"),
         ([1, "$credits"], 404, "`$cancel`, `$credit`"),
@@ -193,17 +163,14 @@ async def test_binary_frames_and_invalid_utf8_are_rejected(served):
         ([1, "lock.echo", []], 400, "an object"),
         ([1, "$cancel"], 400, "`of`"),
         ([1, "lock.numbers", {}], 400, "`count`"),
-    ],
-)
-async def test_an_invalid_request_does_not_affect_the_rest_of_its_frame(served, request_, status, says):
-    socket = await served.connect()
-    await ask(socket, request_, [2, "lock.echo"])
+        ([1, "lock.echo", {"text": json.loads("[" * LEVELS_MAX + "]" * LEVELS_MAX)}], 400, "nested too deeply"),
+    ):
+        await ask(socket, request, [2, "lock.echo", {"text": "b"}])
 
-    answers = {number: (told_status, body) for number, told_status, body in await told(socket, 2)}
+        first, second = sorted(await told(socket, 2))
 
-    assert answers[1][0] == status
-    assert says in answers[1][1]["detail"]
-    assert answers[2][0] == 200
+        assert first[:2] == [1, status] and says in first[2]["detail"], first
+        assert second == [2, 200, {"ok": True, "text": "b"}]
 
 
 async def test_a_plain_http_request_gets_a_hint_to_use_a_websocket(served):
