@@ -12,6 +12,8 @@ from mufakat_server.services.lock.replicated.commands import (
 )
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome
+from tests.helpers import eventually
+from tests.services.cluster import Cluster
 from tests.services.log import Log, MachineLog
 
 
@@ -87,6 +89,10 @@ class Driver(MachineLog):
     def line(self, key: str = "k") -> list[str]:
         return [waiter["owner"] for waiter in self.machine.status(key)["waiters"]]
 
+    def held_by(self, owner: str) -> list[str]:
+        keys = self.machine.page("", "", 100)
+        return [key for key in keys if owner in [each["owner"] for each in self.machine.status(key)["holders"]]]
+
     def told(self) -> dict[str, dict]:
         """Returns the notifications of the last entry by waiter id."""
         return {told.waiter: told.answer for _, told in self.events}
@@ -118,3 +124,7 @@ class LockLog(Log):
 
     def holders(self) -> list[str]:
         return [held["owner"] for held in self.machine.inner.status("k")["holders"]]
+
+
+async def in_line(cluster: Cluster, count: int, key: str = "k") -> None:
+    await eventually(lambda: cluster.machine.status(key)["queue_length"] == count)

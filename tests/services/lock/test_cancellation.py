@@ -4,7 +4,6 @@ No lock may stay with a disconnected client, and a client that receives `ok` mus
 """
 
 import asyncio
-from collections.abc import Callable
 from typing import Any
 
 import pytest
@@ -12,22 +11,36 @@ import pytest
 from mufakat_server.common.runtime import Background
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
 from mufakat_server.raft.state_machine import VERSION_0
-from mufakat_server.services.lock.local.absent_nodes import LOOK_S, RETRY_S, absent_nodes, drop_absent_waiters
+from mufakat_server.services.lock.local import absent_nodes
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits, Release
-from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.replicated import cancellations as withdrawals_module
+from mufakat_server.services.replicated import cancellations
 from mufakat_server.services.replicated.cancellations import Cancellations
-from mufakat_server.services.replicated.machine import ReplicatedMachine
 from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.helpers import eventually
+from tests.services.cluster import Replica, SharedLog
+from tests.services.lock.driver import in_line
 
 BODY = {"key": "k", "client_id": "b", "wait": 60}
 STOPPING = Stopping("this node is stopping")
 
 
-async def in_line(cluster: Any, count: int) -> None:
-    await eventually(lambda: cluster.machine.status("k")["queue_length"] == count)
+@pytest.fixture(autouse=True)
+def quick_retries(monkeypatch):
+    monkeypatch.setattr(cancellations, "RETRY_S", 0.05)
+
+
+def cancellations_of(node: Any) -> Cancellations:
+    return Cancellations(node, CancelWaits, lambda wait: CancelWait(*wait), Background())
+
+
+def leader_with_waiters_of(*nodes: str) -> Any:
+    leader: Any = Replica("node1", SharedLog("lock"))
+    leader.leads = True
+    leader.log.apply(Acquire("k", "a"))
+    for node in nodes:
+        leader.log.apply(Acquire("k", f"client of {node}", True, None, 60_000, node, node, "boot"))
+    return leader
 
 
 class TestDisconnectedClients:
@@ -49,7 +62,7 @@ class TestDisconnectedClients:
 
     async def test_all_keys_of_a_request_are_cancelled_in_one_entry(self, cluster, monkeypatch):
         """Version 7 ends only the named holds, so a retry between two entries would find only some locks."""
-        monkeypatch.setattr(withdrawals_module, "CANCELLED_PER_ENTRY_MAX", 3)
+        monkeypatch.setattr(cancellations, "CANCELLED_PER_ENTRY_MAX", 3)
         cluster.log.apply(RaiseVersion(7))
         host, replica, holds_seen = cluster.hosts["node1"], cluster.replica(), []
 
@@ -126,30 +139,31 @@ class TestNodesAndQuorums:
         assert cluster.machine.status("k")["queue_length"] == 0
         assert cluster.log.index == before + 1
 
-    async def test_leader_finds_absent_nodes(self, cluster):
+    def test_leader_finds_absent_nodes(self):
         """A node with waiters is absent if its silence has reached the limit, or if it is no longer a member."""
-        cluster.log.apply(Acquire("k", "a"))
-        for owner, node in (("b", "node2"), ("c", "node3"), ("d", "node4"), ("e", "node1")):
-            cluster.log.apply(Acquire("k", owner, True, None, 60_000, owner, node, "boot"))
-        node = Leader(cluster.replica().machine, {"node2": 1_999, "node3": 2_000, "node5": 9_999})
+        leader = leader_with_waiters_of("node2", "node3", "node4", "node1")
+        leader.silence_ms = {"node2": 1_999, "node3": 2_000, "node5": 9_999}.get
 
-        assert absent_nodes(node, 2_000) == ["node3", "node4"]
+        assert absent_nodes.absent_nodes(leader, 2_000) == ["node3", "node4"]
 
-    async def test_waiters_of_a_node_that_has_returned_are_not_dropped(self, cluster):
+    async def test_waiters_of_a_node_that_has_returned_are_not_dropped(self, cluster, monkeypatch):
         """The leader itself was isolated. After it reconnects, it must check again before it retries the proposal."""
-        cluster.log.apply(Acquire("k", "a"))
-        cluster.log.apply(Acquire("k", "b", True, None, 60_000, "b", "node2", "boot"))
-        node = Leader(cluster.replica().machine, {"node2": 2_000})
-        node.troubles = [None, NoLeader("none")]
-        node.on_trouble = lambda: node.silences.update(node2=0)
-        node.carry_out = cluster.log.append
+        monkeypatch.setattr(absent_nodes, "LOOK_S", 0.01)
+        monkeypatch.setattr(absent_nodes, "RETRY_S", 0.01)
+        leader = leader_with_waiters_of("node2")
 
-        clearing = asyncio.create_task(drop_absent_waiters(cluster.hosts["node1"], node))
-        await asyncio.sleep(LOOK_S + 2 * RETRY_S)
+        def silence_ms(_: str) -> int:
+            """Reports the silence only once, and makes the proposal that follows fail."""
+            leader.troubles, leader.silence_ms = [NoLeader("none")], lambda _: 0
+            return 2_000
+
+        leader.silence_ms = silence_ms
+        clearing = asyncio.create_task(absent_nodes.drop_absent_waiters(cluster.hosts["node1"], leader))
+        await eventually(lambda: leader.silence_ms is not silence_ms and not leader.troubles)
+        await asyncio.sleep(5 * absent_nodes.RETRY_S)
         clearing.cancel()
 
-        assert node.troubles == []
-        assert cluster.machine.status("k")["queue_length"] == 1
+        assert leader.machine.inner.status("k")["queue_length"] == 1
 
 
 class TestNodesThatStop:
@@ -211,7 +225,7 @@ class TestRetriedProposals:
         replica.troubles = [replica.lose, frees, NoLeader("none")]
 
         granted = await cluster.post("/lock/acquire", BODY)
-        await asyncio.sleep(0.5)
+        await asyncio.sleep(3 * cancellations.RETRY_S)
 
         assert granted["ok"]
         assert [held["owner"] for held in cluster.machine.status("k")["holders"]] == ["b"]
@@ -232,16 +246,12 @@ class TestLogsOfVersion0:
         assert cluster.machine.validate("k", again["token"])["owner"] == "b"
 
 
-def cancel_one(withdrawn: tuple[str, str, str]) -> CancelWait:
-    return CancelWait(*withdrawn)
-
-
 class TestPendingCancellations:
     async def test_pending_cancellations_are_bounded_without_a_leader(self, cluster, monkeypatch):
         """Clients with short timeouts keep connecting and disconnecting while there is no leader."""
-        monkeypatch.setattr(withdrawals_module, "PENDING_MAX", 3)
+        monkeypatch.setattr(cancellations, "PENDING_MAX", 3)
         cluster.replica().troubles = [NoLeader("none")]
-        owed: Cancellations = Cancellations(cluster.replica(), CancelWaits, cancel_one, Background())
+        owed = cancellations_of(cluster.replica())
 
         for number in range(5):
             owed.add(number, ("k", "b", str(number)))
@@ -252,7 +262,7 @@ class TestPendingCancellations:
     async def test_node_that_has_left_stops_retrying(self, cluster):
         """The leader removes the remaining waiters."""
         replica = cluster.replica()
-        owed: Cancellations = Cancellations(replica, CancelWaits, cancel_one, Background())
+        owed = cancellations_of(replica)
         replica.closed = STOPPING
         replica.troubles = [STOPPING]
 
@@ -261,55 +271,19 @@ class TestPendingCancellations:
 
         assert len(owed) == 1
 
-    async def test_cancellation_added_just_as_the_last_one_completes_is_sent(self, cluster):
-        said = []
+    async def test_cancellation_added_just_as_the_last_one_completes_is_sent(self):
+        replica, proposed = Replica("node1", SharedLog("lock")), []
 
-        class Node:
-            closed = None
-            machine = ReplicatedMachine(LockMachine)
+        async def propose(command: bytes, **_: Any) -> None:
+            proposed.append(command)
+            await asyncio.sleep(0)
+            # The cancellation task resumes and ends before this callback runs.
+            if len(proposed) == 1:
+                asyncio.get_running_loop().call_soon(owed.add, "two", ("k", "b", "two"))
 
-            def __init__(self) -> None:
-                self.shutdown_hooks: list[Any] = []
+        replica.propose = propose
+        owed = cancellations_of(replica)
 
-            async def propose(self, command: bytes, *, is_cleanup: bool = False, **_: Any) -> None:
-                said.append(command)
-                await asyncio.sleep(0)
-                # The cancellation task resumes and ends before this callback runs.
-                if len(said) == 1:
-                    asyncio.get_running_loop().call_soon(withdrawals.add, "two", ("k", "b", "two"))
+        owed.add("one", ("k", "b", "one"))
 
-        withdrawals: Cancellations = Cancellations(Node(), lambda items: Acquire("k", "b"), cancel_one, Background())
-
-        withdrawals.add("one", ("k", "b", "one"))
-        await asyncio.sleep(0.1)
-
-        assert (len(said), len(withdrawals)) == (2, 0)
-
-
-class Leader:
-    """A stub of a leading `RaftNode` that reports how long each member has been silent."""
-
-    id = "node1"
-
-    def __init__(self, machine: ReplicatedMachine, silences: dict[str, int]) -> None:
-        self.machine = machine
-        self.silences = silences
-        #: The error to raise for each of the next proposals, or None for success.
-        self.troubles: list[RaftError | None] = []
-        self.on_trouble: Callable[[], None] = lambda: None
-        self.carry_out: Callable[[bytes], Any] = lambda command: None
-
-    async def propose(self, command: bytes, *, is_cleanup: bool = False, **_: Any) -> dict[str, Any]:
-        trouble = self.troubles.pop(0) if self.troubles else None
-        if trouble is not None:
-            self.on_trouble()
-            raise trouble
-        self.carry_out(command)
-        return {"more": False}
-
-    @property
-    def leads(self) -> bool:
-        return True
-
-    def silence_ms(self, member: str) -> int | None:
-        return self.silences.get(member)
+        await eventually(lambda: (len(proposed), len(owed)) == (2, 0))

@@ -10,9 +10,8 @@ from tests.services.lock.driver import Driver
 
 
 @pytest.fixture
-def driver() -> Driver:
+def chain(driver) -> Driver:
     """A chain of 40 owners in which `o1` waits for `o2`, `o2` waits for `o3`, and so on."""
-    driver = Driver()
     for number in range(1, 41):
         driver.acquire(f"o{number}", key=str(number))
     for number in range(1, 40):
@@ -24,42 +23,40 @@ def step(owner: int, key: int, held_by: int) -> dict:
     return {"owner": f"o{owner}", "waits_for_key": str(key), "held_by": f"o{held_by}"}
 
 
-def test_each_cycle_step_names_the_owner_key_and_holder(driver):
-    driver.release("o4", key="4")
+def test_each_cycle_step_names_the_owner_key_and_holder(chain):
+    chain.release("o4", key="4")
 
-    answer = driver.acquire("o3", key="1", wait_ms=1_000)
+    answer = chain.acquire("o3", key="1", wait_ms=1_000)
 
     assert answer == {
         "ok": False, "reason": "deadlock", "cycle": [step(3, 1, 1), step(1, 2, 2), step(2, 3, 3)], "cycle_length": 3
     }  # fmt: skip
-    assert driver.line("1") == []
-    assert driver.acquire("o3", key="1")["reason"] == "locked", "a request without a wait cannot deadlock"
+    assert chain.line("1") == []
+    assert chain.acquire("o3", key="1")["reason"] == "locked", "a request without a wait cannot deadlock"
 
 
-def test_long_cycle_is_truncated_and_reports_its_length(driver):
+def test_long_cycle_is_truncated_and_reports_its_length(chain):
     """A cycle of ten thousand owners with 256-byte names would be too large to store or send."""
-    answer = driver.acquire("o40", key="1", wait_ms=1_000)
+    answer = chain.acquire("o40", key="1", wait_ms=1_000)
 
     assert (answer["cycle_length"], len(answer["cycle"])) == (40, 16)
     assert answer["cycle"][:2] == [step(40, 1, 1), step(1, 2, 2)]
     assert answer["cycle"][-1] == step(15, 16, 16)
 
 
-def test_request_is_rejected_if_the_search_would_take_too_long(driver, monkeypatch):
+def test_request_is_rejected_if_the_search_would_take_too_long(chain, monkeypatch):
     """Accepting the request could create an undetected deadlock."""
     monkeypatch.setattr(graph, "STEPS_MAX", 10)
 
-    answer = driver.acquire("o40", key="1", wait_ms=1_000)
+    answer = chain.acquire("o40", key="1", wait_ms=1_000)
 
     assert (answer["ok"], answer["reason"], answer["limit"]) == (False, "overloaded", "wait_graph_max")
-    assert driver.line("1") == []
+    assert chain.line("1") == []
 
 
-def test_long_wait_list_is_scanned_once_per_request(monkeypatch):
+def test_long_wait_list_is_scanned_once_per_request(driver, line, monkeypatch):
     """The full search must be linear, although 1,000 waiters have a million edges. Its cost counts as work."""
     monkeypatch.setattr(graph, "LOOKED_BACK_MAX", 0)
-    driver, line = crowd(300)
-    driver.acquire("last", key="own-last")
     driver.wait("behind the last", key="own-last")
 
     driver.wait("last")
@@ -68,10 +65,8 @@ def test_long_wait_list_is_scanned_once_per_request(monkeypatch):
     assert driver.context.work >= 300 // STEPS_PER_WORK
 
 
-def test_wait_list_is_not_scanned_if_few_owners_wait_for_the_requester():
+def test_wait_list_is_not_scanned_if_few_owners_wait_for_the_requester(driver, line):
     """The search checks those few owners instead, and finds that they do not block the requester."""
-    driver, line = crowd(300)
-    driver.acquire("last", key="own-last")
     driver.wait("behind the last", key="own-last")
 
     driver.wait("last")
@@ -79,21 +74,8 @@ def test_wait_list_is_not_scanned_if_few_owners_wait_for_the_requester():
     assert line.looked_at == 0
 
 
-def test_backward_search_finds_a_cycle():
-    """`a` requests the lock of `c`, which waits for `a` through `b`."""
-    driver = Driver()
-    for owner in "abc":
-        driver.acquire(owner, key=owner)
-    driver.wait("b", key="a")
-    driver.wait("c", key="b")
-
-    assert driver.acquire("a", key="c", wait_ms=1)["reason"] == "deadlock"
-
-
-def test_no_search_runs_if_no_owner_waits_for_the_requester():
+def test_no_search_runs_if_no_owner_waits_for_the_requester(driver, line):
     """Otherwise the total cost would be quadratic when many waiters each hold a lock of their own."""
-    driver, line = crowd(300)
-    driver.acquire("last", key="own-last")
 
     driver.wait("last")
 
@@ -114,16 +96,17 @@ def test_search_cost_is_independent_of_the_waits_of_the_requester():
     assert steps(2_000) < steps(200) + 100
 
 
-def crowd(count: int) -> tuple[Driver, "CountingValues"]:
-    """Creates `count` owners that wait for `k` and each hold another lock. Returns the driver and the wait list."""
-    driver = Driver()
+@pytest.fixture
+def line(driver) -> "CountingValues":
+    """The wait list of `k`, with 300 owners that each hold another lock. The owner `last` also holds a lock."""
     driver.acquire("holder")
-    for number in range(count):
+    driver.acquire("last", key="own-last")
+    for number in range(300):
         driver.acquire(f"o{number}", key=f"own{number}")
         driver.wait(f"o{number}")
     lock = driver.machine._tables.locks["k"]
     lock.queue = CountingValues(lock.queue)
-    return driver, lock.queue
+    return lock.queue
 
 
 class CountingValues(dict):
@@ -137,10 +120,9 @@ class CountingValues(dict):
             yield value
 
 
-def test_expired_hold_causes_no_deadlock_before_it_is_swept(monkeypatch):
+def test_expired_hold_causes_no_deadlock_before_it_is_swept(driver, monkeypatch):
     """`c` waits for `k`, but the hold of `a` on `k` has expired. Each entry sweeps only one hold."""
     monkeypatch.setattr(wait_lists, "SWEPT_PER_COMMAND_MAX", 1)
-    driver = Driver()
     driver.acquire("early", key="another", ttl_ms=1_000)
     driver.acquire("a", ttl_ms=1_000)
     driver.acquire("c", key="l")
@@ -148,3 +130,19 @@ def test_expired_hold_causes_no_deadlock_before_it_is_swept(monkeypatch):
     driver.time_ms += 1_000
 
     assert driver.acquire("a", key="l", wait_ms=1_000) == {"waiting": True}
+
+
+@pytest.mark.parametrize(("take", "askers", "is_deadlock"), [(1, "b", False), (1, "bc", True), (2, "b", True)])
+def test_wait_for_slots_is_a_deadlock_only_if_the_other_holders_free_too_few(driver, take, askers, is_deadlock):
+    """`a` holds `l` and waits for `take` slots. `b` has `take` slots and `c` has one. The askers wait for `l`."""
+    driver.acquire("a", key="l")
+    for owner, count in (("b", take), ("c", 1), ("a", take)):
+        driver.acquire(owner, "S", slots=take + 1, take=count, wait_ms=1_000)
+
+    *_, answer = [driver.acquire(owner, key="l", wait_ms=1_000) for owner in askers]
+
+    if is_deadlock:
+        first, second, *_ = answer["cycle"]
+        assert first == {"owner": askers[-1], "waits_for_key": "l", "held_by": second["owner"]}
+    else:
+        assert answer == {"waiting": True}

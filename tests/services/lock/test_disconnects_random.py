@@ -9,8 +9,6 @@ import asyncio
 import random
 from typing import Any
 
-import pytest
-
 from mufakat_server.common.runtime import Background
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stopping
@@ -21,8 +19,8 @@ from mufakat_server.services.lock.replicated.commands import Acquire, DropWaiter
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.replicated.machine import ReplicatedMachine
-from tests.services import calls
 from tests.services.calls import FakeCall
+from tests.services.tiers import seeds
 
 CLIENTS = 8
 ROUNDS = 10
@@ -218,7 +216,7 @@ class World:
 
     async def _try(self, node: Node, asked: Acquire, key: str | None) -> tuple[asyncio.Task, FakeCall]:
         choose, connection = self.choose, FakeCall(key)
-        task = asyncio.create_task(calls.told(connection, node.waits.acquire(connection, asked)))
+        task = asyncio.create_task(respond(connection, node.waits.acquire(connection, asked)))
         node.requests.add(task)
         task.add_done_callback(node.requests.discard)
         if choose.random() < 0.5:
@@ -247,6 +245,14 @@ class World:
         await self.say(Release(lock, owner, token))
 
 
+async def respond(call: FakeCall, answer: Any) -> Any:
+    """Awaits the answer, and undoes its effect if the client has disconnected, as the HTTP routes do."""
+    answered = await answer
+    if call.gone and call.undo is not None:
+        call.undo()
+    return answered
+
+
 def _is_ok(task: asyncio.Task, connection: FakeCall) -> bool:
     """Returns True if the client received a grant."""
     return not (task.cancelled() or connection.gone or task.exception()) and task.result()["ok"]
@@ -272,7 +278,7 @@ async def _end_all() -> None:
     await asyncio.gather(*left, return_exceptions=True)
 
 
-@pytest.mark.parametrize("seed", range(40))
+@seeds(10, nightly=30)
 def test_granted_clients_hold_the_lock_and_disconnects_leak_nothing(seed):
     loop = VirtualTimeLoop()
     try:

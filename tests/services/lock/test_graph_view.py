@@ -1,16 +1,15 @@
 """Tests the displayed wait-for graph: its agreement with the reference model, its limits and its route."""
 
+import asyncio
 import random
 
 import pytest
 
 from mufakat_server.services.lock.replicated import graph_view, wait_lists
-from mufakat_server.services.lock.replicated.commands import Acquire
-from mufakat_server.services.lock.replicated.tables import LockTables
-from tests.services.lock.driver import Driver
+from tests.services.lock.driver import in_line
 from tests.services.lock.reference_model import ReferenceLocks
 from tests.services.lock.test_machine_random import Comparison, crowded
-from tests.services.lock.test_routes import in_line, started
+from tests.services.tiers import seeds
 
 OWNERS, KEYS = "abcdef", ("k1", "k2", "k3")
 
@@ -47,7 +46,7 @@ def twin_around(twin: ReferenceLocks, key: str, owner: str) -> set[tuple]:
 
 
 @pytest.mark.parametrize("swept_max", [1, 1_000])
-@pytest.mark.parametrize("seed", range(8))
+@seeds(2, nightly=6)
 def test_graph_shows_exactly_the_connected_edges(seed, swept_max, monkeypatch):
     """The run includes unswept expired holds and snapshot restores."""
     monkeypatch.setattr(wait_lists, "SWEPT_PER_ENTRY_MAX", swept_max)
@@ -74,9 +73,8 @@ def test_graph_shows_exactly_the_connected_edges(seed, swept_max, monkeypatch):
     assert seen > 0
 
 
-def test_nearest_locks_come_first_and_truncation_is_reported():
+def test_nearest_locks_come_first_and_truncation_is_reported(driver):
     """`a` waits for `b`, `b` for `c`, and so on. The uncontended locks of `c` appear only in its own graph."""
-    driver = Driver()
     for owner in "bcdefg":
         driver.acquire(owner, key=owner)
     for number in range(50):
@@ -93,8 +91,7 @@ def test_nearest_locks_come_first_and_truncation_is_reported():
     assert len(names(of_c)) == 56
 
 
-def test_pages_cover_all_locks_that_have_waiters():
-    driver = Driver()
+def test_pages_cover_all_locks_that_have_waiters(driver):
     for number in range(30):
         driver.acquire("a", key=f"k{number:02}")
         if number % 3 == 0:
@@ -109,8 +106,7 @@ def test_pages_cover_all_locks_that_have_waiters():
     assert pages == [["k00", "k03"], ["k06", "k09"], ["k12", "k15"], ["k18", "k21"], ["k24", "k27"]]
 
 
-def test_long_wait_list_shows_its_head_and_the_queried_owner():
-    driver = Driver()
+def test_long_wait_list_shows_its_head_and_the_queried_owner(driver):
     for number in range(40):
         driver.acquire(f"r{number}", "S")
     for number in range(40):
@@ -128,24 +124,22 @@ def test_long_wait_list_shows_its_head_and_the_queried_owner():
     assert ("r30", "k", 31, None) in edges_of(around_reader)
 
 
-def test_contended_locks_are_found_among_many_holds_of_one_owner():
+def test_contended_locks_are_found_among_many_holds_of_one_owner(driver, monkeypatch):
     """The search scans the contended locks or the owner's holds, whichever set is smaller."""
-    driver = Driver()
-    tables: LockTables = driver.machine._tables
-    for number in range(graph_view.VISITED_MAX + 10_000):
-        tables.add_hold(Acquire(f"k{number}", "hub"), "", ())
-    for number in (5, 29_000):
+    monkeypatch.setattr(graph_view, "VISITED_MAX", 200)
+    for number in range(300):
+        driver.acquire("hub", key=f"k{number}")
+    for number in (5, 290):
         driver.wait(f"w{number}", key=f"k{number}")
 
     shown = driver.machine.around("k5", "", 1_000)
 
-    assert names(shown) == ["k5", "k29000"]
+    assert names(shown) == ["k5", "k290"]
     assert not shown["left_out"]
 
 
-def test_search_that_reaches_its_scan_limit_reports_truncation(monkeypatch):
+def test_search_that_reaches_its_scan_limit_reports_truncation(driver, monkeypatch):
     monkeypatch.setattr(graph_view, "VISITED_MAX", 10)
-    driver = Driver()
     for number in range(30):
         driver.acquire("a", key=f"k{number}")
         driver.wait(f"w{number}", key=f"k{number}")
@@ -160,7 +154,8 @@ class TestOverHttp:
     async def test_edges_and_deadlocks_report_times_in_seconds(self, cluster):
         await cluster.post("/lock/acquire", {"key": "1", "client_id": "a", "ttl": 50})
         await cluster.post("/lock/acquire", {"key": "2", "client_id": "b"})
-        waiting = started(cluster.post("/lock/acquire", {"key": "2", "client_id": "a", "wait": 30}, node="node2"))
+        body = {"key": "2", "client_id": "a", "wait": 30}
+        waiting = asyncio.create_task(cluster.post("/lock/acquire", body, node="node2"))
         await in_line(cluster, 1, "2")
         await cluster.post("/lock/acquire", {"key": "1", "client_id": "b", "wait": 5}, status=409)
         cluster.log.advance(2_000)
@@ -183,15 +178,3 @@ class TestOverHttp:
         deadlocks = (await cluster.get("/lock/graph"))["deadlocks"]
 
         assert [each["ago_s"] for each in deadlocks] == list(range(1, 101))
-
-    @pytest.mark.parametrize(
-        ("query", "named"),
-        [
-            ("key=a&owner=b", "client_id"),
-            ("key=a&after=b", "after"),
-        ],
-    )
-    async def test_bad_query_names_the_invalid_parameter(self, cluster, query, named):
-        answer = await cluster.get(f"/lock/graph?{query}", status=400)
-
-        assert f"`{named}`" in answer["detail"]

@@ -5,30 +5,48 @@ import tracemalloc
 
 import pytest
 
+from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.lock.replicated import machine as machine_module
 from mufakat_server.services.lock.replicated import wait_lists
-from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany
+from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.lock.replicated.wait_lists import STEPS_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.replicated.machine import ReplicatedMachine
-from tests.services.lock.driver import Driver, copied
+from tests.services.lock.driver import copied
 
 NOT_HELD = {"ok": False, "reason": "not_held"}
 
 
-@pytest.fixture
-def driver() -> Driver:
-    return Driver()
-
-
 class TestResults:
+    @pytest.mark.parametrize(
+        ("held", "asked", "hint"),
+        [
+            (Acquire("k", "a", False), Acquire("k", "a"), "release it"),
+            (Acquire("k", "a"), Acquire("k", "a", period="today"), "another `period`"),
+            (Acquire("k", "a", False, period="yesterday"), Acquire("k", "a", False, period="today"), "`period`"),
+            (Acquire("k", "a", False, slots=3), Acquire("k", "a", False, slots=3, take=2), "fewer; release it"),
+            (Acquire("k", "a"), AcquireMany((("k", True), ("l", True)), "a"), "You hold one of these locks"),
+        ],
+    )
+    def test_rejection_explains_a_likely_mistake(self, driver, held, asked, hint):
+        driver.apply(held)
 
-    def test_upgrade_from_shared_to_exclusive_is_rejected_with_a_hint(self, driver):
-        driver.acquire("a", "S")
+        answer = driver.apply(asked)
 
-        assert "release it" in driver.acquire("a", "X")["detail"]
+        assert (answer["reason"], answer.get("key", "k")) == ("locked", "k")
+        assert hint in answer["detail"]
+
+    def test_other_slot_count_is_explained_in_a_rejection_and_a_timeout(self, driver):
+        driver.acquire("old", "S", slots=3, take=2)
+        refused = driver.acquire("new", "S", slots=5)
+        driver.wait("new", "S", slots=5, wait_ms=1)
+
+        driver.advance(1)
+
+        assert "held with 3 `slots`, and you asked with 5" in refused["detail"] == driver.told()["new"]["detail"]
+        assert [(holder["slots"], holder["take"]) for holder in refused["holders"]] == [(3, 2)]
 
     def test_rejection_lists_a_bounded_number_of_holders(self, driver):
         """Rejections are stored with their idempotency keys, so they must not list ten thousand readers."""
@@ -231,9 +249,8 @@ class TestWorkPerEntry:
         assert told == [STEPS_PER_ENTRY_MAX] * 4 + [0]
 
 
-def test_tokens_keep_increasing_after_a_restore_without_holds():
+def test_tokens_keep_increasing_after_a_restore_without_holds(driver):
     """The snapshot must store the token counter, because no hold remains from which to derive it."""
-    driver = Driver()
     token = driver.acquire("a")["token"]
     driver.release("a")
 
@@ -242,10 +259,19 @@ def test_tokens_keep_increasing_after_a_restore_without_holds():
     assert driver.acquire("a")["token"] > token
 
 
-def test_snapshot_in_the_previous_format_is_restored():
-    """In that format, each request was a separate waiter, and a hold belonged to the one request that obtained it."""
-    driver = Driver()
+@pytest.mark.parametrize(("period", "lengths"), [("", [3, 9, 11]), ("today", [3, 10, 11])])
+def test_records_without_a_period_or_slots_keep_the_old_format(driver, period, lengths):
+    """Nodes of earlier releases must be able to read them."""
+    driver.acquire("a", ttl_ms=50, period=period)
+    driver.wait("b")
 
+    assert [len(record) for record in driver.machine.snapshot()] == lengths
+    assert encode_command(Acquire("k", "a")) == pack(["acquire", ["k", "a", True, None, 0, "", "", ""], None, None])
+    assert [len(unpack(encode_command(Release("k", "a", token)))[1]) for token in (7, None)] == [3, 2]
+
+
+def test_snapshot_in_the_previous_format_is_restored(driver):
+    """In that format, each request was a separate waiter, and a hold belonged to the one request that obtained it."""
     driver.machine.restore(
         [
             ["lock", 1, 7],

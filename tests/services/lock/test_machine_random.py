@@ -24,6 +24,7 @@ from mufakat_server.services.lock.replicated.commands import (
 from mufakat_server.services.lock.replicated.records import Hold, Waiter
 from tests.services.lock.driver import Driver, copied, everything
 from tests.services.lock.reference_model import ReferenceLocks
+from tests.services.tiers import seeds
 
 
 @pytest.fixture(autouse=True)
@@ -164,7 +165,7 @@ def essence(answer: dict) -> dict:
 
 
 @pytest.mark.parametrize("joins", [False, True])
-@pytest.mark.parametrize("seed", range(30))
+@seeds(10, nightly=20)
 def test_state_machine_matches_the_reference_model(seed, joins):
     """Compares results, event order, state and next due time, with snapshot restores at random points.
 
@@ -182,7 +183,7 @@ def test_state_machine_matches_the_reference_model(seed, joins):
     assert comparison.deadlocks > 0
 
 
-@pytest.mark.parametrize("seed", range(40))
+@seeds(12, nightly=28)
 def test_expired_holds_and_waiters_have_no_effect_before_the_sweep(seed, monkeypatch):
     """Each entry sweeps only one hold or waiter, and most holds expire by TTL."""
     monkeypatch.setattr(wait_lists, "SWEPT_PER_ENTRY_MAX", 1)
@@ -196,7 +197,7 @@ def test_expired_holds_and_waiters_have_no_effect_before_the_sweep(seed, monkeyp
     assert comparison.behind > 0
 
 
-@pytest.mark.parametrize("seed", range(20))
+@seeds(4, nightly=16)
 def test_work_that_is_split_over_entries_has_the_same_result(seed, monkeypatch):
     """With one step per entry, the final outcome is unchanged, and restored replicas agree at every step."""
     choose, comparison = random.Random(seed), Comparison()

@@ -3,7 +3,6 @@
 import random
 from dataclasses import dataclass, field
 
-import pytest
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
@@ -11,44 +10,16 @@ from mufakat_server.services.lock.replicated import graph
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
-from tests.services.lock.driver import Driver, LockLog, copied, everything
-from tests.services.lock.test_acquire_many import held
+from tests.services.lock.driver import LockLog, copied, everything
 from tests.services.lock.test_machine_random import Comparison
+from tests.services.tiers import seeds
 
 KEYS = "abcde"
 WAIT_MS = 60_000
 
 
-@pytest.fixture
-def driver() -> Driver:
-    """ann holds `a`, and ben waits for `a` and `b` together."""
-    driver = Driver()
-    driver.acquire("ann", key="a")
-    driver.acquire_many("ben", "AB", wait_ms=WAIT_MS)
-    return driver
-
-
-def test_holder_gets_a_free_lock_ahead_of_an_owner_that_waits_for_it(driver):
-    answer = driver.acquire("ann", key="b", wait_ms=WAIT_MS)
-
-    assert answer == {"ok": True, "token": 2, "mode": "exclusive", "expires_ms": None}
-    driver.release("ann", key="a")
-    driver.release("ann", key="b")
-    assert held(driver, "ben") == ["a", "b"]
-
-
-def test_request_for_several_locks_passes_in_all_its_wait_lists(driver):
-    driver.acquire_many("cem", "AC", wait_ms=WAIT_MS)
-
-    answer = driver.acquire_many("ann", "BC", wait_ms=WAIT_MS)
-
-    assert [row["key"] for row in answer["locks"]] == ["b", "c"]
-    assert driver.line("a") == ["ben", "cem"]
-
-
-def test_only_owners_that_wait_for_the_requester_are_passed():
+def test_only_owners_that_wait_for_the_requester_are_passed(driver):
     """Otherwise a stream of such requests could starve `early`. The order survives a snapshot."""
-    driver = Driver()
     driver.acquire("ann", key="a")
     driver.acquire("holder", key="b")
     driver.wait("early", key="b")
@@ -62,20 +33,8 @@ def test_only_owners_that_wait_for_the_requester_are_passed():
     assert driver.line("b") == ["early", "ann", "ben", "late", "last"]
 
 
-def test_a_holder_that_blocks_the_requester_passes_too(driver):
-    """cem was behind ben in the wait list of `b`, because its request did not close a cycle at that time."""
-    driver.acquire("cem", key="c")
-    driver.wait("cem", key="b")
-
-    driver.wait("ann", key="c")
-
-    assert list(driver.told()) == ["cem"]
-    assert (held(driver, "cem"), driver.line("c")) == (["b", "c"], ["ann"])
-
-
-def test_owner_with_an_abandoned_waiting_request_gets_another_lock():
+def test_owner_with_an_abandoned_waiting_request_gets_another_lock(driver):
     """The node has not cancelled the request yet, and the owner holds no lock."""
-    driver = Driver()
     driver.acquire("holder", key="a")
     driver.wait("ann", key="a", waiter="abandoned")
     driver.acquire_many("ben", "AB", wait_ms=WAIT_MS)
@@ -84,9 +43,8 @@ def test_owner_with_an_abandoned_waiting_request_gets_another_lock():
     assert driver.line("a") == ["ann", "ben"]
 
 
-def test_deadlock_shows_the_cycle_of_holders_and_changes_no_wait_list():
+def test_deadlock_shows_the_cycle_of_holders_and_changes_no_wait_list(driver):
     """The search finds the cycle through ben first, which is not the cause."""
-    driver = Driver()
     driver.acquire("ann", key="a")
     driver.acquire("cem", key="b")
     driver.wait("cem", key="a")
@@ -101,6 +59,8 @@ def test_deadlock_shows_the_cycle_of_holders_and_changes_no_wait_list():
 
 def test_request_that_would_move_too_many_waiters_is_rejected(driver, monkeypatch):
     monkeypatch.setattr(graph, "STEPS_MAX", 100)
+    driver.acquire("ann", key="a")
+    driver.acquire_many("ben", "AB", wait_ms=WAIT_MS)
     for number in range(100):
         driver.wait(f"owner{number}", key="a")
     before = everything(driver.machine)
@@ -166,7 +126,7 @@ def new_program(choose: random.Random, owner: str) -> Program:
     return Program(owner, requests)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@seeds(5, nightly=15)
 def test_programs_that_lock_together_or_in_order_all_finish_in_any_mix(seed):
     """No wait times out. New programs keep arriving, so a starving program would still run at the end."""
     choose, comparison = random.Random(seed), Comparison()

@@ -1,7 +1,6 @@
 """Tests the lock routes: field aliases, responses, errors, waiting and metrics."""
 
 import asyncio
-from typing import Any
 
 import pytest
 
@@ -10,27 +9,12 @@ from mufakat_server.services.replicated.limits import SetLimits
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.helpers import eventually
 from tests.services.cluster import Cluster
-
-
-def started(coroutine: Any) -> asyncio.Task:
-    return asyncio.create_task(coroutine)
-
-
-async def in_line(cluster: Cluster, count: int, key: str = "k") -> None:
-    await eventually(lambda: cluster.machine.status(key)["queue_length"] == count)
-
-
-async def joined(cluster: Cluster, count: int, key: str = "k", owner: str = "b") -> None:
-    """Waits until `count` requests of `owner` share its waiter."""
-
-    def requests() -> int:
-        place = cluster.machine._tables.waiter_of(key, owner)
-        return 0 if place is None else len(place.listeners)
-
-    await eventually(lambda: requests() == count)
+from tests.services.lock.driver import in_line
+from tests.services.tiers import STREAM_AT_NIGHT
 
 
 class TestErrors:
+    @STREAM_AT_NIGHT
     @pytest.mark.parametrize(
         ("path", "body", "named"),
         [
@@ -73,18 +57,22 @@ class TestErrors:
         assert cluster.log.index == 0
 
     @pytest.mark.parametrize(
-        "path",
+        ("query", "named"),
         [
-            "/lock/status",
-            "/lock/status?key=a&name=a",
-            "/lock/status?keys=a",
-            "/lock/list?limit=ten",
+            ("status", "key"),
+            ("status?key=a&name=a", "name"),
+            ("status?keys=a", "keys"),
+            ("list?limit=ten", "limit"),
+            ("list?sort=waiting&after=report-3", "after"),
+            ("graph?key=a&owner=b", "client_id"),
+            ("graph?key=a&after=b", "after"),
         ],
     )
-    async def test_bad_query_is_rejected(self, cluster, path):
-        answer = await cluster.get(path, status=400)
+    async def test_bad_query_is_rejected(self, cluster, query, named):
+        answer = await cluster.get(f"/lock/{query}", status=400)
 
         assert answer["reason"] == "bad_request"
+        assert f"`{named}`" in answer["detail"]
 
     async def test_full_wait_list_returns_429_with_retry_after(self, cluster):
         cluster.log.apply(SetLimits((("waiters_per_key_max", 0),)))
@@ -115,37 +103,16 @@ class TestErrors:
 
 class TestResponses:
     async def test_expiry_is_reported_in_seconds_from_now(self, cluster):
+        """A tiny TTL is rounded up, because a hold with a TTL of 0 ms would expire immediately."""
+        tiny = await cluster.post("/lock/acquire", {"key": "tiny", "client_id": "a", "ttl": 0.0001})
         granted = await cluster.post("/lock/acquire", {"key": "k", "client_id": "a", "ttl": 2.5})
         cluster.log.advance(1_000)
         refused = await cluster.post("/lock/acquire", {"key": "k", "client_id": "b"})
         renewed = await cluster.post("/lock/renew", {"key": "k", "client_id": "a", "ttl": 0.25})
 
-        assert granted["expires_in_s"] == 2.5
+        assert (tiny["expires_in_s"], granted["expires_in_s"]) == (0.001, 2.5)
         assert [held["expires_in_s"] for held in refused["holders"]] == [1.5]
-        assert renewed == {"ok": True, "token": 1, "mode": "exclusive", "expires_in_s": 0.25}
-
-    async def test_tiny_ttl_is_rounded_up_to_one_millisecond(self, cluster):
-        """With a TTL of 0 ms, the hold would expire immediately."""
-        granted = await cluster.post("/lock/acquire", {"key": "k", "client_id": "a", "ttl": 0.0001})
-
-        assert granted["expires_in_s"] == 0.001
-
-    async def test_status_shows_the_waiters_and_their_remaining_time(self, cluster):
-        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a", "ttl": 60})
-        waiting = started(
-            cluster.post("/lock/acquire", {"key": "k", "client_id": "b", "wait": 30}, node="node2")
-        )
-        await in_line(cluster, 1)
-        cluster.log.advance(10_000)
-
-        status = await cluster.get("/lock/status?key=k")
-
-        assert [held["expires_in_s"] for held in status["holders"]] == [50]
-        assert status["waiters"] == [
-            {"owner": "b", "mode": "exclusive", "node": "node2", "deadline_in_s": 20}
-        ]
-        cluster.log.advance(30_000)
-        await waiting
+        assert renewed == {"ok": True, "token": 2, "mode": "exclusive", "expires_in_s": 0.25}
 
     async def test_reads_are_linearizable(self, cluster):
         """Each read requests a read index first."""
@@ -171,24 +138,28 @@ class TestList:
 
 
 class TestWaiting:
-    async def test_a_release_at_one_node_answers_a_waiter_at_another(self, cluster):
-        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
-        body = {"key": "k", "client_id": "b", "wait": 60, "ttl": 5}
-        waiting = started(cluster.post("/lock/acquire", body, node="node2"))
+    async def test_waiter_is_shown_in_the_status_and_answered_by_a_release_at_another_node(self, cluster):
+        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a", "ttl": 60})
+        body = {"key": "k", "client_id": "b", "wait": 30, "ttl": 5}
+        waiting = asyncio.create_task(cluster.post("/lock/acquire", body, node="node2"))
         await in_line(cluster, 1)
+        cluster.log.advance(10_000)
 
+        status = await cluster.get("/lock/status?key=k")
         await cluster.post("/lock/release", {"key": "k", "client_id": "a"})
 
+        assert [held["expires_in_s"] for held in status["holders"]] == [50]
+        assert status["waiters"] == [{"owner": "b", "mode": "exclusive", "node": "node2", "deadline_in_s": 20}]
         assert await waiting == {"ok": True, "token": 2, "mode": "exclusive", "expires_in_s": 5}
 
     async def test_a_repeated_idempotency_key_joins_the_wait(self, cluster):
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
         body = {"key": "k", "client_id": "b", "wait": 60}
         headers = {"Idempotency-Key": "one"}
-        first = started(cluster.post("/lock/acquire", body, headers=headers))
+        first = asyncio.create_task(cluster.post("/lock/acquire", body, headers=headers))
         await in_line(cluster, 1)
-        again = started(cluster.post("/lock/acquire", body, headers=headers, node="node2"))
-        await joined(cluster, 2)
+        again = asyncio.create_task(cluster.post("/lock/acquire", body, headers=headers, node="node2"))
+        await eventually(lambda: len(cluster.machine._tables.waiter_of("k", "b").listeners) == 2)
 
         await cluster.post("/lock/release", {"key": "k", "client_id": "a"})
 
@@ -204,7 +175,7 @@ class TestPeriods:
     async def test_waiter_on_another_node_learns_that_the_period_is_done(self, cluster):
         body = {"key": "k", "client_id": "a", "period": "2026-12-20"}
         await cluster.post("/lock/acquire", body)
-        waiting = started(cluster.post("/lock/acquire", {**body, "client_id": "b", "wait": 60}, node="node2"))
+        waiting = asyncio.create_task(cluster.post("/lock/acquire", {**body, "client_id": "b", "wait": 60}, "node2"))
         await in_line(cluster, 1)
 
         await cluster.post("/lock/release", {"key": "k", "client_id": "a", "done": True})

@@ -59,6 +59,9 @@ class ReferenceQueues:
             return dead[0]
         return next((head for head in self._heads(queue) if self._is_expired(now_ms, head)), None)
 
+    def used_bytes(self) -> int:
+        return sum(map(self._bytes, self.messages))
+
     def _bytes(self, message: dict[str, Any]) -> int:
         """Returns the accounted size of a message. A text that is not pure ASCII counts four bytes per character."""
         texts = (message["group"], message["dedup_id"], message["source"], *message["failure"])

@@ -1,24 +1,18 @@
 """Tests `ack` with `then`, which atomically acknowledges a message and enqueues follow-up messages."""
 
-from collections.abc import AsyncIterator
-from typing import Any
 
-import pytest_asyncio
-
-from tests.services.queue.server import Queues, queues
+import pytest
 
 PAID = {"queue": "paid", "payload": {"order": 1}}
 
 
-@pytest_asyncio.fixture
-async def served(over: Any) -> AsyncIterator[Queues]:
-    async with queues(over) as served:
-        await served.upgrade().ok("enq", {"value": 1, "dedup_id": "order-1"})
-        await served.ok("deq")
-        yield served
+@pytest.fixture(autouse=True)
+async def delivered(served):
+    await served.ok("enq", {"value": 1, "dedup_id": "order-1"})
+    await served.ok("deq")
 
 
-async def test_ack_and_enqueue_happen_in_one_step(served: Queues) -> None:
+async def test_ack_and_enqueue_happen_in_one_step(served):
     """A retry with the same idempotency key has no effect. A follow-up message may reuse the `dedup_id`."""
     again = {"queue": "default", "payload": 2, "dedup_id": "order-1", "delay": 9}
     key = {"headers": {"Idempotency-Key": "a"}}
@@ -31,41 +25,23 @@ async def test_ack_and_enqueue_happen_in_one_step(served: Queues) -> None:
     assert (stats["acknowledged_total"], stats["in_flight"], stats["delayed"]) == (1, 0, 1)
 
 
-async def test_follow_up_messages_count_in_the_push_metric(served: Queues) -> None:
-    for receipt in ("99", None):
-        await served.ok("ack", {"msg_id": "1", "receipt": receipt, "then": [PAID, PAID]})
-
-    assert served.host.metrics.served.queue_push == 3, "the acknowledged message and two follow-ups"
-
-
-async def test_ack_with_a_stale_receipt_enqueues_nothing(served: Queues) -> None:
+async def test_ack_with_a_stale_receipt_enqueues_nothing(served):
     answer = await served.ok("ack", {"msg_id": "1", "receipt": "99", "then": [PAID]})
 
     assert answer == {"ok": False, "reason": "stale_receipt"}
     assert not (await served.get("stats", queue="paid"))[1]["exists"]
+    await served.ok("ack", {"msg_id": "1", "then": [PAID, PAID]})
+    assert served.host.metrics.served.queue_push == 3, "the first message and the follow-ups of the valid ack"
 
 
-async def test_message_stays_in_flight_if_the_target_queue_is_full(served: Queues) -> None:
-    await served.ok("config", {"queue": "paid", "max_messages": 1})
+async def test_ack_needs_space_for_its_follow_up_messages_but_frees_its_own(served):
+    """A multi-step job that uses a single queue must not get stuck when the queue is full."""
+    for name in ("default", "paid"):
+        await served.ok("config", {"queue": name, "max_messages": 1})
 
-    status, answer = await served.post("ack", {"msg_id": "1", "then": [PAID, PAID]})
-
-    assert (status, answer["reason"]) == (429, "quota")
-    assert (await served.get("stats"))[1]["in_flight"] == 1
-
-
-async def test_follow_up_message_can_use_the_space_of_the_acknowledged_message(served: Queues) -> None:
-    """Otherwise a multi-step job that uses a single queue would get stuck when the queue is full."""
-    await served.ok("config", {"max_messages": 1})
-
+    too_many = await served.post("ack", {"msg_id": "1", "then": [PAID, PAID]})
     answer = await served.ok("ack", {"msg_id": "1", "then": [{"queue": "default", "payload": 2}]})
-    status, refused = await served.post("enq", {"value": 3})
+    full = await served.post("enq", {"value": 3})
 
-    assert answer["msg_ids"] == ["2"]
-    assert (status, refused["reason"]) == (429, "quota")
-
-
-async def test_then_requires_a_single_msg_id(served: Queues) -> None:
-    status, answer = await served.post("ack", {"messages": ["1"], "then": [PAID]})
-
-    assert (status, answer["detail"]) == (400, "The field `then` requires a single `msg_id`.")
+    assert answer["msg_ids"] == ["2"], "the message stayed in flight"
+    assert [(status, refused["reason"]) for status, refused in (too_many, full)] == [(429, "quota")] * 2

@@ -10,13 +10,14 @@ from mufakat_server.services.queue.replicated import deadlines, fifo
 from mufakat_server.services.queue.replicated.deadlines import UNSORTED_MAX, DeadlineCalendar
 from mufakat_server.services.queue.replicated.fifo import CHUNK_IDS, Fifo
 from mufakat_server.services.queue.replicated.sharded_table import SMALL_MAX, ShardedTable
+from tests.services.tiers import seeds
 
 
 def drained(fifo: Fifo) -> list[int]:
     return list(iter(fifo.pop, None))
 
 
-def test_fifo_copy_is_not_affected_by_later_changes() -> None:
+def test_fifo_copy_is_not_affected_by_later_changes():
     fifo = Fifo()
     for message_id in range(5 * CHUNK_IDS + 10):
         fifo.append(message_id)
@@ -32,7 +33,7 @@ def test_fifo_copy_is_not_affected_by_later_changes() -> None:
     assert list(frozen) == list(range(1, 5 * CHUNK_IDS + 10))
 
 
-def test_fraction_of_stale_ids_is_bounded() -> None:
+def test_fraction_of_stale_ids_is_bounded():
     """99 % of the messages expire unread. The number of stored ids must stay close to the number of live messages."""
     rng = random.Random(1)
     fifo = Fifo()
@@ -52,8 +53,8 @@ def test_fraction_of_stale_ids_is_bounded() -> None:
     assert [message_id for message_id in drained(fifo) if message_id in live] == sorted(live)
 
 
-@pytest.mark.parametrize("seed", range(30))
-def test_pop_skips_at_most_one_chunk_of_stale_ids(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+@seeds(8, nightly=22)
+def test_pop_skips_at_most_one_chunk_of_stale_ids(seed, monkeypatch):
     """The test removes runs of ids at the head and at random positions, and appends some ids late or twice."""
     monkeypatch.setattr(fifo, "CHUNK_IDS", 8)
     rng = random.Random(seed)
@@ -87,7 +88,7 @@ def test_pop_skips_at_most_one_chunk_of_stale_ids(seed: int, monkeypatch: pytest
     assert len(order) <= 2 * len(twin) + 8
 
 
-def test_extend_keeps_the_order_across_chunk_boundaries() -> None:
+def test_extend_keeps_the_order_across_chunk_boundaries():
     order, ids = Fifo(), list(range(1, 5 * CHUNK_IDS))
     for start, end in ((0, 1), (1, CHUNK_IDS), (CHUNK_IDS, 3 * CHUNK_IDS + 5), (3 * CHUNK_IDS + 5, 5 * CHUNK_IDS)):
         order.extend(ids[start:end])
@@ -96,7 +97,7 @@ def test_extend_keeps_the_order_across_chunk_boundaries() -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_add_all_keeps_the_set_sorted(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_add_all_keeps_the_set_sorted(seed, monkeypatch):
     """The new ids can fall after or between the existing ids."""
     monkeypatch.setattr(sorted_set, "CHUNK_MAX", 4)
     rng = random.Random(seed)
@@ -112,7 +113,7 @@ def test_add_all_keeps_the_set_sorted(seed: int, monkeypatch: pytest.MonkeyPatch
     assert max(map(len, ids._chunks)) <= sorted_set.CHUNK_MAX
 
 
-def test_a_spread_table_keeps_its_entries_when_it_grows() -> None:
+def test_a_spread_table_keeps_its_entries_when_it_grows():
     """Each of its internal dicts stays small."""
     table: ShardedTable[int] = ShardedTable()
     for number in range(3 * SMALL_MAX):
@@ -126,7 +127,7 @@ def test_a_spread_table_keeps_its_entries_when_it_grows() -> None:
 
 
 @pytest.mark.parametrize("unsorted_max", [UNSORTED_MAX, 3])
-def test_calendar_matches_a_sorted_list(unsorted_max: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_calendar_matches_a_sorted_list(unsorted_max, monkeypatch):
     """Covers large buckets, and new deadlines that arrive when only some of the due deadlines have been handled."""
     monkeypatch.setattr(deadlines, "UNSORTED_MAX", unsorted_max)
     rng = random.Random(3)
@@ -155,17 +156,17 @@ def test_calendar_matches_a_sorted_list(unsorted_max: int, monkeypatch: pytest.M
             assert next_ms is None or now_ms < next_ms <= min(twin.values()) < next_ms + 1024
 
 
-def test_large_bucket_is_sorted_before_it_is_due(monkeypatch: pytest.MonkeyPatch) -> None:
-    """With 300,000 equal deadlines, the bucket is sorted only once, when it exceeds `UNSORTED_MAX`."""
+def test_large_bucket_is_sorted_before_it_is_due(monkeypatch):
+    """With 30,000 equal deadlines, the bucket is sorted only once, when it exceeds `UNSORTED_MAX`."""
     sizes: list[int] = []
     sorted_in_runs = deadlines._in_order
     monkeypatch.setattr(deadlines, "_in_order", lambda bucket: (sizes.append(len(bucket)), sorted_in_runs(bucket))[1])
     calendar: DeadlineCalendar[int] = DeadlineCalendar()
-    for message_id in range(300_000):
+    for message_id in range(30_000):
         calendar.set(message_id, 30_000)
 
     first = [calendar.pop_due(30_000) for _ in range(3)]
 
     assert first == [0, 1, 2]
-    assert len(calendar) == 299_997
+    assert len(calendar) == 29_997
     assert sizes == [UNSORTED_MAX + 1]

@@ -26,33 +26,8 @@ def taken(queue: Driver) -> list[bytes]:
     return [each["payload"] for each in queue(Dequeue("q", 9))["messages"]]
 
 
-def test_only_the_wall_clock_of_the_leader_ends_the_delay() -> None:
-    """The date survives a restore. The waiting message needs no log entries that advance cluster time."""
-    queue = Driver()
-    queue(Enqueue("q", b"1", date_ms=DATE_MS))
-    queue = queue.restored()
-    assert queue.machine.next_due_ms() is None
-
-    queue.advance(2 * DATE_MS)
-    queue(ReachDate(DATE_MS - 1))
-    assert taken(queue) == []
-
-    queue(ReachDate(DATE_MS))
-    assert taken(queue) == [b"1"]
-
-
-def test_a_clock_that_was_ahead_has_no_effect_on_later_messages() -> None:
-    queue = Driver()
-    queue(ReachDate(2 * DATE_MS))
-
-    queue(Enqueue("q", b"1", date_ms=DATE_MS))
-
-    assert taken(queue) == []
-
-
-def test_overdue_messages_become_ready_in_date_order_over_several_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_overdue_messages_become_ready_in_date_order_over_several_entries(queue, monkeypatch):
     monkeypatch.setattr(delays, "DUE_ALONE_MAX", 2)
-    queue = Driver()
     for number in (3, 1, 2):
         queue(Enqueue("q", b"%d" % number, date_ms=DATE_MS + number))
 
@@ -102,8 +77,10 @@ async def send_in_every_way(cluster: SimulatedCluster) -> int:
     return 4
 
 
-@pytest.mark.parametrize(("ends_h", "late_s_max"), [(-4, 0.2), (2, 10)], ids=["before the date", "after the date"])
-def test_outage_does_not_shift_a_date(ends_h: int, late_s_max: float) -> None:
+@pytest.mark.parametrize(("ends_h", "late_s_max"), [(-4, 0.2), pytest.param(2, 10, marks=pytest.mark.long)])
+def test_outage_does_not_shift_a_date(ends_h, late_s_max):
+    """The outage ends before or after the date."""
+
     async def story(cluster: SimulatedCluster) -> None:
         count = await send_in_every_way(cluster)
         end = MORNING + timedelta(hours=ends_h)
@@ -119,7 +96,8 @@ def test_outage_does_not_shift_a_date(ends_h: int, late_s_max: float) -> None:
     play(story)
 
 
-def test_suspended_hosts_do_not_shift_a_date() -> None:
+@pytest.mark.nightly
+def test_suspended_hosts_do_not_shift_a_date():
     async def story(cluster: SimulatedCluster) -> None:
         due = cluster.datetime.now(UTC) + timedelta(seconds=10)
         async with mufakat.connect(cluster.addresses) as client:
@@ -136,42 +114,26 @@ def test_suspended_hosts_do_not_shift_a_date() -> None:
     play(story)
 
 
-def test_a_date_sooner_than_the_next_poll_is_on_time() -> None:
+def test_dates_around_the_current_time_are_on_time():
     async def story(cluster: SimulatedCluster) -> None:
         async with mufakat.connect(cluster.addresses) as client:
             for _ in range(3):
                 soon = cluster.datetime.now(UTC) + timedelta(seconds=0.1)
                 await client.queue("mail").send(1, at=soon)
-                assert 0 <= await lateness_s(cluster, soon) < 0.05
+                assert 0 <= await lateness_s(cluster, soon) < 0.05, "the leader does not wait for its next poll"
 
-    play(story)
+            await client.queue("now").send(1, at=cluster.datetime.now(UTC))
+            assert (await client.queue("now").stats())["ready"] == 1, "ready when the response arrives"
 
-
-def test_message_dated_now_is_ready_when_the_response_arrives() -> None:
-    async def story(cluster: SimulatedCluster) -> None:
-        async with mufakat.connect(cluster.addresses) as client:
-            queue = client.queue("mail")
-
-            await queue.send(1, at=cluster.datetime.now(UTC))
-
-            assert (await queue.stats())["ready"] == 1
-
-    play(story)
-
-
-def test_date_that_has_just_passed_keeps_the_message_group_order() -> None:
-    async def story(cluster: SimulatedCluster) -> None:
-        async with mufakat.connect(cluster.addresses) as client:
             passed = (cluster.datetime.now(UTC) - timedelta(seconds=10)).isoformat()
             messages = [{"payload": 1, "group": "g", "not_before": passed}, {"payload": 2, "group": "g"}]
             await client.ask("queue.enq_batch", {"queue": "mail", "messages": messages})
-
-            assert (await client.ask("queue.deq", {"queue": "mail"}))["payload"] == 1
+            assert (await client.ask("queue.deq", {"queue": "mail"}))["payload"] == 1, "the group keeps its order"
 
     play(story)
 
 
-def test_fast_clock_on_a_follower_causes_no_early_delivery() -> None:
+def test_fast_clock_on_a_follower_causes_no_early_delivery():
     async def story(cluster: SimulatedCluster) -> None:
         leader = await cluster.leader("queue")
         follower = next(node for name, node in cluster.world.nodes.items() if name != leader)

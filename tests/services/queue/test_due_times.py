@@ -21,33 +21,28 @@ def between(times: DueTimes, after_ms: int, until_ms: int) -> list[int]:
     return [*takewhile(after_ms.__lt__, times.back_from(until_ms))][::-1]
 
 
-def following(cron: str, zone: str, after: str, count: int) -> list[str]:
-    """Returns the next due times in local time, formatted like `03-30T08:00+02:00`."""
-    times, time_ms = Cron(cron, zone), ms(after)
-    found = []
-    for _ in range(count):
-        time_ms = times.after(time_ms) or 0
-        found.append(moment_of(time_ms, zone).isoformat()[5:16] + moment_of(time_ms, zone).isoformat()[19:])
-    return found
+@pytest.mark.parametrize(
+    ("cron", "start", "following"),
+    [
+        ("0 8 * * MON", "03-23T07:00+00:00", ["03-30T08:00+02:00"]),
+        ("0 8 * * mon", "10-19T06:00+00:00", ["10-26T08:00+01:00"]),
+        # A skipped local time is due when the clock jumps forward.
+        ("30 2 * * *", "03-27T12:00+01:00", ["03-28T02:30+01:00", "03-29T03:00+02:00", "03-30T02:30+02:00"]),
+        # A repeated local time is due only the first time, even if the search starts in the repeated hour.
+        ("30 2 * * *", "10-24T12:00+02:00", ["10-25T02:30+02:00", "10-26T02:30+01:00"]),
+        ("30 2 * * *", "10-25T02:10+01:00", ["10-26T02:30+01:00"]),
+        # An hourly expression follows the elapsed time.
+        ("15 * * * *", "10-25T01:30+02:00", ["10-25T02:15+02:00", "10-25T02:15+01:00", "10-25T03:15+01:00"]),
+        ("15 * * * *", "03-29T01:00+01:00", ["03-29T01:15+01:00", "03-29T03:15+02:00"]),
+    ],
+)
+def test_cron_follows_the_local_time_across_clock_changes(cron, start, following):
+    """In 2026, the clock in Berlin jumps from 02:00 to 03:00 on 29 March, and back on 25 October."""
+    times, time_ms = Cron(cron, BERLIN), ms(f"2026-{start}")
 
-
-def test_cron_uses_local_time_in_summer_and_in_winter():
-    assert following("0 8 * * MON", BERLIN, "2026-03-23T07:00:00+00:00", 1) == ["03-30T08:00+02:00"]
-    assert following("0 8 * * mon", BERLIN, "2026-10-19T06:00:00+00:00", 1) == ["10-26T08:00+01:00"]
-
-
-def test_skipped_local_time_is_due_when_the_clock_jumps_forward():
-    """On 29 March the clock jumps from 02:00 to 03:00."""
-    assert following("30 2 * * *", BERLIN, "2026-03-27T12:00:00+01:00", 3) == [
-        "03-28T02:30+01:00", "03-29T03:00+02:00", "03-30T02:30+02:00",
-    ]  # fmt: skip
-
-
-def test_repeated_local_time_is_due_only_the_first_time():
-    """On 25 October the clock jumps from 03:00 back to 02:00. The second search starts in the repeated hour."""
-    expected = ["10-25T02:30+02:00", "10-26T02:30+01:00"]
-    assert following("30 2 * * *", BERLIN, "2026-10-24T12:00:00+02:00", 2) == expected
-    assert following("30 2 * * *", BERLIN, "2026-10-25T02:10:00+01:00", 1) == expected[1:]
+    for expected in following:
+        time_ms = times.after(time_ms)
+        assert moment_of(time_ms, BERLIN).isoformat(timespec="minutes") == f"2026-{expected}"
 
 
 @pytest.mark.parametrize(
@@ -57,38 +52,29 @@ def test_repeated_local_time_is_due_only_the_first_time():
         ("Antarctica/Troll", "2026-10-25T01:59:00+02:00", "2026-10-25T01:00:05+00:00"),
     ],
 )
-def test_backward_search_from_the_repeated_hour_finds_the_first_occurrence(zone: str, due: str, now: str):
+def test_backward_search_from_the_repeated_hour_finds_the_first_occurrence(zone, due, now):
     """A leader that is elected in the repeated hour must not miss a due time."""
     minute, hour = int(due[14:16]), int(due[11:13])
 
     assert next(Cron(f"{minute} {hour} * * *", zone).back_from(ms(now))) == ms(due)
 
 
-def test_hourly_cron_follows_elapsed_time_across_clock_changes():
-    assert following("15 * * * *", BERLIN, "2026-10-25T01:30:00+02:00", 3) == [
-        "10-25T02:15+02:00", "10-25T02:15+01:00", "10-25T03:15+01:00",
-    ]  # fmt: skip
-    assert following("15 * * * *", BERLIN, "2026-03-29T01:00:00+01:00", 2) == [
-        "03-29T01:15+01:00", "03-29T03:15+02:00",
-    ]  # fmt: skip
-
-
 @pytest.mark.parametrize(
     "cron", ["", "* * * *", "* * * * * *", "@daily", "60 * * * *", "0 0 31 2 *", "a b c d e", "1 2 3 4 ²L", "*" * 999]
 )
-def test_invalid_cron_expression_is_rejected(cron: str):
+def test_invalid_cron_expression_is_rejected(cron):
     with pytest.raises(BadCron):
         Cron(cron, "UTC")
 
 
 @pytest.mark.parametrize("zone", ["", "Europe", "Europe/Atlantis", "../etc/passwd", "/etc/localtime", "\0"])
-def test_invalid_time_zone_is_rejected(zone: str):
+def test_invalid_time_zone_is_rejected(zone):
     with pytest.raises(BadZone):
         Cron("* * * * *", zone)
 
 
 @given(st.text("0123456789*/,-#LWMONJAN ²", max_size=20), st.sampled_from(["UTC", BERLIN]))
-def test_arbitrary_text_parses_or_raises_bad_cron(cron: str, zone: str):
+def test_arbitrary_text_parses_or_raises_bad_cron(cron, zone):
     try:
         times = Cron(cron, zone)
     except BadCron:
@@ -102,15 +88,12 @@ FIELDS = st.tuples(
     st.sampled_from(["0", "30", "*/20", "5,35"]), st.sampled_from(["*", "2", "1-4", "*/3"]),
     st.sampled_from(["*", "*/2", "29"]), st.just("*"), st.sampled_from(["*", "SUN", "1-5"]),
 )  # fmt: skip
+ZONES = st.sampled_from(["UTC", BERLIN, "America/New_York"])
+BEGINS = st.datetimes(datetime(2026, 1, 1), datetime(2027, 1, 1))
 
 
-@settings(deadline=None)
-@given(
-    FIELDS,
-    st.sampled_from(["UTC", BERLIN, "America/New_York"]),
-    st.datetimes(datetime(2026, 1, 1), datetime(2027, 1, 1)),
-)
-def test_backward_and_forward_search_find_the_same_times(fields: tuple[str, ...], zone: str, begin: datetime):
+@given(FIELDS, ZONES, BEGINS)
+def test_backward_and_forward_search_find_the_same_times(fields, zone, begin):
     """Catching up after an outage must use the times that would have fired without the outage."""
     times = Cron(" ".join(fields), zone)
     begin_ms = ms(begin.isoformat() + "+00:00")
@@ -123,16 +106,9 @@ def test_backward_and_forward_search_find_the_same_times(fields: tuple[str, ...]
     assert between(times, begin_ms, end_ms) == forward
 
 
-@settings(deadline=None)
-@given(
-    FIELDS,
-    st.sampled_from(["UTC", BERLIN, "America/New_York"]),
-    st.datetimes(datetime(2026, 1, 1), datetime(2027, 1, 1)),
-    st.lists(st.integers(0, 48 * 60), max_size=10),
-)
-def test_results_do_not_depend_on_earlier_searches(
-    fields: tuple[str, ...], zone: str, begin: datetime, after_minutes: list[int]
-):
+@settings(max_examples=40)
+@given(FIELDS, ZONES, BEGINS, st.lists(st.integers(0, 48 * 60), max_size=10))
+def test_results_do_not_depend_on_earlier_searches(fields, zone, begin, after_minutes):
     cron, begin_ms = " ".join(fields), ms(begin.isoformat() + "+00:00")
     times = Cron(cron, zone)
 

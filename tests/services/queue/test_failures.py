@@ -1,24 +1,14 @@
-"""Tests the retry backoff of failed messages and the recorded failure details."""
+"""Tests the retry backoff of failed messages, the `suspect` flag and the recorded failure details."""
 
-from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
-import pytest_asyncio
 
-from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, GiveBack, Nack
+from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue
 from mufakat_server.services.queue.replicated.state import QueueSettings
-from tests.services.queue.driver import Driver
-from tests.services.queue.server import Queues, queues
+from mufakat_server.services.queue.replicated.store import UNANSWERED_SINCE
 
 
-@pytest_asyncio.fixture
-async def served(over: Any) -> AsyncIterator[Queues]:
-    async with queues(over) as served:
-        yield served.upgrade()
-
-
-def test_retry_delay_grows_up_to_the_maximum() -> None:
+def test_retry_delay_grows_up_to_the_maximum():
     settings = QueueSettings(retry_ms=1_000, retry_factor=3.0, retry_ms_max=20_000)
 
     assert [settings.pause_ms(deliveries) for deliveries in range(1, 6)] == [1_000, 3_000, 9_000, 20_000, 20_000]
@@ -26,32 +16,17 @@ def test_retry_delay_grows_up_to_the_maximum() -> None:
     assert QueueSettings(retry_ms=7_200_000).pause_ms(3) == 7_200_000, "a delay above the maximum does not grow"
 
 
-@pytest.mark.parametrize(
-    ("end", "pause_ms"),
-    [
-        (lambda queue, receipt: queue(Nack(1, receipt)), 1_000),
-        (lambda queue, receipt: queue(Nack(1, receipt, delay_ms=50)), 50),
-        (lambda queue, receipt: queue(Nack(1, receipt, unseen=True)), 0),
-        (lambda queue, receipt: queue.advance(30_000), 1_000),
-        (lambda queue, receipt: queue(GiveBack(((1, receipt),), seen=True)), 1_000),
-    ],
-    ids=["nack", "nack with a delay", "nack as unseen", "time-out", "lost consumer"],
-)
-def test_failed_message_is_redelivered_after_the_retry_delay(end: Any, pause_ms: int) -> None:
-    queue = Driver()
-    queue(Configure("q", retry_ms=1_000))
+@pytest.mark.parametrize("version", [UNANSWERED_SINCE - 1, UNANSWERED_SINCE])
+def test_third_unanswered_delivery_is_suspect_only_in_a_new_log_version(queue, version):
+    queue.version = version
     queue(Enqueue("q", b"1"))
-    (delivery,) = queue(Dequeue("q"))["messages"]
-    end(queue, delivery["receipt"])
 
-    if pause_ms:
-        queue.advance(pause_ms - 1)
-        assert queue(Dequeue("q")) == {"messages": []}
-        queue.advance(1)
-    assert len(queue(Dequeue("q"))["messages"]) == 1
+    deliveries = [queue(Dequeue("q", visibility_ms=1_000), after_ms=1_000)["messages"][0] for _ in range(3)]
+
+    assert ["suspect" in each for each in deliveries] == [False, False, version == UNANSWERED_SINCE]
 
 
-async def test_dead_letter_records_deliveries_time_consumer_and_reason(served: Queues) -> None:
+async def test_dead_letter_records_deliveries_time_consumer_and_reason(served):
     """Covers a reject, a nack at the delivery limit and a visibility timeout. A redrive clears the details."""
     await served.ok("config", {"max_deliveries": 1})
     await served.ok("enq_batch", {"messages": [{"value": place} for place in range(3)]})
@@ -73,7 +48,7 @@ async def test_dead_letter_records_deliveries_time_consumer_and_reason(served: Q
     assert not any("failed" in each for each in again["messages"])
 
 
-async def test_peek_shows_the_failure_reason_of_a_requeued_message(served: Queues) -> None:
+async def test_peek_shows_the_failure_reason_of_a_requeued_message(served):
     await served.ok("enq", {"value": 1})
     await served.ok("deq")
 

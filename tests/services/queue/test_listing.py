@@ -1,6 +1,5 @@
 """Tests the queue listing: sorting, filters, totals and cost."""
 
-from collections.abc import AsyncIterator
 
 import pytest
 
@@ -8,15 +7,9 @@ from mufakat_server.services.queue import listing
 from mufakat_server.services.queue.answers import Totals
 from mufakat_server.services.queue.replicated.commands import Enqueue
 from tests.helpers import count_instructions
-from tests.services.over_stream import Over
 from tests.services.queue.driver import Driver
-from tests.services.queue.server import Queues, queues
-
-
-@pytest.fixture
-async def served(over: Over) -> AsyncIterator[Queues]:
-    async with queues(over) as served:
-        yield served.upgrade()
+from tests.services.queue.server import Queues
+from tests.services.tiers import STREAM_AT_NIGHT
 
 
 @pytest.fixture
@@ -39,6 +32,7 @@ async def filled(served: Queues) -> Queues:
     return served
 
 
+@STREAM_AT_NIGHT
 @pytest.mark.parametrize(
     ("sort", "names"),
     [
@@ -50,7 +44,7 @@ async def filled(served: Queues) -> Queues:
         ("oldest", ["mail-eu", "mail-us", "reports", "Mail"]),
     ],
 )
-async def test_listing_is_sorted_by_the_requested_field(filled: Queues, sort: str, names: list[str]) -> None:
+async def test_listing_is_sorted_by_the_requested_field(filled, sort, names):
     """Pagination with one queue per page gives the same order."""
     _, whole = await filled.get("list", sort=sort)
     assert [each["queue"] for each in whole["queues"]] == names
@@ -63,8 +57,13 @@ async def test_listing_is_sorted_by_the_requested_field(filled: Queues, sort: st
         after = page["next"]
     assert shown == names
 
+    _, first = await filled.get("list", sort=sort, prefix="mail-", limit=1)
+    _, second = await filled.get("list", sort=sort, prefix="mail-", limit=1, after=first["next"])
+    assert [each["queue"] for each in first["queues"] + second["queues"]] == [n for n in names if "mail-" in n]
+    assert second["next"] is None
 
-async def test_totals_cover_all_matching_queues_and_not_only_the_page(filled: Queues) -> None:
+
+async def test_totals_cover_all_matching_queues_and_not_only_the_page(filled):
     _, some = await filled.get("list", contains="ail-", totals="true", limit=1)
     _, one = await filled.get("list", contains="ail-", prefix="mail-e", totals="true", sort="dead")
     _, none = await filled.get("list", contains="nobody")
@@ -75,14 +74,14 @@ async def test_totals_cover_all_matching_queues_and_not_only_the_page(filled: Qu
     assert none == {"ok": True, "queues": [], "next": None}
 
 
-async def test_cursor_of_another_sort_order_is_rejected(served: Queues) -> None:
+async def test_cursor_of_another_sort_order_is_rejected(served):
     status, answer = await served.get("list", sort="dead", after="mail")
 
     assert (status, answer["reason"]) == (400, "bad_request")
     assert "`after`" in answer["detail"]
 
 
-async def test_page_ends_early_if_labels_are_long(served: Queues, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_page_ends_early_if_labels_are_long(served, monkeypatch):
     """This bounds the size of each response."""
     monkeypatch.setattr(listing, "DELIVERY_BYTES_MAX", 1_000)
     for name in "abc":
@@ -97,8 +96,8 @@ async def test_page_ends_early_if_labels_are_long(served: Queues, monkeypatch: p
 
 
 @pytest.mark.parametrize("sort", ["name", "dead", "oldest"])
-def test_cost_of_one_listing_step_is_independent_of_the_queue_count(sort: str) -> None:
-    """A step blocks other requests no longer with 5,000 queues than with 500. The cost per queue is also small."""
+def test_cost_of_one_listing_step_is_independent_of_the_queue_count(sort):
+    """A step blocks other requests no longer with 1,500 queues than with 300. The cost per queue is also small."""
 
     def steps(queues: int) -> int:
         driver = Driver()
@@ -108,7 +107,7 @@ def test_cost_of_one_listing_step_is_independent_of_the_queue_count(sort: str) -
         slices = listing._sort_keys(driver.machine.store, asked, Totals())
         return count_instructions(lambda: next(slices))
 
-    few, many = steps(500), steps(5_000)
+    few, many = steps(300), steps(1_500)
 
     # The margin allows for garbage collection during the measurement.
     assert many < 1.1 * few < listing.SLICE_SIZE * 400

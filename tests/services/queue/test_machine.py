@@ -27,11 +27,6 @@ HOUR_MS = 3_600_000
 ALL_BUT_IN_FLIGHT = (READY, DELAYED, DEAD)
 
 
-@pytest.fixture
-def queue() -> Driver:
-    return Driver()
-
-
 def put(driver: Driver, count: int, queue: str = "q", payload: bytes = b"1") -> None:
     driver(EnqueueBatch(((queue, payload, 0, 0, 0),) * count))
 
@@ -60,7 +55,7 @@ def taken(driver: Driver, count: int = 10) -> list[bytes]:
     return [message["payload"] for message in driver(Dequeue("q", count))["messages"]]
 
 
-def test_give_back_skips_a_delivery_that_was_extended_in_the_meantime(queue: Driver) -> None:
+def test_give_back_skips_a_delivery_that_was_extended_in_the_meantime(queue):
     """The consumer has continued through another node."""
     put(queue, 2)
     one, two = ((int(each["msg_id"]), each["receipt"]) for each in queue(Dequeue("q", 2, 1_000))["messages"])
@@ -75,7 +70,7 @@ def test_give_back_skips_a_delivery_that_was_extended_in_the_meantime(queue: Dri
 
 
 class TestLimits:
-    def test_command_over_a_limit_is_rejected_and_changes_nothing(self, queue: Driver) -> None:
+    def test_command_over_a_limit_is_rejected_and_changes_nothing(self, queue):
         """Covers all message, byte, queue count and in-flight limits. A batch is rejected as a whole."""
         queue(Configure("few", max_messages=1))
         queue(Configure("small", max_bytes=303))
@@ -97,7 +92,7 @@ class TestLimits:
         assert queue.state() == before
         assert queue(Enqueue("small", b"1"))["ok"]
 
-    def test_dead_letters_do_not_count_against_the_queue_limits(self, queue: Driver) -> None:
+    def test_dead_letters_do_not_count_against_the_queue_limits(self, queue):
         """Otherwise the queue could stay full, because producers and consumers cannot remove dead letters."""
         queue(Configure("q", max_messages=2, max_bytes=602))
         dead_letter(queue, 2)
@@ -108,7 +103,7 @@ class TestLimits:
         assert "purge" in answers[2]["detail"]
         assert "max_messages" in answers[2]["detail"]
 
-    def test_total_dead_letter_limit_evicts_from_the_queue_with_the_most(self, queue: Driver) -> None:
+    def test_total_dead_letter_limit_evicts_from_the_queue_with_the_most(self, queue):
         """Dead letters use at most half of `bytes_max`."""
         queue.machine.limits.set([("bytes_max", 4 * 400)])
         first = dead_letter(queue, 2, "a", b"x" * 100)
@@ -126,7 +121,7 @@ class TestLimits:
 class TestWorkPerEntry:
     """A large amount of due work must not block the node, so it is spread over several entries."""
 
-    def test_delivered_bytes_are_bounded(self, queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_delivered_bytes_are_bounded(self, queue, monkeypatch):
         """The remaining messages stay ready. At least one message is always delivered."""
         monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DELIVERY_BYTES_MAX", 10)
         for payload in (b"x" * 50, b"y" * 6, b"z" * 6, b"!" * 6):
@@ -135,9 +130,7 @@ class TestWorkPerEntry:
         assert [len(taken(queue)) for _ in range(3)] == [1, 2, 1]
 
     @pytest.mark.parametrize(("ttl_ms", "most", "dropped"), [(0, 9, 5), (10, 9, 5), (0, 2, 4)])
-    def test_dropping_expired_messages_counts_as_work(
-        self, queue: Driver, monkeypatch: pytest.MonkeyPatch, ttl_ms: int, most: int, dropped: int
-    ) -> None:
+    def test_dropping_expired_messages_counts_as_work(self, queue, monkeypatch, ttl_ms, most, dropped):
         """Otherwise many such entries in one turn could block a node until its peers consider it dead."""
         monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", most)
         for _ in range(5):
@@ -149,9 +142,7 @@ class TestWorkPerEntry:
 
         assert context.work == dropped
 
-    def test_lowered_dead_letter_limit_is_reached_in_steps(
-        self, queue: Driver, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    def test_lowered_dead_letter_limit_is_reached_in_steps(self, queue, monkeypatch):
         """`next_due_ms` stays due until the limit is reached."""
         monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 3)
         ids = dead_letter(queue, 8)
@@ -164,9 +155,7 @@ class TestWorkPerEntry:
 
         assert left == [ids[3:], ids[6:], ids[7:]]
 
-    def test_messages_expired_by_a_lowered_ttl_are_dropped_in_steps(
-        self, queue: Driver, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    def test_messages_expired_by_a_lowered_ttl_are_dropped_in_steps(self, queue, monkeypatch):
         """A dequeue never delivers an expired message, and it drops only a bounded number of them."""
         put(queue, 20)
         queue.advance(1_000)
@@ -187,7 +176,7 @@ class TestBounds:
     """Each entry does a bounded amount of work. Older log versions keep their original bounds."""
 
     @pytest.mark.parametrize(("version", "counts"), [(7, [2_000, 1_000]), (8, [1_000, 1_000, 1_000])])
-    def test_a_purge_takes_several_entries(self, version: int, counts: list[int]) -> None:
+    def test_a_purge_takes_several_entries(self, version, counts):
         machine, answer, purged = full(3_000), {"more": True}, []
         while answer["more"]:
             context = ApplyContext(10 + len(purged), 1, version=version)
@@ -197,9 +186,7 @@ class TestBounds:
         assert purged == counts
 
     @pytest.mark.parametrize(("version", "alone", "with_command"), [(7, 2_000, 2_000), (8, 400, 100)])
-    def test_simultaneous_deadlines_are_spread_over_several_entries(
-        self, version: int, alone: int, with_command: int
-    ) -> None:
+    def test_simultaneous_deadlines_are_spread_over_several_entries(self, version, alone, with_command):
         """An entry with a command handles fewer deadlines, because a client is waiting for the result."""
         for expired, command in ((alone, None), (with_command, Pop("another"))):
             machine = full(3_000, ttl_ms=10)
@@ -209,7 +196,7 @@ class TestBounds:
             assert machine.store.queues["q"].counters.expired == context.work == expired
             assert machine.next_due_ms() <= context.time_ms
 
-    def test_commands_in_one_entry_share_the_budget_for_expired_messages(self) -> None:
+    def test_commands_in_one_entry_share_the_budget_for_expired_messages(self):
         """Before log version 8, each command had the full budget."""
         machine = full(4_000)
         machine.store.set(machine.store.queues["q"], QueueSettings(message_ttl_ms=10))
@@ -220,7 +207,7 @@ class TestBounds:
 
         assert machine.store.queues["q"].counters.expired == 1_000 + 2
 
-    def test_a_request_for_many_messages_has_its_own_entry(self, queue: Driver) -> None:
+    def test_a_request_for_many_messages_has_its_own_entry(self, queue):
         assert [queue.machine.can_batch(Dequeue("q", count)) for count in (1, 100, 101)] == [True, True, False]
         assert not queue.machine.can_batch(Purge("q", ALL_BUT_IN_FLIGHT))
 
@@ -233,7 +220,7 @@ class TestSweeps:
         monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
         monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SCANNED_PER_ENTRY_MAX", 3)
 
-    def test_redrive_resumes_and_skips_newer_dead_letters(self, queue: Driver) -> None:
+    def test_redrive_resumes_and_skips_newer_dead_letters(self, queue):
         dead_letter(queue, 3)
 
         first = queue(Redrive("q"))
@@ -245,7 +232,7 @@ class TestSweeps:
         assert [(each["moved"], each["more"]) for each in (first, second)] == [(2, True), (1, False)]
         assert dead(queue) == [4]
 
-    def test_purge_resumes_and_skips_newer_messages(self, queue: Driver) -> None:
+    def test_purge_resumes_and_skips_newer_messages(self, queue):
         """The purge does not touch in-flight messages or other queues."""
         dead_letter(queue, 1)
         put(queue, 1, payload=b"in flight")
@@ -268,7 +255,7 @@ class TestSweeps:
         assert len([each for each in kept if each.queue == "other"]) == 7
         assert queue(Purge("q", (DELAYED,)))["more"] is False, "the scan stops if no message can match"
 
-    def test_delete_resumes_and_skips_newer_messages(self, queue: Driver) -> None:
+    def test_delete_resumes_and_skips_newer_messages(self, queue):
         """Newer messages belong to a new queue of the same name. Only the first entry checks for in-flight
         messages, so a later delivery does not stop the delete."""
         put(queue, 5)
@@ -289,7 +276,7 @@ class TestSweeps:
 
 
 class TestIdleQueues:
-    def test_empty_idle_queue_is_removed(self, queue: Driver) -> None:
+    def test_empty_idle_queue_is_removed(self, queue):
         """The first entry of each hour removes queues that have been empty for a day, also on a restored replica.
         The removed queue no longer counts against `queues_max`."""
         queue.machine.limits.set([("queues_max", 1)])
@@ -308,7 +295,7 @@ class TestIdleQueues:
         assert queue.machine.store.queues == twin.machine.store.queues == {}
         assert queue(Enqueue("another", b"1"))["ok"]
 
-    def test_many_queues_are_removed_in_steps(self, queue: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_many_queues_are_removed_in_steps(self, queue, monkeypatch):
         """A replica that is restored between the entries behaves the same."""
         monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.FORGOTTEN_PER_ENTRY_MAX", 2)
         for name in "abcde":
@@ -326,14 +313,16 @@ class TestIdleQueues:
         assert left == ["cde", "e", ""] * 2
         assert queue.state() == twin.state()
 
-    def test_used_or_configured_queue_is_not_removed(self, queue: Driver) -> None:
+    def test_used_or_configured_queue_is_not_removed(self, queue):
         put(queue, 1, "ready")
         dead_letter(queue, 1, "dead")
         queue(Configure("configured", max_deliveries=3))
+        queue(Configure("source", dead_letter_queue="target"))
+        queue(Configure("plain"))
         put(queue, 1, "busy")
         queue.advance(2 * IDLE_MS)
         queue(Pop("busy"))
 
         queue.advance(HOUR_MS)
 
-        assert set(queue.machine.store.queues) == {"ready", "dead", "configured", "busy"}
+        assert set(queue.machine.store.queues) == {"ready", "dead", "configured", "source", "target", "busy"}

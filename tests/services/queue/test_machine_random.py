@@ -5,13 +5,12 @@ import random
 from collections import Counter
 from typing import Any
 
-import pytest
-
 from mufakat_server.services.queue.replicated import commands, message_groups, queries, restoring, sharded_table
 from mufakat_server.services.queue.replicated.delays import DATES_TOPIC
 from mufakat_server.services.queue.replicated.messages import State
 from tests.services.queue.driver import Driver
 from tests.services.queue.reference_model import ReferenceQueues
+from tests.services.tiers import seeds
 
 QUEUES = ("orders.fifo", "mail", "ünïcode")
 #: This queue receives only dead letters. The test may give it small limits, so it can be full.
@@ -174,8 +173,8 @@ def assert_groups_in_order(driver: Driver, twin: ReferenceQueues, queue: str) ->
     assert held is None or held.held_up == len(waiting)
 
 
-@pytest.mark.parametrize("seed", range(24))
-def test_state_machine_matches_the_reference_model(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+@seeds(12, nightly=12)
+def test_state_machine_matches_the_reference_model(seed, monkeypatch):
     """All results and queue contents must be equal, also after time jumps and snapshot restores."""
     if seed % 3 == 0:
         # Use the code paths for large message groups and for many message groups.
@@ -218,6 +217,7 @@ def test_state_machine_matches_the_reference_model(seed: int, monkeypatch: pytes
         if step % 10 == 0:
             before, used, real = real.state(), real.machine.used(), real.restored()
             assert (real.state(), real.machine.used()) == (before, used)
+            assert used["bytes_max"] == twin.used_bytes()
             assert set(real.machine.store.queues) == set(twin.settings)
             assert consumers_in(real) == twin.consumers()
             assert first_deliveries_in(real) == {m["id"]: m["first_ms"] for m in twin.messages if m["first_ms"]}

@@ -1,54 +1,12 @@
-"""Tests metadata in the state machine: message headers, the time of the first delivery and queue labels."""
+"""Tests message headers, queue labels and the creation of queues."""
 
 from mufakat_server.services.queue.replicated import queries
-from mufakat_server.services.queue.replicated.commands import (
-    Configure,
-    Delete,
-    Dequeue,
-    Enqueue,
-    EnqueueBatch,
-    Nack,
-    Pop,
-    Redrive,
-)
+from mufakat_server.services.queue.replicated.commands import Configure, Delete, Dequeue, Enqueue, EnqueueBatch
 from mufakat_server.services.queue.replicated.limits import LABEL_BYTES_PER_QUEUE_MAX
-from tests.services.queue.driver import Driver
 
 
-def test_headers_are_delivered_and_count_as_bytes() -> None:
-    queue = Driver()
-    queue(Enqueue("q", b"1"))
-    plain = queue.machine.store.bytes
-    queue(Enqueue("q", b"1", headers=b'{"n":1}'))
-    store = queue.restored().machine.store
-
-    assert store.bytes == queue.machine.store.bytes == 2 * plain + 100 + len(b'{"n":1}')
-    deliveries = queue(Dequeue("q", max=2))["messages"]
-    assert [each.get("headers") for each in deliveries] == [None, b'{"n":1}']
-    queue(Nack(2, deliveries[1]["receipt"]))
-    assert "headers" not in queue(Pop("q"))
-
-
-def test_message_records_the_time_of_its_first_delivery() -> None:
-    """The time is recorded only if the dequeue has `wall_ms`. A redrive resets it."""
-    queue = Driver()
-    queue(Configure("q", max_deliveries=2))
-    queue(Enqueue("q", b"1"))
-
-    def take(wall_ms: int, **end: object) -> object:
-        (delivery,) = queue(Dequeue("q", wall_ms=wall_ms))["messages"]
-        first_ms = queue.machine.store.messages.get(1).details.first_ms
-        queue(Nack(1, delivery["receipt"], **end))
-        return first_ms
-
-    assert [take(7, unseen=True), take(8), take(9)] == [7, 8, 8]
-    queue(Redrive("q"))
-    assert take(11) == 11
-
-
-def test_replayed_result_contains_the_complete_delivery() -> None:
+def test_replayed_result_contains_the_complete_delivery(queue):
     """The stored result omits the headers, because they can be read from the message."""
-    queue = Driver()
     queue(Enqueue("q", b"1", headers=b'{"n":1}'))
     command = Dequeue("q")
     answer = queue(command)
@@ -58,8 +16,7 @@ def test_replayed_result_contains_the_complete_delivery() -> None:
     assert queue.machine.repeat(queue.entry(), command, kept) == answer
 
 
-def test_configure_keeps_labels_that_it_does_not_mention() -> None:
-    queue = Driver()
+def test_configure_keeps_labels_that_it_does_not_mention(queue):
     queue(Configure("q", labels=(("b", "2"), ("a", "1"))))
     queue(Configure("q", labels=(("b", None), ("c", "3"))))
     queue(Configure("q", max_dead=1))
@@ -70,9 +27,8 @@ def test_configure_keeps_labels_that_it_does_not_mention() -> None:
     assert queue(Configure("new", begins=True)) == {"ok": True}
 
 
-def test_command_with_begins_false_does_not_create_a_queue() -> None:
+def test_command_with_begins_false_does_not_create_a_queue(queue):
     """Otherwise a request for a queue that was just deleted would create the queue again, without its settings."""
-    queue = Driver()
     message = ("q", b"1", 0, 0, 0)
     gone = {"ok": False, "reason": "queue_gone"}
     assert queue(Configure("q", max_dead=1, begins=False)) == gone
@@ -86,9 +42,8 @@ def test_command_with_begins_false_does_not_create_a_queue() -> None:
     assert len(queue.machine.store.queues["q"]) == 1
 
 
-def test_label_bytes_are_limited_per_queue_and_in_total(monkeypatch) -> None:
+def test_label_bytes_are_limited_per_queue_and_in_total(queue, monkeypatch):
     """A change that shrinks the labels is always accepted."""
-    queue = Driver()
     long = "x" * (LABEL_BYTES_PER_QUEUE_MAX - 201)
 
     def label(name: str, **labels: str | None) -> bool:
@@ -107,3 +62,43 @@ def test_label_bytes_are_limited_per_queue_and_in_total(monkeypatch) -> None:
     queue(Delete("q"))
     assert queue.machine.store.label_bytes == 0
     assert label("other", a="x" * 300)
+
+
+async def test_headers_are_returned_with_the_message(served):
+    """Covers every enqueue operation. A message without headers has no `headers` field in the response."""
+    about = {"headers": {"trace": "4bf9", "n": [1, 2.50]}}
+    await served.ok("enq", {"value": 1, **about})
+    await served.ok("push", {"queue": "default", "payload": 2, **about})
+    messages = [{"payload": 3, **about}, {"payload": 4}, {"payload": 5, "headers": {}}]
+    await served.ok("enq_batch", {"messages": messages})
+    _, peeked = await served.get("peek")
+    taken = await served.ok("deq", {"max": 4})
+    done = await served.ok("ack", {"msg_id": "1", "then": [{"payload": 6, **about}]})
+
+    assert [each.get("headers") for each in peeked["messages"]] == [about["headers"]] * 3 + [None] * 2
+    assert [each.get("headers") for each in taken["messages"]] == [about["headers"]] * 3 + [None]
+    assert "headers" not in await served.ok("deq")
+    last = await served.ok("deq")
+    assert (last["msg_id"], last["headers"]) == (done["msg_ids"][0], about["headers"])
+
+
+async def test_config_sets_labels_and_the_dead_letter_queue(served):
+    labels = {"team": "post", "old": "1"}
+    await served.ok("config", {"queue": "mail", "dead_letter_queue": "failed", "labels": labels})
+    await served.ok("config", {"queue": "mail", "labels": {"old": None}})
+    await served.ok("push", {"queue": "mail", "payload": 1})
+    got = await served.ok("deq", {"queue": "mail"})
+    await served.ok("reject", {"msg_id": got["msg_id"], "reason": "no such address"})
+    _, peeked = await served.get("peek", queue="failed")
+    _, listed = await served.get("list")
+
+    assert {each["queue"]: each["settings"]["labels"] for each in listed["queues"]} == {
+        "mail": {"team": "post"},
+        "failed": {},
+    }
+    assert [each["settings"]["dead_letter_queue"] for each in listed["queues"]] == [None, "failed"]
+    assert (peeked["messages"][0]["source"], peeked["messages"][0]["failed"]["reason"]) == ("mail", "no such address")
+    _, stats = await served.get("stats", queue="mail")
+    assert (stats["dead"], stats["dead_lettered_total"], stats["moved_total"]) == (0, 1, 1)
+    await served.ok("config", {"queue": "mail", "dead_letter_queue": ""})
+    assert (await served.get("stats", queue="mail"))[1]["settings"]["dead_letter_queue"] is None

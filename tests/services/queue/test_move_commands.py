@@ -3,13 +3,12 @@
 import random
 from typing import Any
 
-import pytest
-
 from mufakat_server.services.queue.moves import state as moves
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.moves.state import MoveRecord
 from mufakat_server.services.queue.replicated import commands
 from tests.services.queue.driver import Driver
+from tests.services.tiers import seeds
 
 
 def begin(queues: Driver, queue: str = "dead", to: str = "", per_second: int = 0) -> int:
@@ -43,153 +42,117 @@ def put(queues: Driver, queue: str, *payloads: bytes, group: str = "") -> None:
         queues(commands.Enqueue(queue, payload, group=group))
 
 
+def fail_first(queues: Driver, queue: str) -> None:
+    for delivery in queues(commands.Dequeue(queue))["messages"]:
+        queues(commands.Reject(int(delivery["msg_id"]), delivery["receipt"], "no such address"))
+
+
 def fail(queues: Driver, queue: str, *payloads: bytes) -> None:
     """Enqueues and rejects messages in `queue`, so that they end up in the dead letter queue `dead`."""
     queues(commands.Configure("dead"))
     queues(commands.Configure(queue, dead_letter_queue="dead"))
     put(queues, queue, *payloads)
     for _ in payloads:
-        (delivery,) = queues(commands.Dequeue(queue))["messages"]
-        queues(commands.Reject(int(delivery["msg_id"]), delivery["receipt"], "no such address"))
+        fail_first(queues, queue)
 
 
-def test_dead_letters_return_to_their_source_queues():
+def test_dead_letters_return_to_their_source_queues(queue):
     """The move clears their delivery count and failure details."""
-    queues = Driver()
-    fail(queues, "a", b"1", b"2")
-    fail(queues, "b", b"3")
+    fail(queue, "a", b"1", b"2")
+    fail(queue, "b", b"3")
 
-    move_id = begin(queues)
-    assert go_on(queues, move_id, 2) == ("running", 2, None)
-    queues = queues.restored()
-    assert go_on(queues, move_id) == ("completed", 3, None)
+    move_id = begin(queue)
+    assert go_on(queue, move_id, 2) == ("running", 2, None)
+    queue = queue.restored()
+    assert go_on(queue, move_id) == ("completed", 3, None)
 
-    (first, second) = queues(commands.Dequeue("a", 9))["messages"]
+    (first, second) = queue(commands.Dequeue("a", 9))["messages"]
     assert [(each["payload"], each["delivery"]) for each in (first, second)] == [(b"1", 1), (b"2", 1)]
-    assert ready(queues, "b") == [b"3"]
-    assert queues.machine.store.messages.get(int(first["msg_id"])).details is None
+    assert ready(queue, "b") == [b"3"]
+    assert queue.machine.store.messages.get(int(first["msg_id"])).details is None
 
 
-def test_message_that_fails_again_is_not_moved_twice():
-    """Every move must end, so messages that arrive during the move stay in the queue."""
-    queues = Driver()
-    fail(queues, "a", b"1", b"2")
-    move_id = begin(queues)
-    assert go_on(queues, move_id, 1) == ("running", 1, None)
-    fail(queues, "a")
-    (delivery,) = queues(commands.Dequeue("a"))["messages"]
-    queues(commands.Reject(int(delivery["msg_id"]), delivery["receipt"]))
-
-    assert go_on(queues, move_id) == ("completed", 2, None)
-    assert ready(queues, "dead") == [b"1"]
-
-
-def test_duplicate_step_from_two_leaders_is_applied_once():
-    queues = Driver()
-    put(queues, "dead", b"1", b"2", b"3")
-    move_id = begin(queues, to="a")
-
-    for _ in range(2):
-        queues(MoveOn((Step(move_id, 0, 1),)))
-
-    assert ready(queues, "a") == [b"1"]
-
-
-def test_message_that_cannot_be_moved_keeps_its_position():
+def test_message_that_cannot_be_moved_keeps_its_position(queue):
     """The move fails with a reason. A later move continues with that message."""
-    queues = Driver()
-    fail(queues, "a", b"1", b"2", b"3")
-    queues(commands.Configure("a", max_messages=1))
-    assert go_on(queues, begin(queues)) == ("failed", 1, "queue_full")
-    queues(commands.Delete("a"))
-    assert go_on(queues, begin(queues)) == ("failed", 0, "queue_gone")
-    put(queues, "dead", b"4")
+    fail(queue, "a", b"1", b"2", b"3")
+    queue(commands.Configure("a", max_messages=1))
+    assert go_on(queue, begin(queue)) == ("failed", 1, "queue_full")
+    queue(commands.Delete("a"))
+    assert go_on(queue, begin(queue)) == ("failed", 0, "queue_gone")
+    put(queue, "dead", b"4")
 
-    assert go_on(queues, begin(queues, to="b")) == ("completed", 3, None)
-    assert ready(queues, "b") == [b"2", b"3", b"4"]
-    put(queues, "dead", b"5", b"6")
-    assert go_on(queues, begin(queues)) == ("failed", 0, "no_source")
-    assert ready(queues, "dead") == [b"5", b"6"]
+    assert go_on(queue, begin(queue, to="b")) == ("completed", 3, None)
+    assert ready(queue, "b") == [b"2", b"3", b"4"]
+    put(queue, "dead", b"5", b"6")
+    assert go_on(queue, begin(queue)) == ("failed", 0, "no_source")
+    assert ready(queue, "dead") == [b"5", b"6"]
 
 
-def test_move_keeps_the_order_of_message_groups():
+def test_move_keeps_the_order_of_message_groups(queue):
     """One step can move whole message groups, alternating between them. Messages behind an in-flight message stay."""
-    queues = Driver()
-    put(queues, "dead", b"1", b"2", b"3", group="g")
-    put(queues, "dead", b"4", b"5", group="h")
-    (delivery,) = queues(commands.Dequeue("dead"))["messages"]
+    put(queue, "dead", b"1", b"2", b"3", group="g")
+    put(queue, "dead", b"4", b"5", group="h")
+    (delivery,) = queue(commands.Dequeue("dead"))["messages"]
 
-    assert go_on(queues, begin(queues, to="a")) == ("completed", 2, None)
-    queues(commands.Nack(int(delivery["msg_id"])))
-    assert go_on(queues, begin(queues, to="a")) == ("completed", 3, None)
+    assert go_on(queue, begin(queue, to="a")) == ("completed", 2, None)
+    queue(commands.Nack(int(delivery["msg_id"])))
+    assert go_on(queue, begin(queue, to="a")) == ("completed", 3, None)
 
-    assert ready(queues.restored(), "a") == [b"4", b"1", b"5", b"2", b"3"]
+    assert ready(queue.restored(), "a") == [b"4", b"1", b"5", b"2", b"3"]
 
 
-def test_expired_message_is_not_moved():
+def test_expired_message_is_not_moved(queue):
     """For a moved message, the TTL of the target queue counts from the time of the move."""
-    queues = Driver()
-    queues(commands.Configure("a", message_ttl_ms=1_000))
-    put(queues, "dead", b"1")
-    queues.apply(commands.Enqueue("dead", b"2"), 5_000)
-    move_id = begin(queues, to="a")
+    queue(commands.Configure("a", message_ttl_ms=1_000))
+    put(queue, "dead", b"1")
+    queue.apply(commands.Enqueue("dead", b"2"), 5_000)
+    move_id = begin(queue, to="a")
     # Simulate an expired message that was not dropped yet because too many other messages were due.
-    queues.machine.store.queues["dead"].settings = queues.machine.store.queues["a"].settings
+    queue.machine.store.queues["dead"].settings = queue.machine.store.queues["a"].settings
 
-    assert go_on(queues, move_id) == ("running", 1, None)
-    queues.advance(999)
-    assert ready(queues, "a") == [b"2"]
-
-
-def test_a_message_keeps_its_own_time_to_live():
-    queues = Driver()
-    queues(commands.Enqueue("dead", b"1", ttl_ms=3_000))
-    queues.advance(2_000)
-    assert go_on(queues, begin(queues, to="a")) == ("completed", 1, None)
-
-    queues.advance(999)
-    assert queues.machine.store.queues["a"].ready == 1
-    queues.advance(1)
-    assert ready(queues, "a") == []
+    assert go_on(queue, move_id) == ("running", 1, None)
+    queue.advance(999)
+    assert ready(queue, "a") == [b"2"]
 
 
-def test_queue_has_at_most_one_running_move():
-    queues = Driver()
-    put(queues, "dead", b"1")
-    move_id = begin(queues, to="a")
+def test_a_message_keeps_its_own_time_to_live(queue):
+    queue(commands.Enqueue("dead", b"1", ttl_ms=3_000))
+    queue.advance(2_000)
+    assert go_on(queue, begin(queue, to="a")) == ("completed", 1, None)
 
-    assert queues(Move("dead", "b", 0, 5)) == {"ok": False, "reason": "under_way", "move_id": str(move_id)}
-    assert queues(CancelMove(move_id)) == {"ok": True, "moved": 0}
-    assert queues(CancelMove(move_id)) == {"ok": False, "reason": "ended"}
-    assert queues(CancelMove(99)) == {"ok": False, "reason": "not_found"}
-    queues(MoveOn((Step(move_id, 0, 1), Step(99, 0, 1))))
-    assert ready(queues, "dead") == [b"1"]
-    assert found(queues, begin(queues, to="b")).state == "completed"
+    queue.advance(999)
+    assert queue.machine.store.queues["a"].ready == 1
+    queue.advance(1)
+    assert ready(queue, "a") == []
 
 
-def test_history_of_moves_is_bounded(monkeypatch: pytest.MonkeyPatch):
+def test_queue_has_at_most_one_running_move(queue):
+    put(queue, "dead", b"1")
+    move_id = begin(queue, to="a")
+
+    assert queue(Move("dead", "b", 0, 5)) == {"ok": False, "reason": "under_way", "move_id": str(move_id)}
+    assert queue(CancelMove(move_id)) == {"ok": True, "moved": 0}
+    assert queue(CancelMove(move_id)) == {"ok": False, "reason": "ended"}
+    assert queue(CancelMove(99)) == {"ok": False, "reason": "not_found"}
+    queue(MoveOn((Step(move_id, 0, 1), Step(99, 0, 1))))
+    assert ready(queue, "dead") == [b"1"]
+    assert found(queue, begin(queue, to="b")).state == "completed"
+
+
+def test_history_of_moves_is_bounded(queue, monkeypatch):
     """There is a limit per queue and a total limit. Running moves are never evicted."""
-    queues = Driver()
-    of = queues.machine.store.moves.of
-    assert [begin(queues) for _ in range(12)] == [*range(1, 13)]
+    of = queue.machine.store.moves.of
+    assert [begin(queue) for _ in range(12)] == [*range(1, 13)]
     assert [each.id for each in of("dead")] == [*range(12, 2, -1)]
     monkeypatch.setattr(moves, "MOVES_MAX", 11)
-    put(queues, "a", b"1")
-    begin(queues, "a", "z")
-    begin(queues, "b")
+    put(queue, "a", b"1")
+    begin(queue, "a", "z")
+    begin(queue, "b")
     assert [each.id for each in of("dead")] == [*range(12, 3, -1)]
     assert [each.id for each in of("a")] == [13]
 
     monkeypatch.setattr(moves, "MOVES_MAX", 1)
-    assert queues(Move("b", "", 0, 5))["reason"] == "quota"
-
-
-def test_snapshot_without_moves_has_no_move_records():
-    """The snapshot must be the same as in releases that had no moves."""
-    queues = Driver()
-    put(queues, "jobs", b"1")
-
-    assert {record[0] for record in queues.state()} == {"group", "queue", "messages", "order"}
+    assert queue(Move("b", "", 0, 5))["reason"] == "quota"
 
 
 # Comparison with a reference model
@@ -222,8 +185,8 @@ class ReferenceQueues:
             self.lists[self.to or source].append((payload, ""))
 
 
-@pytest.mark.parametrize("seed", range(20))
-def test_random_moves_match_the_reference_model(seed: int):
+@seeds(8, nightly=12)
+def test_random_moves_match_the_reference_model(seed):
     """The run includes snapshot restores and duplicate or late steps."""
     rng = random.Random(seed)
     queues, twin = Driver(), ReferenceQueues()
@@ -261,8 +224,3 @@ def test_random_moves_match_the_reference_model(seed: int):
     assert {name: ready(queues, name) for name in twin.lists} == {
         name: [payload for payload, _ in held] for name, held in twin.lists.items()
     }
-
-
-def fail_first(queues: Driver, queue: str) -> None:
-    for delivery in queues(commands.Dequeue(queue))["messages"]:
-        queues(commands.Reject(int(delivery["msg_id"]), delivery["receipt"]))

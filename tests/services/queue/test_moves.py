@@ -1,23 +1,11 @@
 """Tests the rate limit and the routes of moves, which transfer messages from one queue to another."""
 
-from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
-import pytest_asyncio
 
 from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
 from mufakat_server.services.queue.moves.runner import COUNT_MAX, RateLimiter
 from mufakat_server.services.queue.moves.state import MoveRecord
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
-from tests.services.queue.server import Queues, queues
-
-
-@pytest_asyncio.fixture
-async def served(over: Any) -> AsyncIterator[Queues]:
-    async with queues(over) as served:
-        served.node.log.apply(RaiseVersion(KNOWN))
-        yield served
 
 
 def moving(move_id: int, per_second: int, moved: int = 0) -> MoveRecord:
@@ -25,7 +13,7 @@ def moving(move_id: int, per_second: int, moved: int = 0) -> MoveRecord:
 
 
 @pytest.mark.parametrize("per_second", [1, 7, 500, 100_000])
-def test_move_does_not_exceed_the_requested_rate(per_second: int):
+def test_move_does_not_exceed_the_requested_rate(per_second):
     """The move also reaches that rate if the log is fast enough."""
     pace, now_s, moved = RateLimiter(), 100.0, 0
     while now_s < 110:
@@ -45,7 +33,7 @@ def test_moves_share_an_entry():
     assert sum(step.count_max for step in pace.steps(many, 6)) == COUNT_MAX
 
 
-async def test_move_can_be_started_cancelled_and_listed(served: Queues):
+async def test_move_can_be_started_cancelled_and_listed(served):
     for number in range(3):
         await served.ok("push", {"queue": "dead", "payload": number})
     asked = {"queue": "dead", "to": "jobs", "per_second": 5}
@@ -67,20 +55,3 @@ async def test_move_can_be_started_cancelled_and_listed(served: Queues):
     assert (status, cancelled.pop("began")[-1]) == (200, "Z")
     assert cancelled == {"move_id": "1", **asked, "count": 3, "moved": 2, "state": "cancelled"}
     assert (failed["to"], failed["state"], failed["trouble"]) == (None, "failed", "no_source")
-
-
-@pytest.mark.parametrize(
-    ("changed", "told"),
-    [
-        ({"to": "dead"}, "`to` must differ from `queue`"),
-        ({"to": " jobs"}, "`to` begins or ends with a space"),
-        ({"queue": ""}, "`queue` is empty"),
-        ({"per_second": 0}, "`per_second`"),
-    ],
-)
-async def test_invalid_move_is_rejected(served: Queues, changed: dict[str, Any], told: str):
-    status, answer = await served.post("move", {"queue": "dead", "to": "jobs", **changed})
-
-    assert (status, answer["reason"]) == (400, "bad_request")
-    assert told in answer["detail"]
-    assert served.node.applied == []

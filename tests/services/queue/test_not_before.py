@@ -1,14 +1,13 @@
 """Tests the `not_before` field in requests."""
 
-from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
 from mufakat_server.services.node.environment import SYSTEM
-from tests.services.queue.server import Queues, queues
+from tests.services.queue.server import Queues
+from tests.services.tiers import STREAM_AT_NIGHT
 
 #: 2026-12-20T20:00:00Z
 NOW_S = 1_797_796_800
@@ -16,11 +15,10 @@ AT_EIGHT = "2026-12-21T08:00:00+01:00"
 UNTIL_EIGHT_MS = 11 * 3_600_000
 
 
-@pytest_asyncio.fixture
-async def served(over: Any) -> AsyncIterator[Queues]:
-    async with queues(over) as served:
-        pass_to(served, 0)
-        yield served
+@pytest.fixture
+def served(not_upgraded):
+    pass_to(not_upgraded, 0)
+    return not_upgraded
 
 
 def pass_to(served: Queues, after_s: float) -> None:
@@ -32,7 +30,7 @@ def pass_to(served: Queues, after_s: float) -> None:
     ("path", "body"),
     [("push", {"queue": "default", "payload": 1}), ("enq", {"value": 1}), ("enq_batch", {"payload": 1})],
 )
-async def test_message_is_delivered_exactly_at_not_before(served: Queues, path: str, body: dict[str, Any]) -> None:
+async def test_message_is_delivered_exactly_at_not_before(served, path, body):
     """The date is converted to a delay, because the log version does not support dates yet."""
     message = {**body, "not_before": AT_EIGHT}
     await served.ok(path, {"messages": [message]} if path == "enq_batch" else message)
@@ -45,17 +43,18 @@ async def test_message_is_delivered_exactly_at_not_before(served: Queues, path: 
     assert (await served.ok("deq"))["ok"]
 
 
-async def test_date_in_the_past_means_no_delay(served: Queues) -> None:
+async def test_date_in_the_past_means_no_delay(served):
     for moment in ("2026-12-20T20:00:00Z", "0001-01-01T00:00:00+14:00"):
         await served.ok("push", {"queue": "default", "payload": 1, "not_before": moment})
 
     assert len((await served.ok("deq", {"max": 9}))["messages"]) == 2
 
 
+@STREAM_AT_NIGHT
 @pytest.mark.parametrize("path", ["push", "enq", "enq_batch", "ack"])
-@pytest.mark.parametrize(("age_s", "is_warned"), [(-1, False), (60, False), (61, True), (365 * 86_400, True)])
-async def test_an_old_date_gets_a_warning(served: Queues, path: str, age_s: int, is_warned: bool) -> None:
-    """A wrong year is a common mistake. The message is sent anyway."""
+@pytest.mark.parametrize("age_s", [-1, 60, 61, 365 * 86_400])
+async def test_an_old_date_gets_a_warning(served, path, age_s):
+    """A wrong year is a common mistake. The message is sent anyway. A retry warns only of a much older date."""
     served.upgrade()
     await served.ok("enq", {"value": 0})
     step = await served.ok("deq")
@@ -63,23 +62,14 @@ async def test_an_old_date_gets_a_warning(served: Queues, path: str, age_s: int,
     bodies = {"enq_batch": {"messages": [message]}, "ack": {"msg_id": step["msg_id"], "then": [message]}}
     pass_to(served, UNTIL_EIGHT_MS / 1000 + age_s)
 
-    answer = await served.ok(path, bodies.get(path, message))
+    answers = [await served.ok(path, bodies.get(path, message), headers={"Idempotency-Key": "k"}) for _ in range(2)]
 
     warning = f"The date {AT_EIGHT} is in the past, so the message is not delayed."
-    assert answer.get("warning") == (warning if is_warned else None)
+    assert [each.get("warning") for each in answers] == [warning if age_s > most else None for most in (60, 86_400)]
     assert (await served.ok("deq"))["ok"] is (age_s >= 0)
 
 
-async def test_retried_request_gets_the_warning_again(served: Queues) -> None:
-    """The first response may have been lost."""
-    body = {"queue": "default", "payload": 1, "not_before": "2025-12-21T08:00:00Z"}
-
-    first, again = [await served.ok("push", body, headers={"Idempotency-Key": "k"}) for _ in range(2)]
-
-    assert again["warning"] == first["warning"]
-
-
-async def test_peek_counts_down_to_a_date_by_the_wall_clock(served: Queues) -> None:
+async def test_peek_counts_down_to_a_date_by_the_wall_clock(served):
     served.upgrade()
     sent = await served.ok("push", {"queue": "default", "payload": 1, "not_before": AT_EIGHT})
     pass_to(served, 3_600)
@@ -90,7 +80,7 @@ async def test_peek_counts_down_to_a_date_by_the_wall_clock(served: Queues) -> N
 
 
 @pytest.mark.parametrize("path", ["push", "enq_batch"])
-async def test_later_retry_with_the_same_date_is_replayed(served: Queues, path: str) -> None:
+async def test_later_retry_with_the_same_date_is_replayed(served, path):
     """A retry matches at any later time and in any time zone. Another date or an equal `delay` does not match."""
     key = {"headers": {"Idempotency-Key": "k"}}
 
@@ -124,7 +114,7 @@ async def test_later_retry_with_the_same_date_is_replayed(served: Queues, path: 
     ],
     ids=["no zone", "not a date", "with a delay", "too far away", "expired by then"],
 )
-async def test_invalid_not_before_is_rejected(served: Queues, when: dict[str, Any], told: str) -> None:
+async def test_invalid_not_before_is_rejected(served, when, told):
     status, answer = await served.post("enq_batch", {"messages": [{"payload": 1, **when}]})
 
     assert (status, answer["reason"]) == (400, "bad_request")

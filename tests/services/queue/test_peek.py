@@ -10,6 +10,7 @@ from mufakat_server.services.queue.replicated.commands import Configure, Dequeue
 from tests.services.queue.driver import Driver
 from tests.services.queue.reference_model import ReferenceQueues
 from tests.services.queue.test_machine_random import QUEUES, note_deliveries, random_command
+from tests.services.tiers import seeds
 
 COUNT = 3_000
 
@@ -28,8 +29,8 @@ def all_pages(driver: Driver, state: str, limit: int, contains: str = "", queue:
         assert after is not None
 
 
-@pytest.mark.parametrize("seed", range(6))
-def test_pages_show_every_message_once_and_in_order(seed: int) -> None:
+@seeds(2, nightly=4)
+def test_pages_show_every_message_once_and_in_order(seed):
     """Compares with the reference model, covering priorities, redeliveries, ended delays and expired messages."""
     rng = random.Random(seed)
     real, twin = Driver(), ReferenceQueues()
@@ -48,15 +49,14 @@ def test_pages_show_every_message_once_and_in_order(seed: int) -> None:
                 assert shown == twin.shown(real.time_ms, QUEUES[0], state)
 
 
-def test_cursor_stays_valid_after_its_message_is_delivered() -> None:
-    driver = Driver()
+def test_cursor_stays_valid_after_its_message_is_delivered(queue):
     for _ in range(6):
-        driver(Enqueue("q", b"1"))
-    page = queries.peek(driver.machine.store, "q", "ready", 2, driver.time_ms, wall_ms=0)
-    driver(Dequeue("q", 3))
+        queue(Enqueue("q", b"1"))
+    page = queries.peek(queue.machine.store, "q", "ready", 2, queue.time_ms, wall_ms=0)
+    queue(Dequeue("q", 3))
 
     after = queries.parse_cursor(page["next"], "ready")
-    rest = queries.peek(driver.machine.store, "q", "ready", 10, driver.time_ms, after, wall_ms=0)
+    rest = queries.peek(queue.machine.store, "q", "ready", 10, queue.time_ms, after, wall_ms=0)
 
     assert [message["msg_id"] for message in rest["messages"]] == ["4", "5", "6"]
 
@@ -72,11 +72,10 @@ def test_cursor_stays_valid_after_its_message_is_delivered() -> None:
         (b'{"id":7,"said":"\\"yes\\""}', '"yes"', True),
     ],
 )
-def test_search_finds_text_regardless_of_json_escapes(payload: bytes, text: str, found: bool) -> None:
-    driver = Driver()
-    driver(Enqueue("q", payload))
+def test_search_finds_text_regardless_of_json_escapes(queue, payload, text, found):
+    queue(Enqueue("q", payload))
 
-    assert all_pages(driver, "ready", 10, text) == [1] * found
+    assert all_pages(queue, "ready", 10, text) == [1] * found
 
 
 class CountedId(int):
@@ -90,43 +89,41 @@ class CountedId(int):
 
 
 @pytest.mark.parametrize("state", ["ready", "delayed", "dead"])
-def test_first_page_is_found_without_sorting_all_messages(state: str) -> None:
+def test_first_page_is_found_without_sorting_all_messages(queue, state):
     """Uses 3,000 requeued, delayed or dead messages."""
-    driver = Driver()
     for _ in range(COUNT):
-        driver(Enqueue("q", b"1", delay_ms=60_000 if state == "delayed" else 0))
-    driver(Configure("q", max_deliveries=1 if state == "dead" else 0))
+        queue(Enqueue("q", b"1", delay_ms=60_000 if state == "delayed" else 0))
+    queue(Configure("q", max_deliveries=1 if state == "dead" else 0))
     for _ in range(0, 0 if state == "delayed" else COUNT, 1_000):
-        for message in driver(Dequeue("q", 1_000))["messages"]:
-            driver(Nack(int(message["msg_id"]), message["receipt"], delay_ms=0 if state == "dead" else 1))
-    driver.advance(10)
-    driver.advance(10)
-    queue = driver.machine.store.queues["q"]
-    for lane in queue.lanes:
+        for message in queue(Dequeue("q", 1_000))["messages"]:
+            queue(Nack(int(message["msg_id"]), message["receipt"], delay_ms=0 if state == "dead" else 1))
+    queue.advance(10)
+    queue.advance(10)
+    held = queue.machine.store.queues["q"]
+    for lane in held.lanes:
         lane.returned = type(lane.returned)([CountedId(id) for id in lane.returned])
-    queue.dead = type(queue.dead)([CountedId(id) for id in queue.dead])
-    queue.delayed = type(queue.delayed)([CountedId(id) for id in queue.delayed])
+    held.dead = type(held.dead)([CountedId(id) for id in held.dead])
+    held.delayed = type(held.delayed)([CountedId(id) for id in held.delayed])
     CountedId.compared = 0
 
-    shown = queries.peek(driver.machine.store, "q", state, 10, driver.time_ms, wall_ms=0)["messages"]
+    shown = queries.peek(queue.machine.store, "q", state, 10, queue.time_ms, wall_ms=0)["messages"]
 
     assert [message["msg_id"] for message in shown] == [str(number) for number in range(1, 11)]
     assert CountedId.compared < 200
 
 
-def test_peek_scans_a_bounded_number_of_ids_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_peek_scans_a_bounded_number_of_ids_and_bytes(queue, monkeypatch):
     """Removed and non-matching messages count against the bounds. At a bound, `peek` returns a cursor."""
-    driver = Driver()
     for number in range(10):
-        driver(Enqueue("q", b'"%d%s"' % (number, b"." * 47)))
-    driver.machine.store.queues["q"].lanes[0].returned = SortedSet(range(1_000, 1_008))
+        queue(Enqueue("q", b'"%d%s"' % (number, b"." * 47)))
+    queue.machine.store.queues["q"].lanes[0].returned = SortedSet(range(1_000, 1_008))
 
     monkeypatch.setattr(queries, "SCANNED_MAX", 5)
-    of_ids = queries.peek(driver.machine.store, "q", "ready", 10, driver.time_ms, wall_ms=0)
+    of_ids = queries.peek(queue.machine.store, "q", "ready", 10, queue.time_ms, wall_ms=0)
     monkeypatch.setattr(queries, "SCANNED_MAX", 1_000)
     monkeypatch.setattr(queries, "DELIVERY_BYTES_MAX", 100)
-    of_bytes = queries.peek(driver.machine.store, "q", "ready", 10, driver.time_ms, None, "9.", wall_ms=0)
+    of_bytes = queries.peek(queue.machine.store, "q", "ready", 10, queue.time_ms, None, "9.", wall_ms=0)
 
     assert (of_ids["messages"], of_ids["next"]) == ([], "0.1.1004")
     assert (of_bytes["messages"], of_bytes["next"]) == ([], "0.0.2")
-    assert all_pages(driver, "ready", 10, "9.") == [10]
+    assert all_pages(queue, "ready", 10, "9.") == [10]

@@ -1,35 +1,32 @@
 """Tests the requests and responses of the queue routes, for both `enq`/`deq` and `push`/`pop`."""
 
-from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
-import pytest_asyncio
 
 from mufakat_server.raft.errors import OutcomeUnknown
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Redrive
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.replicated.versions import RaiseVersion
-from tests.services.queue.server import Queues, queues
+from tests.services.tiers import STREAM_AT_NIGHT
 
 NOTHING = {"ok": False, "reason": "empty", "msg_id": None, "payload": None}
 
 
-@pytest_asyncio.fixture
-async def served(over: Any) -> AsyncIterator[Queues]:
-    async with queues(over) as served:
-        yield served
+@pytest.fixture
+def served(not_upgraded):
+    """These requests must also work during a rolling upgrade."""
+    return not_upgraded
 
 
 @pytest.mark.parametrize(
     "payload", ['{ "a" : 1.0, "a": 12345678901234567890 }', "null", '"\\u00fc \\ud83d\\ude00"', "[]"]
 )
-async def test_payload_is_returned_byte_for_byte(served: Queues, payload: str) -> None:
+async def test_payload_is_returned_byte_for_byte(served, payload):
     """Numbers, spaces and escapes are not normalized, and `null` is a valid payload."""
     headers = {"Content-Type": "application/json"}
-    async with served.client.post(
-        "/queue/push", data=f'{{"queue":"q","payload":{payload}}}', headers=headers
-    ) as response:
+    body = f'{{"queue":"q","payload":{payload}}}'
+    async with served.client.post("/queue/push", data=body, headers=headers) as response:
         assert response.status == 200
     async with served.client.post("/queue/pop", json={"queue": "q"}) as response:
         text = await response.text()
@@ -37,7 +34,7 @@ async def test_payload_is_returned_byte_for_byte(served: Queues, payload: str) -
     assert f'"item":{payload}' in text
 
 
-async def test_delay_priority_and_ttl_reach_the_state_machine(served: Queues) -> None:
+async def test_delay_priority_and_ttl_reach_the_state_machine(served):
     """Times are seconds and may have fractions. A TTL below one millisecond must not be rounded to "no TTL"."""
     await served.ok("enq", {"value": "late", "delay": 0.25})
     await served.ok("enq", {"value": "low"})
@@ -52,7 +49,7 @@ async def test_delay_priority_and_ttl_reach_the_state_machine(served: Queues) ->
     assert (await served.ok("deq"))["payload"]["value"] == "late"
 
 
-async def test_trailing_space_is_allowed_only_for_an_existing_queue(served: Queues) -> None:
+async def test_trailing_space_is_allowed_only_for_an_existing_queue(served):
     """Earlier releases accepted such names, and existing programs use them."""
     served.node.log.apply(Enqueue("jobs ", b"1"))
     served.node.log.apply(Configure("jobs ", paused=True))
@@ -73,7 +70,7 @@ async def test_trailing_space_is_allowed_only_for_an_existing_queue(served: Queu
     assert 1 == message["payload"]
 
 
-async def test_nack_extend_and_reject_by_id_and_receipt(served: Queues) -> None:
+async def test_nack_extend_and_reject_by_id_and_receipt(served):
     await served.ok("enq", {"value": 1})
     first = await served.ok("deq", {"visibility": 10})
     extended = await served.ok("extend", {"msg_id": "1", "receipt": first["receipt"], "visibility": 60})
@@ -94,7 +91,7 @@ async def test_nack_extend_and_reject_by_id_and_receipt(served: Queues) -> None:
     assert (await served.get("stats"))[1]["dead"] == 1
 
 
-async def test_nack_of_an_expired_message_returns_expired(served: Queues) -> None:
+async def test_nack_of_an_expired_message_returns_expired(served):
     """The TTL ended during the delivery, so the message is not requeued. A retry gets the same response."""
     await served.ok("enq", {"value": 1, "ttl": 1})
     got = await served.ok("deq")
@@ -107,8 +104,9 @@ async def test_nack_of_an_expired_message_returns_expired(served: Queues) -> Non
     assert await served.ok("nack", nack) == {"ok": False, "reason": "not_in_flight"}
 
 
+@STREAM_AT_NIGHT
 @pytest.mark.parametrize("msg_id", ["2", "0", "01", "-1", "१", "x", "9" * 30])
-async def test_unknown_id_returns_not_in_flight(served: Queues, msg_id: str) -> None:
+async def test_unknown_id_returns_not_in_flight(served, msg_id):
     """Ids are opaque to clients, so a malformed id gets the same response."""
     await served.ok("enq", {"value": 1})
     await served.ok("deq")
@@ -117,42 +115,11 @@ async def test_unknown_id_returns_not_in_flight(served: Queues, msg_id: str) -> 
 
 
 @pytest.mark.parametrize(
-    ("path", "body", "named"),
-    [
-        ("enq", {"value": 1, "queue": "q" * 257}, "queue"),
-        ("enq", {"value": 1, "key": "k" * 10_000}, "key"),
-        ("push", {"queue": "a\nb", "payload": 1}, "queue"),
-        ("enq_batch", {"messages": [{"value": 1}, {"value": 1, "queue": "q" * 257}]}, "messages[1].queue"),
-        ("enq_batch", {"messages": [{"value": 1}, {}]}, "messages[1]"),
-        ("enq_batch", {"messages": [{"value": 1, "payload": 1}]}, "messages[0]"),
-        ("deq", {"queue": "q" * 257}, "queue"),
-        ("pop", {"queue": "q" * 257}, "queue"),
-        ("ack", {}, "msg_id"),
-        ("ack", {"msg_id": "1", "messages": ["1"]}, "msg_id"),
-        ("ack", {"messages": ["1"], "receipt": "1"}, "receipt"),
-        ("config", {"queue": "q" * 257}, "queue"),
-        ("redrive", {"queue": "q" * 257}, "queue"),
-        ("purge", {"queue": "q" * 257}, "queue"),
-        ("delete", {"queue": "q" * 257}, "queue"),
-    ],
-)
-async def test_a_bad_request_names_its_field(served: Queues, path: str, body: Any, named: str) -> None:
-    """The request gets 400 and is not replicated. `tests/services/openapi` covers the schema constraints."""
-    status, answer = await served.post(path, body)
-
-    assert (status, answer["ok"], answer["reason"]) == (400, False, "bad_request")
-    assert f"`{named}`" in answer["detail"]
-    assert served.node.applied == []
-
-
-@pytest.mark.parametrize(
     ("path", "body", "place"),
     [("push", {"queue": "q", "payload": 1}, ""), ("enq", {"value": 1}, ""),
      ("enq_batch", {"payload": 1}, "messages[1].")],
 )  # fmt: skip
-async def test_ttl_must_be_longer_than_the_delay(
-    served: Queues, path: str, body: dict[str, Any], place: str
-) -> None:
+async def test_ttl_must_be_longer_than_the_delay(served, path, body, place):
     """Otherwise the message would silently expire before any consumer could get it."""
 
     def asked(delay: float) -> dict[str, Any]:
@@ -168,7 +135,7 @@ async def test_ttl_must_be_longer_than_the_delay(
     assert f"`{place}ttl`" in answer["detail"]
 
 
-async def test_too_large_payload_and_full_queue_are_rejected(served: Queues) -> None:
+async def test_too_large_payload_and_full_queue_are_rejected(served):
     """The payload limit is exactly 1 MiB of JSON. The error for a full queue names the limit that was reached."""
     largest = "x" * (served.host.settings.value_bytes_max - 2)
     await served.ok("config", {"queue": "q", "max_messages": 1})
@@ -181,23 +148,22 @@ async def test_too_large_payload_and_full_queue_are_rejected(served: Queues) -> 
     assert "1 messages" in full[1]["detail"]
 
 
-async def test_retried_deq_omits_deliveries_that_have_ended(served: Queues) -> None:
-    """The client must not process a message that is already acknowledged or delivered to another consumer."""
-    for value in range(3):
-        await served.ok("push", {"queue": "q", "payload": value})
-    key = {"Idempotency-Key": "get"}
-    body = {"queue": "q", "max": 3, "visibility": 60}
+async def test_retried_deq_omits_deliveries_that_have_ended(served):
+    """The client must not process a message that is acknowledged, delivered to another consumer or cancelled."""
+    await served.upgrade().ok("enq_batch", {"messages": [{"value": value} for value in range(4)]})
+    key, body = {"Idempotency-Key": "get"}, {"max": 4, "visibility": 60}
     first = await served.ok("deq", body, headers=key)
-    await served.ok("ack", {"msg_id": first["messages"][0]["msg_id"]})
-    await served.ok("nack", {"msg_id": first["messages"][1]["msg_id"]})
-    await served.ok("deq", {"queue": "q"})
+    await served.ok("ack", {"msg_id": "1"})
+    await served.ok("nack", {"msg_id": "2"})
+    await served.ok("deq")
+    await served.ok("cancel", {"msg_ids": ["3"]})
 
     again = await served.ok("deq", body, headers=key)
 
-    assert again == {"ok": True, "messages": first["messages"][2:], "replayed": True}
+    assert again == {"ok": True, "messages": first["messages"][3:], "replayed": True}
 
 
-async def test_stats_and_list_report_counts_totals_and_settings(served: Queues) -> None:
+async def test_stats_report_counts_totals_and_settings(served):
     """An unknown queue is reported as empty, without an error."""
     await served.ok("enq", {"value": 1, "delay": 5})
     await served.ok("enq_batch", {"messages": [{"value": 1}, {"value": 2}]})
@@ -205,10 +171,6 @@ async def test_stats_and_list_report_counts_totals_and_settings(served: Queues) 
 
     _, stats = await served.get("stats")
     _, unknown = await served.get("stats", queue="never")
-    for name in ("b2", "a", "b1", "b3"):
-        await served.ok("push", {"queue": name, "payload": 1})
-    _, first = await served.get("list", prefix="b", limit=2)
-    _, second = await served.get("list", prefix="b", limit=2, after=first["next"])
 
     assert {field: stats[field] for field in ("queue", "exists", "ready", "in_flight", "delayed", "dead")} == {
         "queue": "default", "exists": True, "ready": 1, "in_flight": 1, "delayed": 1, "dead": 0,
@@ -216,11 +178,9 @@ async def test_stats_and_list_report_counts_totals_and_settings(served: Queues) 
     assert (stats["enqueued_total"], stats["delivered_total"]) == (3, 1)
     assert stats["settings"]["visibility"] == 30
     assert (unknown["ok"], unknown["exists"], unknown["ready"]) == (True, False, 0)
-    assert [[queue["queue"] for queue in page["queues"]] for page in (first, second)] == [["b1", "b2"], ["b3"]]
-    assert second["next"] is None
 
 
-async def test_peek_shows_each_state_and_delivers_nothing(served: Queues) -> None:
+async def test_peek_shows_each_state_and_delivers_nothing(served):
     """Ready messages are listed in delivery order. Deadlines are in seconds."""
     for value, fields in ((1, {}), (2, {}), (3, {"priority": 1}), (4, {"delay": 9}), (5, {"priority": 9})):
         await served.ok("enq", {"value": value, **fields})
@@ -232,6 +192,8 @@ async def test_peek_shows_each_state_and_delivers_nothing(served: Queues) -> Non
     for state in ("ready", "in_flight", "delayed", "dead"):
         _, answer = await served.get("peek", state=state)
         seen[state] = [(m["payload"]["value"], m["due_in_s"], m["deliveries"]) for m in answer["messages"]]
+    _, found = await served.get("peek", msg_id="3")
+    _, unknown = await served.get("peek", msg_id="6")
     again = (await served.get("stats"))[1]
     status, refused = await served.get("peek", state="lost")
 
@@ -241,23 +203,14 @@ async def test_peek_shows_each_state_and_delivers_nothing(served: Queues) -> Non
         "delayed": [(4, 8.0, 0)],
         "dead": [(5, None, 1)],
     }
+    assert (found["queue"], found["state"], found["next"]) == ("default", "in_flight", None)
+    assert [(m["msg_id"], m["payload"]["value"], m["due_in_s"]) for m in found["messages"]] == [("3", 3, 19.0)]
+    assert (unknown["state"], unknown["messages"]) == (None, [])
     assert again["delivered_total"] == 2
     assert (status, refused["reason"]) == (400, "bad_request")
 
 
-async def test_peek_finds_a_message_by_id_in_any_state(served: Queues) -> None:
-    await served.ok("push", {"queue": "jobs", "payload": 7})
-    await served.ok("deq", {"queue": "jobs", "visibility": 20})
-
-    _, found = await served.get("peek", msg_id="1")
-    _, unknown = await served.get("peek", msg_id="2")
-
-    assert (found["queue"], found["state"], found["next"]) == ("jobs", "in_flight", None)
-    assert [(each["msg_id"], each["payload"], each["due_in_s"]) for each in found["messages"]] == [("1", 7, 20.0)]
-    assert (unknown["state"], unknown["messages"]) == (None, [])
-
-
-async def test_search_is_paginated(served: Queues) -> None:
+async def test_search_is_paginated(served):
     for number in range(6):
         await served.ok("push", {"queue": "q", "payload": {"invoice": number, "for": "ab"[number % 2]}})
 
@@ -272,7 +225,7 @@ async def test_search_is_paginated(served: Queues) -> None:
     )  # fmt: skip
 
 
-async def test_redrive_can_select_messages_by_id(served: Queues) -> None:
+async def test_redrive_can_select_messages_by_id(served):
     served.node.apply(encode_command(RaiseVersion(Redrive.FIELDS_SINCE["ids"])))
     ids = (await served.ok("enq_batch", {"messages": [{"value": n} for n in range(3)]}))["msg_ids"]
     for message in (await served.ok("deq", {"max": 3}))["messages"]:
@@ -282,9 +235,7 @@ async def test_redrive_can_select_messages_by_id(served: Queues) -> None:
     assert (await served.ok("deq"))["payload"] == {"key": None, "value": 1}
 
 
-async def test_retried_redrive_reports_the_total_count(
-    served: Queues, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_retried_redrive_reports_the_total_count(served, monkeypatch):
     """The result of the second of five entries is lost. Another request with the same key is rejected."""
     monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
     await served.ok("enq_batch", {"messages": [{"value": n} for n in range(9)]})
@@ -312,7 +263,7 @@ async def test_retried_redrive_reports_the_total_count(
     assert len((await served.ok("deq", {"max": 20}))["messages"]) == 9
 
 
-async def test_a_queue_is_purged_and_deleted(served: Queues, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_queue_is_purged_and_deleted(served, monkeypatch):
     """A purge removes one state, or all messages that are not in flight. A delete with deliveries needs `force`."""
     monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
     await served.ok("enq_batch", {"queue": "q", "messages": [{"value": n, "delay": n % 2} for n in range(9)]})
@@ -325,7 +276,6 @@ async def test_a_queue_is_purged_and_deleted(served: Queues, monkeypatch: pytest
         await served.ok("delete", {"queue": "q", "force": True}),
         await served.ok("delete", {"queue": "q"}),
     ]
-    wrong, refusal = await served.post("purge", {"queue": "q", "state": "lost"})
 
     assert answers == [
         {"ok": True, "purged": 4},
@@ -334,11 +284,9 @@ async def test_a_queue_is_purged_and_deleted(served: Queues, monkeypatch: pytest
         {"ok": True, "deleted": True, "purged": 1},
         {"ok": True, "deleted": False, "purged": 0},
     ]
-    assert (wrong, "state" in refusal["detail"]) == (400, True)
-    assert (await served.post("purge", {}))[0] == 400
 
 
-async def test_config_and_stats_use_the_same_setting_names_and_units(served: Queues) -> None:
+async def test_config_and_stats_use_the_same_setting_names_and_units(served):
     """`peek` shows the remaining TTL of a dead letter. Setting `message_ttl` to 0 removes the TTL."""
     settings = {
         "visibility": 1.5, "max_deliveries": 3, "max_messages": 7, "max_bytes": 9_000, "message_ttl": 60,
@@ -361,7 +309,7 @@ async def test_config_and_stats_use_the_same_setting_names_and_units(served: Que
     assert after["settings"] == {**settings, "message_ttl": None}
 
 
-async def test_metrics_count_served_requests(served: Queues) -> None:
+async def test_metrics_count_served_requests(served):
     """The counters cover this node's pushes, deliveries and redeliveries. The gauges come from the state machine."""
     await served.ok("enq", {"value": 1})
     await served.ok("enq_batch", {"queue": "b", "messages": [{"value": 1}, {"value": 2}]})

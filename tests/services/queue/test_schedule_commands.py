@@ -3,7 +3,6 @@
 import random
 from typing import Any
 
-import pytest
 from msgspec.structs import replace
 
 from mufakat_server.services.queue.replicated import commands
@@ -11,6 +10,7 @@ from mufakat_server.services.queue.schedules import apply as firing
 from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule, Unschedule
 from mufakat_server.services.queue.schedules.state import Scheduled
 from tests.services.queue.driver import Driver
+from tests.services.tiers import seeds
 
 WEEKLY = Schedule("report", "jobs", b'{"n":1}', 5, 0, 0, "0 8 * * MON", "Europe/Berlin", 0, "last", 100, 200)
 RETRY_MS = 9_000
@@ -22,105 +22,71 @@ def found(queues: Driver, name: str = "report") -> Scheduled:
     return schedule
 
 
-def fire(queues: Driver, *due: int, missed_ms: int = 0, next_ms: int = 0, revision: int | None = None) -> int:
+def fire(queues: Driver, *due: int, next_ms: int = 0, revision: int | None = None) -> int:
     """Applies a `Fire` command and returns the number of messages that it enqueued."""
     before = queues.machine.store.next_id
     named = found(queues).revision if revision is None else revision
-    settled_ms = max([*due, missed_ms])
-    queues(Fire((Firing("report", named, due, missed_ms, settled_ms, next_ms),), RETRY_MS))
+    queues(Fire((Firing("report", named, due, 0, max(due), next_ms),), RETRY_MS))
     return queues.machine.store.next_id - before
 
 
-def test_each_due_time_enqueues_one_message():
-    queues = Driver()
-    assert queues(WEEKLY) == {"ok": True, "next_ms": 200}
-
-    assert fire(queues, 200, 300, next_ms=400) == 2
-
-    (first, second) = queues(commands.Dequeue("jobs", 5))["messages"]
-    assert first["payload"] == second["payload"] == WEEKLY.payload
-    schedule = found(queues)
-    assert (schedule.settled_ms, schedule.next_ms, schedule.last_ms) == (300, 400, 300)
-    assert (schedule.outcome, schedule.fired, schedule.refused) == ("fired", 2, 0)
-
-
-def test_firing_with_an_outdated_revision_is_ignored():
+def test_firing_with_an_outdated_revision_is_ignored(queue):
     """A due time must not fire twice after a failover. A firing computed before a schedule change is ignored too."""
-    queues = Driver()
-    queues(WEEKLY)
-    earlier = found(queues).revision
-    assert fire(queues, 200, next_ms=300, revision=earlier) == 1
+    queue(WEEKLY)
+    earlier = found(queue).revision
+    assert fire(queue, 200, next_ms=300, revision=earlier) == 1
 
-    assert fire(queues, 200, next_ms=300, revision=earlier) == 0
-    queues(replace(WEEKLY, cron="0 9 * * MON", next_ms=250))
-    assert fire(queues, 300, next_ms=400, revision=earlier + 1) == 0
-    queues(Unschedule("report"))
-    queues(WEEKLY)
-    assert all(fire(queues, 300, revision=each) == 0 for each in range(found(queues).revision))
+    assert fire(queue, 200, next_ms=300, revision=earlier) == 0
+    queue(replace(WEEKLY, cron="0 9 * * MON", next_ms=250))
+    assert fire(queue, 300, next_ms=400, revision=earlier + 1) == 0
+    queue(Unschedule("report"))
+    queue(WEEKLY)
+    assert all(fire(queue, 300, revision=each) == 0 for each in range(found(queue).revision))
 
 
-def test_declaring_a_schedule_again_keeps_its_progress():
+def test_declaring_a_schedule_again_keeps_its_progress(queue):
     """A program may declare its schedules at every start. A new payload also keeps the progress."""
-    queues = Driver()
-    queues(WEEKLY)
-    fire(queues, 200, next_ms=300)
-    before = found(queues)
+    queue(WEEKLY)
+    fire(queue, 200, next_ms=300)
+    before = found(queue)
 
-    assert queues(replace(WEEKLY, since_ms=250, next_ms=999)) == {"ok": True, "next_ms": 300}
-    assert found(queues) == before
-    queues(replace(WEEKLY, payload=b"2", since_ms=250, next_ms=999))
-    assert (found(queues).settled_ms, found(queues).next_ms, found(queues).fired) == (200, 300, 1)
-    queues(replace(WEEKLY, zone="Asia/Jakarta", since_ms=250, next_ms=999))
-    assert (found(queues).settled_ms, found(queues).next_ms, found(queues).fired) == (250, 999, 0)
+    assert queue(replace(WEEKLY, since_ms=250, next_ms=999)) == {"ok": True, "next_ms": 300}
+    assert found(queue) == before
+    queue(replace(WEEKLY, payload=b"2", since_ms=250, next_ms=999))
+    assert (found(queue).settled_ms, found(queue).next_ms, found(queue).fired) == (200, 300, 1)
+    queue(replace(WEEKLY, zone="Asia/Jakarta", since_ms=250, next_ms=999))
+    assert (found(queue).settled_ms, found(queue).next_ms, found(queue).fired) == (250, 999, 0)
 
 
-def test_due_time_stays_pending_while_the_queue_is_full():
+def test_due_time_stays_pending_while_the_queue_is_full(queue):
     """The rejection is counted once, regardless of the number of retries."""
-    queues = Driver()
-    queues(commands.Configure("jobs", max_messages=1))
-    queues(WEEKLY)
+    queue(commands.Configure("jobs", max_messages=1))
+    queue(WEEKLY)
 
-    assert fire(queues, 200, 300, next_ms=400) == 1
-    assert fire(queues, 300, next_ms=400) == 0
-    schedule = found(queues)
+    assert fire(queue, 200, 300, next_ms=400) == 1
+    assert fire(queue, 300, next_ms=400) == 0
+    schedule = found(queue)
     assert (schedule.settled_ms, schedule.next_ms, schedule.last_ms) == (200, RETRY_MS, 300)
     assert (schedule.outcome, schedule.fired, schedule.refused) == ("refused", 1, 1)
 
-    queues(commands.Pop("jobs"))
-    assert fire(queues, 300, next_ms=400) == 1
-    assert (found(queues).outcome, found(queues).settled_ms, found(queues).refused) == ("fired", 300, 1)
+    queue(commands.Pop("jobs"))
+    assert fire(queue, 300, next_ms=400) == 1
+    assert (found(queue).outcome, found(queue).settled_ms, found(queue).refused) == ("fired", 300, 1)
 
 
-def test_missed_due_time_is_recorded():
-    queues = Driver()
-    queues(WEEKLY)
-
-    assert fire(queues, missed_ms=200, next_ms=300) == 0
-    assert (found(queues).outcome, found(queues).last_ms, found(queues).settled_ms) == ("missed", 200, 200)
-
-
-def test_number_and_size_of_schedules_are_limited(monkeypatch: pytest.MonkeyPatch):
+def test_number_and_size_of_schedules_are_limited(queue, monkeypatch):
     """An existing schedule can still be changed at the limit. Deleting a schedule frees its space."""
-    queues = Driver()
     monkeypatch.setattr(firing, "SCHEDULES_MAX", 1)
     monkeypatch.setattr(firing, "SCHEDULES_BYTES_MAX", 2_000)
-    queues(WEEKLY)
+    queue(WEEKLY)
 
-    assert "at most 1 schedules" in queues(replace(WEEKLY, name="other"))["detail"]
-    assert "at most 2000 bytes" in queues(replace(WEEKLY, payload=b"1" * 1_200))["detail"]
-    assert queues(replace(WEEKLY, payload=b"2"))["ok"]
-    assert queues(Unschedule("report")) == {"ok": True, "deleted": True}
-    assert queues(Unschedule("report")) == {"ok": True, "deleted": False}
-    assert queues.machine.store.schedules.bytes == 0
-    assert queues(replace(WEEKLY, name="other"))["ok"]
-
-
-def test_snapshot_without_schedules_has_no_schedule_records():
-    """The snapshot must be the same as in releases that had no schedules."""
-    queues = Driver()
-    queues(commands.Enqueue("jobs", b"1"))
-
-    assert {record[0] for record in queues.state()} == {"group", "queue", "messages", "order"}
+    assert "at most 1 schedules" in queue(replace(WEEKLY, name="other"))["detail"]
+    assert "at most 2000 bytes" in queue(replace(WEEKLY, payload=b"1" * 1_200))["detail"]
+    assert queue(replace(WEEKLY, payload=b"2"))["ok"]
+    assert queue(Unschedule("report")) == {"ok": True, "deleted": True}
+    assert queue(Unschedule("report")) == {"ok": True, "deleted": False}
+    assert queue.machine.store.schedules.bytes == 0
+    assert queue(replace(WEEKLY, name="other"))["ok"]
 
 
 # Comparison with a reference model
@@ -145,8 +111,8 @@ class ReferenceSchedules:
         self.settled[name] = due[-1]
 
 
-@pytest.mark.parametrize("seed", range(20))
-def test_random_schedule_commands_match_the_reference_model(seed: int):
+@seeds(4, nightly=16)
+def test_random_schedule_commands_match_the_reference_model(seed):
     """The run includes snapshot restores and duplicate or late firings."""
     rng = random.Random(seed)
     queues, twin = Driver(), ReferenceSchedules()

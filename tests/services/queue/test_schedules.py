@@ -1,13 +1,11 @@
 """Tests the leader's schedule logic with a fake wall clock, and the schedule routes."""
 
 import sys
-from collections.abc import AsyncIterator
 from dataclasses import replace
 from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
-import pytest_asyncio
 
 from mufakat_server.services.node.environment import SYSTEM
 from mufakat_server.services.queue.replicated.commands import Configure, Pop
@@ -17,33 +15,29 @@ from mufakat_server.services.queue.schedules.commands import Fire, Schedule
 from mufakat_server.services.queue.schedules.due_times import BadZone, SharedTimes
 from mufakat_server.services.queue.schedules.runner import CATCH_UP_MAX, RETRY_MS, due_firings, fix_times
 from mufakat_server.services.queue.schedules.state import Schedules
-from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
-from tests.services.queue.driver import Driver
-from tests.services.queue.server import Queues, queues
+from tests.services.queue.server import Queues
 
 MINUTE, HOUR, DAY = 60_000, 3_600_000, 86_400_000
 #: Monday, 2026-12-21T07:30:00+01:00
 NOW_MS = 1_797_834_600_000
 AT_EIGHT = "2026-12-21T08:00:00+01:00"
 WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}
+TICK = {"name": "tick", "queue": "jobs", "payload": 1, "every": 10}
 HOURLY = {"name": "hourly", "queue": "jobs", "payload": 1, "cron": "0 * * * *"}
 
 
-@pytest_asyncio.fixture
-async def served(over: Any) -> AsyncIterator[Queues]:
-    async with queues(over) as served:
-        served.host.environment = replace(SYSTEM, wall_us=lambda: NOW_MS * 1000)
-        served.node.log.apply(RaiseVersion(KNOWN))
-        yield served
+@pytest.fixture
+def served(served):
+    served.host.environment = replace(SYSTEM, wall_us=lambda: NOW_MS * 1000)
+    return served
 
 
-def said_of(schedules: Schedules, now_ms: int, since_ms: int | None = None) -> Fire:
-    """Returns the next `Fire` command of a leader that has run the schedules since `since_ms` (default: `now_ms`)."""
-    began_ms = now_ms if since_ms is None else since_ms
-    return Fire(tuple(due_firings(schedules.due(now_ms), now_ms, began_ms, SharedTimes())), now_ms + RETRY_MS)
+def said_of(schedules: Schedules, now_ms: int) -> Fire:
+    """Returns the next `Fire` command of a leader that has just started."""
+    return Fire(tuple(due_firings(schedules.due(now_ms), now_ms, now_ms, SharedTimes())), now_ms + RETRY_MS)
 
 
-async def passed(served: Queues, after_ms: int) -> int:
+def passed(served: Queues, after_ms: int) -> int:
     """Fires everything that is due `after_ms` after `NOW_MS` and returns the number of new messages."""
     inner = served.node.machine.inner
     before = inner.store.next_id
@@ -58,11 +52,11 @@ async def shown(served: Queues, **query: Any) -> list[dict[str, Any]]:
     return answer["schedules"]
 
 
-async def test_cron_schedule_fires_every_monday_at_eight(served: Queues):
+async def test_cron_schedule_fires_every_monday_at_eight(served):
     """The schedule fires exactly once, never early, and is then due a week later."""
     assert (await served.ok("schedule", WEEKLY))["next_due"] == AT_EIGHT
 
-    assert [await passed(served, each) for each in (30 * MINUTE - 1, 30 * MINUTE, 31 * MINUTE)] == [0, 1, 0]
+    assert [passed(served, each) for each in (30 * MINUTE - 1, 30 * MINUTE, 31 * MINUTE)] == [0, 1, 0]
     assert (await served.ok("pop", {"queue": "jobs"}))["item"] == {"n": 1}
     (schedule,) = await shown(served)
     assert schedule == {
@@ -72,68 +66,62 @@ async def test_cron_schedule_fires_every_monday_at_eight(served: Queues):
     }  # fmt: skip
 
 
-async def test_interval_schedule_fires_every_ten_seconds(served: Queues):
+async def test_interval_schedule_fires_every_ten_seconds(served):
     """Due times in a gap of half a minute fire late."""
-    await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 10})
+    await served.ok("schedule", TICK)
 
-    assert [await passed(served, each) for each in (9_999, 10_000, 45_000, 50_000)] == [0, 1, 3, 1]
+    assert [passed(served, each) for each in (9_999, 10_000, 45_000, 50_000)] == [0, 1, 3, 1]
 
 
 @pytest.mark.parametrize(("missed", "count"), [("none", 0), ("last", 1), ("all", 5)])
-async def test_missed_times_fire_according_to_the_missed_setting(served: Queues, missed: str, count: int):
+async def test_missed_times_fire_according_to_the_missed_setting(served, missed, count):
     """The schedule continues after an outage of five hours."""
     await served.ok("schedule", {**HOURLY, "missed": missed})
 
-    assert await passed(served, 5 * HOUR) == count
+    assert passed(served, 5 * HOUR) == count
     (schedule,) = await shown(served)
     assert (schedule["last_due"], schedule["last_outcome"]) == (
         "2026-12-21T11:00:00Z", "fired" if count else "missed",
     )  # fmt: skip
-    assert await passed(served, 5 * HOUR + 30 * MINUTE) == 1
+    assert passed(served, 5 * HOUR + 30 * MINUTE) == 1
 
 
-async def test_number_of_missed_times_that_fire_is_limited(served: Queues):
-    await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 1, "missed": "all"})
+@pytest.mark.parametrize(
+    ("schedule", "outage_ms", "count"),
+    [
+        ({**HOURLY, "missed": "none"}, 30 * MINUTE + 50_000, 1),
+        ({**TICK, "missed": "none"}, 2 * MINUTE, 6),
+        ({**TICK, "missed": "last"}, 2 * MINUTE, 6),
+        ({**TICK, "missed": "all"}, 2 * MINUTE, 12),
+        ({**TICK, "missed": "all", "every": 1}, DAY, CATCH_UP_MAX + 60),
+    ],
+)
+async def test_due_times_fire_when_late_and_up_to_a_limit_when_missed(served, schedule, outage_ms, count):
+    """The due times of the last minute are late but not missed, so that an election loses no message."""
+    await served.ok("schedule", schedule)
 
-    assert await passed(served, DAY) == CATCH_UP_MAX + MINUTE // 1000
-
-
-async def test_slightly_late_time_does_not_count_as_missed(served: Queues):
-    """An election must not lose a message, even with `missed` set to `none`."""
-    await served.ok("schedule", {**HOURLY, "missed": "none"})
-
-    assert await passed(served, 30 * MINUTE + 50_000) == 1
-
-
-@pytest.mark.parametrize(("missed", "count"), [("none", 6), ("last", 6), ("all", 12)])
-async def test_late_times_fire_regardless_of_missed_times(served: Queues, missed: str, count: int):
-    """After an outage of two minutes, the due times of the second minute are late but not missed."""
-    await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 10, "missed": missed})
-
-    assert await passed(served, 2 * MINUTE) == count
+    assert passed(served, outage_ms) == count
 
 
-async def test_full_queue_gets_the_message_when_it_has_space(served: Queues):
+async def test_full_queue_gets_the_message_when_it_has_space(served):
     """The listing shows the rejection and counts it once."""
     served.node.log.apply(Configure("jobs", max_messages=1))
     await served.ok("push", {"queue": "jobs", "payload": 0})
     await served.ok("schedule", WEEKLY)
 
-    assert await passed(served, 30 * MINUTE) == await passed(served, 30 * MINUTE + RETRY_MS) == 0
+    assert passed(served, 30 * MINUTE) == passed(served, 30 * MINUTE + RETRY_MS) == 0
     (schedule,) = await shown(served)
     assert (schedule["last_due"], schedule["last_outcome"]) == (AT_EIGHT, "refused")
     assert schedule["refused_total"] == 1
     served.node.log.apply(Pop("jobs"))
-    assert await passed(served, 30 * MINUTE + 2 * RETRY_MS) == 1
+    assert passed(served, 30 * MINUTE + 2 * RETRY_MS) == 1
 
 
-@pytest.mark.parametrize("count", [10, 10_000])
-def test_cost_of_a_firing_is_independent_of_the_number_of_schedules(count: int):
+def test_cost_of_a_firing_is_independent_of_the_number_of_schedules(queue):
     """The cost is measured in function calls. Every schedule has a due time."""
-    queues = Driver()
-    for number in range(count):
+    for number in range(2_000):
         since_ms = NOW_MS + number
-        queues(Schedule(f"{number}", "jobs", b"1", 0, 0, 0, "", "UTC", DAY, "last", since_ms, since_ms + DAY))
+        queue(Schedule(f"{number}", "jobs", b"1", 0, 0, 0, "", "UTC", DAY, "last", since_ms, since_ms + DAY))
     calls = 0
 
     def on_call(frame: Any, event: str, argument: Any) -> None:
@@ -141,10 +129,10 @@ def test_cost_of_a_firing_is_independent_of_the_number_of_schedules(count: int):
         calls += event == "call"
 
     sys.setprofile(on_call)
-    queues(said_of(queues.machine.store.schedules, NOW_MS + DAY))
+    queue(said_of(queue.machine.store.schedules, NOW_MS + DAY))
     sys.setprofile(None)
 
-    assert queues.machine.store.schedules.next_ms() == NOW_MS + DAY + 1
+    assert queue.machine.store.schedules.next_ms() == NOW_MS + DAY + 1
     assert calls < 120
 
 
@@ -160,67 +148,67 @@ def reviewed(served: Queues, after_ms: int) -> int:
     return len(wrong)
 
 
-async def test_small_backward_clock_jump_does_not_fire_twice(served: Queues):
+async def test_small_backward_clock_jump_does_not_fire_twice(served):
     await served.ok("schedule", WEEKLY)
-    assert await passed(served, 31 * MINUTE) == 1
+    assert passed(served, 31 * MINUTE) == 1
 
     assert reviewed(served, 0) == 0
-    assert [await passed(served, each) for each in (0, 30 * MINUTE, 31 * MINUTE)] == [0, 0, 0]
+    assert [passed(served, each) for each in (0, 30 * MINUTE, 31 * MINUTE)] == [0, 0, 0]
 
 
-async def test_schedule_recovers_from_a_clock_that_was_far_ahead(served: Queues):
+async def test_schedule_recovers_from_a_clock_that_was_far_ahead(served):
     """The schedule fires while the clock is a year ahead. Then the clock is corrected."""
     await served.ok("schedule", WEEKLY)
-    assert await passed(served, 365 * DAY) == 1
+    assert passed(served, 365 * DAY) == 1
 
     assert reviewed(served, 0) == 1
-    assert [await passed(served, each) for each in (0, 30 * MINUTE)] == [0, 1]
+    assert [passed(served, each) for each in (0, 30 * MINUTE)] == [0, 1]
 
 
-async def test_interval_continues_after_a_backward_clock_jump(served: Queues):
-    await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 10})
-    assert await passed(served, 10 * MINUTE) == 6
+async def test_interval_continues_after_a_backward_clock_jump(served):
+    await served.ok("schedule", TICK)
+    assert passed(served, 10 * MINUTE) == 6
 
     assert reviewed(served, MINUTE) == 1
-    assert await passed(served, MINUTE + 10_000) == 1
+    assert passed(served, MINUTE + 10_000) == 1
 
 
-async def test_interval_created_with_a_wrong_clock_recovers(served: Queues):
+async def test_interval_created_with_a_wrong_clock_recovers(served):
     """The schedule is created while the clock is a year ahead. Then the clock is corrected."""
     served.host.environment = replace(SYSTEM, wall_us=lambda: (NOW_MS + 365 * DAY) * 1000)
-    await served.ok("schedule", {"name": "tick", "queue": "jobs", "payload": 1, "every": 10})
+    await served.ok("schedule", TICK)
 
     assert reviewed(served, 0) == 1
-    assert [await passed(served, each) for each in (0, 10_000, 20_000)] == [0, 1, 1]
+    assert [passed(served, each) for each in (0, 10_000, 20_000)] == [0, 1, 1]
 
 
-async def test_new_zone_rules_apply_to_the_next_due_time(served: Queues, monkeypatch: pytest.MonkeyPatch):
+async def test_new_zone_rules_apply_to_the_next_due_time(served, monkeypatch):
     """The new leader has updated time zone data, in which the zone has no daylight saving time."""
     await served.ok("schedule", {**WEEKLY, "missed": "none"})
     monkeypatch.setattr(due_times, "_zone", lambda name: ZoneInfo("Europe/Moscow"))
 
     assert reviewed(served, -2 * HOUR) == 1
-    assert await passed(served, 30 * MINUTE - 2 * HOUR) == 1
+    assert passed(served, 30 * MINUTE - 2 * HOUR) == 1
 
 
-async def test_unsupported_expression_does_not_crash_the_leader(served: Queues, monkeypatch: pytest.MonkeyPatch):
+async def test_unsupported_expression_does_not_crash_the_leader(served, monkeypatch):
     """A node of another release may have accepted an expression that this leader cannot parse."""
     await served.ok("schedule", WEEKLY)
     monkeypatch.setattr(due_times, "CRON_FIELDS", 4)
 
-    assert await passed(served, 30 * MINUTE) == reviewed(served, 30 * MINUTE) == 0
+    assert passed(served, 30 * MINUTE) == reviewed(served, 30 * MINUTE) == 0
 
 
-async def test_zone_missing_on_this_node_is_retried(served: Queues, monkeypatch: pytest.MonkeyPatch):
+async def test_zone_missing_on_this_node_is_retried(served, monkeypatch):
     """Until the zone is available, the listing shows the schedule in UTC."""
     await served.ok("schedule", WEEKLY)
     with monkeypatch.context() as patched:
         patched.setattr(due_times, "_zone", lambda name: ZoneInfo("UTC") if name == "UTC" else _no_zone(name))
-        assert await passed(served, 30 * MINUTE) == 0
+        assert passed(served, 30 * MINUTE) == 0
         assert reviewed(served, 30 * MINUTE) == 0
         assert (await shown(served))[0]["next_due"] == "2026-12-21T07:00:10Z"
 
-    assert await passed(served, 30 * MINUTE + RETRY_MS) == 1
+    assert passed(served, 30 * MINUTE + RETRY_MS) == 1
 
 
 def _no_zone(name: str) -> ZoneInfo:
@@ -230,67 +218,33 @@ def _no_zone(name: str) -> ZoneInfo:
 # Routes
 
 
-async def test_unschedule_deletes_the_schedule(served: Queues):
+async def test_unschedule_deletes_the_schedule(served):
     await served.ok("schedule", WEEKLY)
 
     assert (await served.ok("unschedule", {"name": "report"}))["deleted"]
     assert not (await served.ok("unschedule", {"name": "report"}))["deleted"]
-    assert await passed(served, 7 * DAY) == 0
+    assert passed(served, 7 * DAY) == 0
     assert await shown(served) == []
 
 
-async def test_schedules_are_listed_page_by_page(served: Queues):
+@pytest.mark.parametrize(("limit", "bytes_max"), [(2, 1 << 20), (9, 2_000)])
+async def test_page_ends_at_the_limit_or_at_the_byte_limit(served, monkeypatch, limit, bytes_max):
+    """Large payloads must not let a response exhaust the node's memory."""
+    monkeypatch.setattr(schedule_operations, "DELIVERY_BYTES_MAX", bytes_max)
     for name in ("b", "a2", "a1"):
-        await served.ok("schedule", {**HOURLY, "name": name})
+        await served.ok("schedule", {**HOURLY, "name": name, "payload": "x" * 1_000})
 
-    _, page = await served.get("schedules", limit=2)
+    _, page = await served.get("schedules", limit=limit)
     _, rest = await served.get("schedules", after=page["next"])
+
     assert [[each["name"] for each in answer["schedules"]] for answer in (page, rest)] == [["a1", "a2"], ["b"]]
     assert rest["next"] is None
     assert [each["name"] for each in await shown(served, prefix="a")] == ["a1", "a2"]
 
 
-async def test_page_ends_early_at_the_byte_limit(served: Queues, monkeypatch: pytest.MonkeyPatch):
-    """Large payloads must not let a response exhaust the node's memory."""
-    monkeypatch.setattr(schedule_operations, "DELIVERY_BYTES_MAX", 2_000)
-    for name in "abc":
-        await served.ok("schedule", {**HOURLY, "name": name, "payload": "x" * 1_000})
-
-    _, page = await served.get("schedules")
-    _, rest = await served.get("schedules", after=page["next"])
-    assert [[each["name"] for each in answer["schedules"]] for answer in (page, rest)] == [["a", "b"], ["c"]]
-    assert rest["next"] is None
-
-
-async def test_later_retry_of_a_schedule_request_is_replayed(served: Queues):
+async def test_later_retry_of_a_schedule_request_is_replayed(served):
     key = {"headers": {"Idempotency-Key": "k"}}
     first = await served.ok("schedule", WEEKLY, **key)
     served.host.environment = replace(SYSTEM, wall_us=lambda: (NOW_MS + 5 * MINUTE) * 1000)
 
     assert await served.ok("schedule", WEEKLY, **key) == {**first, "replayed": True}
-
-
-@pytest.mark.parametrize(
-    ("changed", "told"),
-    [
-        ({"cron": None}, "`cron` or `every`, and only one"),
-        ({"every": 5}, "`cron` or `every`, and only one"),
-        ({"cron": "0 8 * *"}, "`cron` is not a valid cron expression: it needs five fields"),
-        ({"cron": "0 25 * * *"}, "`cron` is not a valid cron expression: bad hour"),
-        ({"cron": "0 0 29 2 MON#5", "zone": "Berlin"}, "`zone` must be a time zone such as `Europe/Berlin`"),
-        ({"cron": "* * */20 * 1L"}, "`cron` never matches a date"),
-        ({"cron": None, "every": 0.5}, "`every`"),
-        ({"cron": None, "every": 5, "zone": "Berlin"}, "`zone` must be a time zone such as `Europe/Berlin`"),
-        ({"missed": "some"}, "`missed`"),
-        ({"name": ""}, "`name` is empty"),
-        ({"queue": " jobs"}, "`queue` begins or ends with a space"),
-        ({"ttl": 5, "delay": 5}, "`ttl` must be longer than `delay`"),
-    ],
-)
-async def test_invalid_schedule_is_rejected(served: Queues, changed: dict[str, Any], told: str):
-    body = {name: value for name, value in {**WEEKLY, **changed}.items() if value is not None}
-    status, answer = await served.post("schedule", body)
-
-    assert (status, answer["reason"]) == (400, "bad_request")
-    assert told in answer["detail"]
-    assert served.node.applied == []

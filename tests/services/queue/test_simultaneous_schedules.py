@@ -2,8 +2,6 @@
 
 import asyncio
 
-import pytest
-
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.schedules import runner as firing
 from mufakat_server.services.queue.schedules.commands import Fire, Schedule
@@ -43,25 +41,23 @@ def fire_all(queues: Driver, now_ms: int, since_ms: int) -> list[int]:
     return counts
 
 
-def test_busy_leader_misses_no_due_time():
+def test_busy_leader_misses_no_due_time(queue):
     """Every due time since the leader started must fire, however late. The work per entry stays bounded."""
-    queues = Driver()
     for name in "abc":
-        queues(every(name, 1_000, NOW_MS))
+        queue(every(name, 1_000, NOW_MS))
 
-    counts = fire_all(queues, NOW_MS + HOUR, since_ms=NOW_MS)
+    counts = fire_all(queue, NOW_MS + HOUR, since_ms=NOW_MS)
 
     assert sum(counts) == 3 * 3_600
     assert max(counts) == MESSAGES_MAX
-    assert all(each.settled_ms == NOW_MS + HOUR for each in queues.machine.store.schedules.named("", ""))
+    assert all(each.settled_ms == NOW_MS + HOUR for each in queue.machine.store.schedules.named("", ""))
 
 
-def test_times_due_before_the_leader_started_are_missed():
+def test_times_due_before_the_leader_started_are_missed(queue):
     """The leader's start time decides, even if the leader handles the schedule much later."""
-    queues = Driver()
-    queues(every("a", 10_000, NOW_MS))
+    queue(every("a", 10_000, NOW_MS))
 
-    counts = fire_all(queues, NOW_MS + HOUR, since_ms=NOW_MS + HOUR - 10 * MINUTE)
+    counts = fire_all(queue, NOW_MS + HOUR, since_ms=NOW_MS + HOUR - 10 * MINUTE)
 
     assert sum(counts) == 11 * MINUTE // 10_000
 
@@ -88,7 +84,7 @@ def messages_at(node: Node | None) -> list[bytes]:
     return [message.payload for _, message in store_of(node.context.nodes["queue"]).messages.following(0)]
 
 
-def test_each_schedule_fires_once_if_the_leader_is_killed(monkeypatch: pytest.MonkeyPatch):
+def test_each_schedule_fires_once_if_the_leader_is_killed(monkeypatch):
     monkeypatch.setattr(firing, "FIRED_MAX", 10)
     with mufakat_world(seed=3, groups=("queue",)) as world:
         leader = leader_of(world)

@@ -5,36 +5,33 @@ import pytest
 from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, EnqueueBatch
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import Message, MessageTable
-from tests.services.queue.driver import Driver
 
 
-def test_records_are_small() -> None:
+def test_records_are_small(queue):
     """Each record is bounded in message count and in bytes, so that encoding it is fast."""
-    driver = Driver()
-    driver(EnqueueBatch((("q", b"x", 0, 0, 0),) * 2000))
+    queue(EnqueueBatch((("q", b"x", 0, 0, 0),) * 2000))
     for _ in range(5):
-        driver(Enqueue("big", b"x" * 200_000))
+        queue(Enqueue("big", b"x" * 200_000))
 
-    batches = [record[1] for record in driver.state() if record[0] == "messages"]
+    batches = [record[1] for record in queue.state() if record[0] == "messages"]
 
-    assert driver.restored().state() == driver.state()
+    assert queue.restored().state() == queue.state()
     assert max(map(len, batches)) <= 256
     assert max(sum(len(message[2]) for message in batch) for batch in batches) <= 2 * 256 << 10
 
 
-def test_unknown_record_is_rejected() -> None:
+def test_unknown_record_is_rejected():
     """A snapshot of another service or of a newer version must not be loaded partially."""
     with pytest.raises(ValueError, match="unknown record"):
         QueueMachine().restore([["lock", "a"]])
 
 
-def test_messages_from_an_old_snapshot_follow_the_queue_ttl() -> None:
+def test_messages_from_an_old_snapshot_follow_the_queue_ttl(queue):
     """The old format stored the queue's TTL in each message, as if it were the message's own TTL."""
-    driver = Driver()
-    driver(Configure("q", message_ttl_ms=1_000))
-    driver(Enqueue("q", b"1"))
+    queue(Configure("q", message_ttl_ms=1_000))
+    queue(Enqueue("q", b"1"))
     old = []
-    for record in driver.state():
+    for record in queue.state():
         if record[0] == "queue":
             record = [*record[:2], record[2][:6], record[3][:6]]
         elif record[0] == "messages":
@@ -44,21 +41,22 @@ def test_messages_from_an_old_snapshot_follow_the_queue_ttl() -> None:
     machine = QueueMachine()
     machine.restore(old)
 
-    assert list(machine.snapshot()) == driver.state()
+    assert list(machine.snapshot()) == queue.state()
 
 
-def test_messages_without_consumer_names_use_the_old_record_format() -> None:
+def test_messages_without_consumer_names_use_the_old_record_format(queue):
     """An earlier release must be able to read the snapshot until the log version is raised."""
-    driver = Driver()
-    driver(Enqueue("q", b"1"))
-    driver(Dequeue("q"))
+    queue(Enqueue("q", b"1"))
+    queue(Dequeue("q"))
 
-    ((_, messages),) = [record for record in driver.state() if record[0] == "messages"]
+    ((_, messages),) = [record for record in queue.state() if record[0] == "messages"]
 
     assert messages == [[1, "q", b"1", 0, 1_000_000, 0, 2, 1_030_000, 1, 1]]
+    queue(Enqueue("q", b"2"))
+    assert {record[0] for record in queue.state()} == {"group", "queue", "messages", "order"}, "no moves or schedules"
 
 
-def test_a_table_and_its_copy_do_not_see_each_others_writes() -> None:
+def test_a_table_and_its_copy_do_not_see_each_others_writes():
     """Segments are copied on write. The test writes to both sides and also makes a second copy."""
     table = MessageTable()
     messages = [Message("q", b"%d" % number, 0, 0, 0, 0, 0, 0, 0) for number in range(5000)]

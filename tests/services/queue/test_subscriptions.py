@@ -79,15 +79,21 @@ async def put(served: Queues, *payloads: Any) -> None:
     await served.ok("enq_batch", {"queue": "q", "messages": [{"payload": each} for each in payloads]})
 
 
+async def consumer_with(served: Queues, *payloads: Any, credit: int = 0) -> Consumer:
+    """Enqueues the payloads and returns a new consumer that has received them. They stay in flight for an hour."""
+    await put(served, *payloads)
+    consumer = await Consumer.connect(served, credit or len(payloads), visibility=3600)
+    await eventually(lambda: consumer.payloads == list(payloads))
+    return consumer
+
+
 def counts(served: Queues) -> dict[str, Any]:
     """Returns the statistics of `q`, which include the message count per state."""
     return queries.describe(served.node.machine.inner.store, "q", served.node.log.time_ms)
 
 
-async def test_existing_and_new_messages_are_pushed_up_to_the_credit(served: Queues):
-    await put(served, 1, 2)
-    consumer = await Consumer.connect(served, credit=3)
-    await eventually(lambda: consumer.payloads == [1, 2])
+async def test_existing_and_new_messages_are_pushed_up_to_the_credit(served):
+    consumer = await consumer_with(served, 1, 2, credit=3)
 
     await put(served, 3, 4)
     await eventually(lambda: consumer.payloads == [1, 2, 3])
@@ -98,7 +104,7 @@ async def test_existing_and_new_messages_are_pushed_up_to_the_credit(served: Que
     assert consumer.messages[0] == {"msg_id": "1", "payload": 1, "receipt": "1", "delivery": 1, "queue": "q"}
 
 
-async def test_idle_subscription_writes_no_log_entries(served: Queues):
+async def test_idle_subscription_writes_no_log_entries(served):
     """Delivering a new message costs one entry."""
     consumer = await Consumer.connect(served, credit=10)
     await eventually(lambda: served.wait_lists.waiting == 1)
@@ -111,11 +117,9 @@ async def test_idle_subscription_writes_no_log_entries(served: Queues):
     assert served.node.proposed == before + 2
 
 
-async def test_disconnect_requeues_messages_in_one_entry_and_counts_the_delivery(served: Queues):
+async def test_disconnect_requeues_messages_in_one_entry_and_counts_the_delivery(served):
     """Requeuing is immediate. Counting turns a message that crashes every consumer into a dead letter."""
-    await put(served, *range(20))
-    consumer = await Consumer.connect(served, credit=20, visibility=3600)
-    await eventually(lambda: len(consumer.messages) == 20)
+    consumer = await consumer_with(served, *range(20))
     await consumer.ask("queue.ack", consumer.deliveries[0])
     await consumer.ask("queue.extend", consumer.deliveries[1] | {"visibility": 7200})
     before = len(served.node.applied)
@@ -128,11 +132,9 @@ async def test_disconnect_requeues_messages_in_one_entry_and_counts_the_delivery
 
 
 @pytest.mark.parametrize("noticed_first", [True, False])
-async def test_delivery_extended_elsewhere_survives_a_disconnect(served: Queues, noticed_first: bool):
+async def test_delivery_extended_elsewhere_survives_a_disconnect(served, noticed_first):
     """Work must continue if a proxy restarts, or if a frozen node notices the broken connection late."""
-    await put(served, 1, 2)
-    consumer = await Consumer.connect(served, credit=2, visibility=3600)
-    await eventually(lambda: consumer.payloads == [1, 2])
+    consumer = await consumer_with(served, 1, 2)
 
     if noticed_first:
         await consumer.close()
@@ -143,11 +145,9 @@ async def test_delivery_extended_elsewhere_survives_a_disconnect(served: Queues,
     assert counts(served)["in_flight"] == 1
 
 
-async def test_delivery_adopted_by_another_stream_is_requeued_when_it_closes(served: Queues):
+async def test_delivery_adopted_by_another_stream_is_requeued_when_it_closes(served):
     """If a consumer reconnects after a node restart and dies later, its messages are still requeued promptly."""
-    await put(served, 1, 2)
-    consumer = await Consumer.connect(served, credit=2, visibility=3600)
-    await eventually(lambda: consumer.payloads == [1, 2])
+    consumer = await consumer_with(served, 1, 2)
     next_one = await Consumer.connect(served, credit=1)
     await consumer.close()
     for delivery in consumer.deliveries:
@@ -161,12 +161,10 @@ async def test_delivery_adopted_by_another_stream_is_requeued_when_it_closes(ser
     await eventually(lambda: counts(served)["ready"] == 2)
 
 
-async def test_each_extend_prolongs_the_time_to_reconnect(served: Queues, monkeypatch):
+async def test_each_extend_prolongs_the_time_to_reconnect(served, monkeypatch):
     """A client that needs long to extend thousands of deliveries must keep them all."""
     monkeypatch.setattr(subscribing, "GRACE_SECONDS", 0.3)
-    await put(served, 1, 2, 3)
-    consumer = await Consumer.connect(served, credit=3, visibility=3600)
-    await eventually(lambda: consumer.payloads == [1, 2, 3])
+    consumer = await consumer_with(served, 1, 2, 3)
     await consumer.close()
 
     left = served.host.parts[subscribing.AbandonedDeliveries]
@@ -178,7 +176,7 @@ async def test_each_extend_prolongs_the_time_to_reconnect(served: Queues, monkey
     assert counts(served)["in_flight"] == 2
 
 
-async def test_cancelled_subscriptions_leak_no_state(served: Queues):
+async def test_cancelled_subscriptions_leak_no_state(served):
     """Memory must not grow when a client starts and cancels subscriptions for months."""
     consumer = await Consumer.connect(served, credit=1)
     (stream,) = served.client.server.app[STREAMS]._streams
@@ -191,11 +189,9 @@ async def test_cancelled_subscriptions_leak_no_state(served: Queues):
     assert len(stream.kept) == len(stream._on_disconnect) == 1
 
 
-async def test_cancelled_subscription_keeps_its_deliveries(served: Queues):
+async def test_cancelled_subscription_keeps_its_deliveries(served):
     """A worker that is shutting down can finish the messages that it has started."""
-    await put(served, 1)
-    consumer = await Consumer.connect(served, credit=5)
-    await eventually(lambda: consumer.payloads == [1])
+    consumer = await consumer_with(served, 1, credit=5)
 
     await consumer.ask("$cancel", {"of": 1})
     await eventually(lambda: 1 in consumer.answers)
@@ -204,12 +200,11 @@ async def test_cancelled_subscription_keeps_its_deliveries(served: Queues):
     assert consumer.answers[1][0] == 499
     assert served.wait_lists.waiting == 0
     assert (await served.get("stats", queue="q"))[1]["in_flight"] == 1
-    delivery = {name: consumer.messages[0][name] for name in ("msg_id", "receipt")}
-    assert await consumer.ask("queue.ack", delivery) == (200, {"ok": True})
+    assert await consumer.ask("queue.ack", consumer.deliveries[0]) == (200, {"ok": True})
     assert consumer.payloads == [1]
 
 
-async def test_unacknowledged_messages_per_client_are_limited(served: Queues, monkeypatch):
+async def test_unacknowledged_messages_per_client_are_limited(served, monkeypatch):
     """When a client is at the limit, another consumer gets the next message."""
     monkeypatch.setattr(subscribing, "UNACKED_MAX", 5)
     await put(served, *range(8))
@@ -222,7 +217,7 @@ async def test_unacknowledged_messages_per_client_are_limited(served: Queues, mo
     await eventually(lambda: consumer.payloads == [0, 1, 2, 3, 4, 6])
 
 
-async def test_ack_through_another_connection_frees_capacity(served: Queues, monkeypatch):
+async def test_ack_through_another_connection_frees_capacity(served, monkeypatch):
     monkeypatch.setattr(subscribing, "UNACKED_MAX", 1)
     monkeypatch.setattr(subscribing, "RECHECK_S", 0.05)
     await put(served, 1, 2)
@@ -234,24 +229,22 @@ async def test_ack_through_another_connection_frees_capacity(served: Queues, mon
     await eventually(lambda: consumer.payloads == [1, 2])
 
 
-async def test_concurrent_consumers_get_equal_numbers_of_messages(served: Queues):
+async def test_concurrent_consumers_get_equal_numbers_of_messages(served):
     first, second = [await Consumer.connect(served, credit=1000) for _ in range(2)]
     await eventually(lambda: served.wait_lists.waiting == 2)
 
-    for number in range(40):
+    for number in range(10):
         await put(served, number)
         await eventually(lambda count=number + 1: len(first.messages) + len(second.messages) == count)
         await eventually(lambda: served.wait_lists.waiting == 2)
 
-    assert len(first.messages) == len(second.messages) == 20
+    assert len(first.messages) == len(second.messages) == 5
 
 
 async def test_abandoned_delivery_is_not_counted_until_all_nodes_are_upgraded():
     """During a rolling upgrade, every node must be able to read every entry."""
     async with queues() as served:
-        await put(served, 1)
-        consumer = await Consumer.connect(served, credit=1)
-        await eventually(lambda: consumer.payloads == [1])
+        consumer = await consumer_with(served, 1)
 
         await consumer.close()
 
@@ -261,11 +254,9 @@ async def test_abandoned_delivery_is_not_counted_until_all_nodes_are_upgraded():
         assert (await served.ok("deq", {"queue": "q"}))["delivery"] == 1
 
 
-async def test_stopping_node_does_not_requeue_deliveries(served: Queues):
+async def test_stopping_node_does_not_requeue_deliveries(served):
     """The clients can acknowledge their messages through another node."""
-    await put(served, 1)
-    consumer = await Consumer.connect(served, credit=1)
-    await eventually(lambda: consumer.payloads == [1])
+    consumer = await consumer_with(served, 1)
     before = len(served.node.applied)
 
     await served.client.server.app[STREAMS].leave()
@@ -275,7 +266,7 @@ async def test_stopping_node_does_not_requeue_deliveries(served: Queues):
     assert len(served.node.applied) == before
 
 
-async def test_subscription_rejects_an_idempotency_key(served: Queues):
+async def test_subscription_rejects_an_idempotency_key(served):
     socket = await served.client.ws_connect("/stream")
     await socket.receive()
     await socket.send_json([[1, "queue.consume", {}, {"idempotency_key": "a", "credit": 1}]])

@@ -21,7 +21,7 @@ def lists(node: LoneNode) -> WaitLists:
     return WaitLists(node)
 
 
-async def test_wake_up_cost_is_independent_of_awake_consumers(node: LoneNode, lists: WaitLists) -> None:
+async def test_wake_up_cost_is_independent_of_awake_consumers(node, lists):
     """One entry announces 2,000 messages with one event each, and no consumer runs between the events."""
     with ExitStack() as stack:
         tickets = [stack.enter_context(lists.waiter_in("q")) for _ in range(2_000)]
@@ -50,7 +50,7 @@ class CountedTickets(dict):
             yield each
 
 
-async def test_consumer_that_sleeps_again_keeps_its_position(node: LoneNode, lists: WaitLists) -> None:
+async def test_consumer_that_sleeps_again_keeps_its_position(node, lists):
     with lists.waiter_in("q") as first, lists.waiter_in("q") as second:
         node.tell("queue:q", 2)
         second.awake = False
@@ -60,7 +60,7 @@ async def test_consumer_that_sleeps_again_keeps_its_position(node: LoneNode, lis
         assert (first.awake, second.awake) == (True, False)
 
 
-async def test_woken_consumer_that_leaves_wakes_the_next(node: LoneNode, lists: WaitLists) -> None:
+async def test_woken_consumer_that_leaves_wakes_the_next(node, lists):
     """A wake-up must not be lost when its client disconnects."""
     with ExitStack() as leaves, lists.waiter_in("another"):
         leaves.enter_context(lists.waiter_in("q"))
@@ -72,7 +72,7 @@ async def test_woken_consumer_that_leaves_wakes_the_next(node: LoneNode, lists: 
     assert (lists.waiting, lists._lists) == (0, {})
 
 
-async def test_a_wake_up_before_the_wait_is_not_lost(node: LoneNode, lists: WaitLists) -> None:
+async def test_a_wake_up_before_the_wait_is_not_lost(node, lists):
     """A consumer tries to dequeue between joining the wait list and sleeping. A message can arrive in that gap."""
     with lists.waiter_in("q") as ticket:
         node.tell("queue:q", 1)
@@ -81,7 +81,7 @@ async def test_a_wake_up_before_the_wait_is_not_lost(node: LoneNode, lists: Wait
         assert not await ticket.wait_woken(0.0)
 
 
-async def test_cancellation_wins_over_a_simultaneous_wake_up(node: LoneNode, lists: WaitLists) -> None:
+async def test_cancellation_wins_over_a_simultaneous_wake_up(node, lists):
     """A subscription must stop when its client cancels it."""
     with lists.waiter_in("q") as ticket:
         sleeping = asyncio.create_task(ticket.wait_woken(60))
@@ -94,7 +94,7 @@ async def test_cancellation_wins_over_a_simultaneous_wake_up(node: LoneNode, lis
             await sleeping
 
 
-async def test_too_many_waiting_consumers_are_rejected(lists: WaitLists, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_too_many_waiting_consumers_are_rejected(lists, monkeypatch):
     monkeypatch.setattr("mufakat_server.services.queue.local.waiting.WAITING_MAX", 1)
 
     with lists.waiter_in("q"), pytest.raises(ApiError) as refused, lists.waiter_in("q"):

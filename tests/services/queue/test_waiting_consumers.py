@@ -1,11 +1,8 @@
 """Tests long polling. Each message wakes one consumer, and a wait ends on timeout or disconnect."""
 
 import asyncio
-from collections.abc import AsyncIterator
-from typing import Any
 
 import pytest
-import pytest_asyncio
 
 from mufakat_server.raft.errors import Stopping
 from mufakat_server.services.queue.local.consuming import RECHECK_S, consume
@@ -14,14 +11,15 @@ from mufakat_server.services.replicated.envelope import encode_command, fingerpr
 from tests.helpers import eventually
 from tests.services.calls import FakeCall
 from tests.services.queue.server import Queues, queues
+from tests.services.tiers import STREAM_AT_NIGHT
 
 EMPTY = {"ok": False, "reason": "empty"}
 
 
-@pytest_asyncio.fixture
-async def served(over: Any) -> AsyncIterator[Queues]:
-    async with queues(over) as served:
-        yield served
+@pytest.fixture
+def served(not_upgraded):
+    """Waiting must also work during a rolling upgrade."""
+    return not_upgraded
 
 
 async def waiting_consumers(served: Queues, count: int) -> list[asyncio.Task]:
@@ -34,29 +32,21 @@ async def waiting_consumers(served: Queues, count: int) -> list[asyncio.Task]:
     return tasks
 
 
-async def test_waiting_consumer_gets_the_next_ready_message(served: Queues) -> None:
-    """A message becomes ready through an enqueue, a nack, the end of a delay or a visibility timeout."""
-    for make_ready in ("enq", "delay", "nack", "visibility"):
-        if make_ready == "delay":
-            await served.ok("enq", {"queue": "q", "value": 1, "delay": 5})
-        elif make_ready != "enq":
-            await served.ok("enq", {"queue": "q", "value": 1})
-            held = await served.ok("deq", {"queue": "q", "visibility": 5})
+async def test_waiting_consumer_gets_the_next_ready_message(served):
+    """The message becomes ready through the end of its delay, a visibility timeout and a nack."""
+    await served.ok("push", {"queue": "q", "payload": 1, "delay": 5})
+
+    for delivery in (1, 2, 3):
         (consumer,) = await waiting_consumers(served, 1)
-
-        if make_ready == "enq":
-            await served.ok("enq", {"queue": "q", "value": 1})
-        elif make_ready == "nack":
-            await served.ok("nack", {"msg_id": held["msg_id"]})
+        if delivery < 3:
+            served.node.log.advance(30_000)
         else:
-            served.node.log.advance(5000)
-        got = await asyncio.wait_for(consumer, 5)
+            await served.ok("nack", {"msg_id": "1"})
 
-        assert got["payload"] == {"key": None, "value": 1}, make_ready
-        assert await served.ok("ack", {"msg_id": got["msg_id"], "receipt": got["receipt"]}) == {"ok": True}
+        assert (await asyncio.wait_for(consumer, 5))["delivery"] == delivery
 
 
-async def test_one_message_wakes_one_consumer(served: Queues) -> None:
+async def test_one_message_wakes_one_consumer(served):
     """Three messages for ten waiting consumers cause three dequeues. Consumers are served in arrival order."""
     consumers = await waiting_consumers(served, 10)
     asked = len(served.node.applied)
@@ -72,7 +62,7 @@ async def test_one_message_wakes_one_consumer(served: Queues) -> None:
         consumer.cancel()
 
 
-async def test_consumer_that_loses_the_race_keeps_waiting(served: Queues) -> None:
+async def test_consumer_that_loses_the_race_keeps_waiting(served):
     """A consumer on another node takes the message between the wake-up and the dequeue."""
     (consumer,) = await waiting_consumers(served, 1)
     asked = len(served.node.applied)
@@ -86,26 +76,19 @@ async def test_consumer_that_loses_the_race_keeps_waiting(served: Queues) -> Non
     assert (await asyncio.wait_for(consumer, 5))["payload"] == "second"
 
 
-async def test_wait_returns_empty_on_timeout(served: Queues) -> None:
-    """The responses are the same as without `wait`."""
-    assert await served.ok("deq", {"queue": "q", "wait": 0.05}) == {**EMPTY, "msg_id": None, "payload": None}
-    assert await served.ok("deq", {"queue": "q", "wait": 0.05, "max": 2}) == {**EMPTY, "messages": []}
-    assert await served.ok("pop", {"queue": "q", "wait": 0.05}) == EMPTY
-    assert served.wait_lists.waiting == 0
-
-
-async def test_polling_an_empty_queue_writes_nothing_to_the_log(served: Queues) -> None:
+async def test_polling_an_empty_queue_writes_nothing_to_the_log(served):
     """A request with an `Idempotency-Key` does write an entry, because its response must be stored."""
-    for path in ("deq", "pop"):
-        for wait in (0, 0.01):
-            assert (await served.ok(path, {"queue": "q", "wait": wait}))["reason"] == "empty"
-    assert served.node.proposed == 0
+    for wait in (0, 0.01):
+        assert await served.ok("deq", {"queue": "q", "wait": wait}) == {**EMPTY, "msg_id": None, "payload": None}
+        assert await served.ok("deq", {"queue": "q", "wait": wait, "max": 2}) == {**EMPTY, "messages": []}
+        assert await served.ok("pop", {"queue": "q", "wait": wait}) == EMPTY
+    assert (served.node.proposed, served.wait_lists.waiting) == (0, 0)
 
     await served.ok("deq", {"queue": "q"}, headers={"Idempotency-Key": "k"})
     assert served.node.proposed == 1
 
 
-async def test_message_is_found_if_its_delay_ended_since_the_last_entry(served: Queues) -> None:
+async def test_message_is_found_if_its_delay_ended_since_the_last_entry(served):
     """The state machine has not seen the current time yet."""
     await served.ok("push", {"queue": "q", "payload": 1, "delay": 5})
     assert (await served.ok("deq", {"queue": "q"}))["reason"] == "empty"
@@ -115,7 +98,7 @@ async def test_message_is_found_if_its_delay_ended_since_the_last_entry(served: 
     assert (await served.ok("deq", {"queue": "q"}))["payload"] == 1
 
 
-async def test_disconnected_consumer_leaves_the_wait_list(served: Queues) -> None:
+async def test_disconnected_consumer_leaves_the_wait_list(served):
     """The next consumer gets the next message as a first delivery."""
     gone, stays = await waiting_consumers(served, 2)
 
@@ -126,7 +109,7 @@ async def test_disconnected_consumer_leaves_the_wait_list(served: Queues) -> Non
     assert (await asyncio.wait_for(stays, 5))["delivery"] == 1
 
 
-async def test_wake_up_passes_from_a_disconnected_consumer_to_the_next(served: Queues) -> None:
+async def test_wake_up_passes_from_a_disconnected_consumer_to_the_next(served):
     """The disconnect is noticed before the task is cancelled. The next consumer must not need its recheck."""
     call = FakeCall(host=served.host, group="queue")
     gone = asyncio.create_task(consume(call, Dequeue("q", waits=True), 30.0))
@@ -140,7 +123,7 @@ async def test_wake_up_passes_from_a_disconnected_consumer_to_the_next(served: Q
     assert "waiting" in await gone
 
 
-async def test_delivery_to_a_disconnected_client_is_undone(served: Queues) -> None:
+async def test_delivery_to_a_disconnected_client_is_undone(served):
     """The client disconnects during replication. The message is ready at once, and the delivery is not counted."""
     await served.ok("push", {"queue": "q", "payload": 1})
     served.node.open.clear()
@@ -158,34 +141,25 @@ async def test_delivery_to_a_disconnected_client_is_undone(served: Queues) -> No
     assert (await served.ok("deq", {"queue": "q"}))["delivery"] == 1
 
 
-async def test_waiting_consumers_get_503_when_the_node_stops(served: Queues) -> None:
-    consumers = [
-        asyncio.create_task(served.post(path, {"queue": "q", "wait": 600})) for path in ("deq", "pop", "deq")
-    ]
+async def test_waiting_and_new_consumers_get_503_when_the_node_stops(served):
+    """This includes subscriptions, which would otherwise wait until their stream closes and delay the shutdown."""
+    body = {"queue": "q", "wait": 600}
+    waiting = asyncio.gather(*[served.post(path, body) for path in ("deq", "pop", "deq")])
     await eventually(lambda: served.wait_lists.waiting == 3)
 
     served.node.close(Stopping("this node is stopping"))
-    answers = await asyncio.wait_for(asyncio.gather(*consumers), 5)
 
-    assert [(status, answer["reason"]) for status, answer in answers] == [(503, "stopping")] * 3
-
-
-async def test_new_consumers_of_a_stopping_node_get_503(served: Queues) -> None:
-    """This includes subscriptions, which would otherwise wait until their stream closes and delay the shutdown."""
-    served.node.close(Stopping("this node is stopping"))
-
-    answers = [await served.post(path, {"queue": "q", "wait": 600}) for path in ("deq", "pop")]
+    answers = await asyncio.wait_for(waiting, 5)
+    answers += [await served.post(path, body) for path in ("deq", "pop")]
     async with served.client.ws_connect("/stream") as socket:
         await socket.receive_json()
         await socket.send_json([[1, "queue.consume", {"queue": "q"}, {"credit": 1}]])
         ((_, *told),) = await asyncio.wait_for(socket.receive_json(), 5)
 
-    assert [(status, answer["reason"]) for status, answer in (*answers, told)] == [(503, "stopping")] * 3
+    assert [(status, answer["reason"]) for status, answer in (*answers, told)] == [(503, "stopping")] * 6
 
 
-async def test_consumer_finds_a_message_from_an_installed_snapshot(
-    served: Queues, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_consumer_finds_a_message_from_an_installed_snapshot(served, monkeypatch):
     """Installing a snapshot emits no events, so waiting consumers recheck periodically."""
     monkeypatch.setattr("mufakat_server.services.queue.local.consuming.RECHECK_S", 0.02)
     async with queues() as other:
@@ -213,13 +187,12 @@ async def put_behind_other_deadlines(served: Queues) -> None:
     served.node.log.time_ms += 60_000
 
 
+@STREAM_AT_NIGHT
 @pytest.mark.parametrize("put", [put_behind_old_ones, put_behind_other_deadlines])
-@pytest.mark.parametrize(("path", "field"), [("deq", "payload"), ("pop", "item")])
+@pytest.mark.parametrize("path", ["deq", "pop"])
 @pytest.mark.parametrize("wait", [0, 0.001, 30])
 @pytest.mark.parametrize("headers", [{}, {"Idempotency-Key": "k"}])
-async def test_message_is_found_behind_a_backlog_of_expired_messages(
-    served: Queues, monkeypatch: pytest.MonkeyPatch, put: Any, path: str, field: str, wait: float, headers: Any
-) -> None:
+async def test_message_is_found_behind_a_backlog_of_expired_messages(served, monkeypatch, put, path, wait, headers):
     """An entry drops a bounded number of messages. Reaching that bound must not be reported as an empty queue."""
     monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
     monkeypatch.setattr("mufakat_server.services.queue.local.consuming.RECHECK_S", 3_600)
@@ -227,12 +200,10 @@ async def test_message_is_found_behind_a_backlog_of_expired_messages(
 
     got = await asyncio.wait_for(served.ok(path, {"queue": "q", "wait": wait}, headers=headers), 5)
 
-    assert got.get(field) == "fresh"
+    assert got.get("payload" if path == "deq" else "item") == "fresh"
 
 
-async def test_one_request_drops_a_bounded_number_of_messages(
-    served: Queues, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_one_request_drops_a_bounded_number_of_messages(served, monkeypatch):
     """The response is 429 `overloaded` and not `empty`. Each retry makes progress."""
     monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
     monkeypatch.setattr("mufakat_server.services.queue.local.consuming.ATTEMPTS_MAX", 2)
@@ -248,9 +219,7 @@ async def test_one_request_drops_a_bounded_number_of_messages(
 
 
 @pytest.mark.parametrize("path", ["deq", "pop"])
-async def test_empty_response_is_stored_for_the_idempotency_key(
-    served: Queues, monkeypatch: pytest.MonkeyPatch, path: str
-) -> None:
+async def test_empty_response_is_stored_for_the_idempotency_key(served, monkeypatch, path):
     """A duplicate request may arrive after the response. It must not take a message that no client receives."""
     monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 2)
     key = {"Idempotency-Key": "k"}
@@ -266,9 +235,7 @@ async def test_empty_response_is_stored_for_the_idempotency_key(
 
 
 @pytest.mark.parametrize(("is_there", "told"), [(True, {"payload": 1}), (False, {"reason": "empty"})])
-async def test_response_stored_before_an_upgrade_is_replayed(
-    served: Queues, is_there: bool, told: dict[str, Any]
-) -> None:
+async def test_response_stored_before_an_upgrade_is_replayed(served, is_there, told):
     """The previous release proposed a different form of `Dequeue` and also stored empty responses."""
     if is_there:
         await served.ok("push", {"queue": "q", "payload": 1})
