@@ -65,19 +65,6 @@ class Cluster:
         node.read_states = []
         self.flying.extend(m for m in node.sent() if (m.sender, m.to) not in self.cuts)
 
-    def elect(self, id: NodeId) -> None:
-        """Makes `id` the leader and delivers all messages. The other nodes first lose contact with their leader."""
-        self.settle()
-        for other in self.up:
-            if other != id:
-                self.nodes[other].now_ms += self.nodes[other].core.config.election_timeout_min_ms
-        for _ in range(2):
-            # The first round may only teach the node a higher term.
-            if not self.nodes[id].leads:
-                self.at(id, Replica.time_out)
-                self.settle()
-        assert self.nodes[id].leads, self.show(id)
-
     def propose(self, id: NodeId, *commands: bytes) -> None:
         """Proposes the commands at the leader and delivers all resulting messages."""
         self.at(id, Replica.propose, *commands)
@@ -209,7 +196,9 @@ class Cluster:
 def elected(configuration: Configuration = THREE, **config: Any) -> Cluster:
     """Returns a group that has just elected `a` in term 1 and committed its no-op."""
     cluster = Cluster(configuration, **config)
-    cluster.elect("a")
+    cluster.at("a", Replica.time_out)
+    cluster.settle()
+    assert cluster.nodes["a"].leads
     return cluster
 
 

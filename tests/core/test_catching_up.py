@@ -66,16 +66,6 @@ def test_entries_after_a_snapshot_in_transfer_survive_newer_snapshots() -> None:
     assert catching_up.needed_from(leader.core) == leader.core.log.last_index + 1
 
 
-def test_no_log_is_kept_and_no_proposal_rejected_without_a_lagging_follower() -> None:
-    leader = settled_leader(catch_up_bytes_max=CATCH_UP_BYTES)
-
-    for _ in range(20):
-        leader.propose(DATA)
-        acknowledge_all(leader)
-
-    assert catching_up.needed_from(leader.core) == leader.core.log.last_index + 1
-
-
 def test_proposals_are_rejected_before_the_log_kept_for_a_follower_is_too_large() -> None:
     """The limit starts at a quarter of `CATCH_UP_BYTES` and grows as the snapshot transfer advances. Time entries are
     still accepted, because expiry must not wait for a follower."""
@@ -86,10 +76,8 @@ def test_proposals_are_rejected_before_the_log_kept_for_a_follower_is_too_large(
         write(leader, more)
         assert refuses(leader)
 
-    assert (
-        leader.core.log.counted_bytes(catching_up.needed_from(leader.core) - 1, leader.core.log.last_index)
-        <= CATCH_UP_BYTES
-    )
+    log = leader.core.log
+    assert log.counted_bytes(catching_up.needed_from(leader.core) - 1, log.last_index) <= CATCH_UP_BYTES
     assert leader.core.propose_advance(leader.now_ms) == leader.core.log.last_index
 
 

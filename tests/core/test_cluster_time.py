@@ -63,14 +63,7 @@ def test_time_from_a_deposed_leader_is_discarded_after_an_entry_of_its_successor
     for follower in (by_entry, by_snapshot):
         told(follower, 5_900, previous=(1, 1), sequence=3)
 
-    told(
-        by_entry,
-        5_150,
-        leader="c",
-        term=2,
-        previous=(1, 1),
-        new=[Entry(2, 2, 5_100, EntryKind.COMMAND, b"lock")],
-    )
+    told(by_entry, 5_150, leader="c", term=2, new=[Entry(2, 2, 5_100, EntryKind.COMMAND, b"lock")])
     by_snapshot.receive(InstallSnapshot("c", "a", 2, 1, SnapshotMeta(2, 2, 5_100, THREE)))
 
     assert elect(by_entry).time_ms == 5_150

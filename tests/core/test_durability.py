@@ -48,6 +48,10 @@ def slow_follower(*terms: int) -> Replica:
     return slow(follower_of("b", 1, disk=Disk(HardState(1), entries(*terms))))
 
 
+def install(index: int) -> InstallSnapshot:
+    return InstallSnapshot("b", "a", 1, 2, SnapshotMeta(index, 1, 0, THREE))
+
+
 def in_a_new_term() -> Replica:
     """Returns a follower that has just learned term 5 from leader c. The term is not durable yet."""
     follower = slow_follower()
@@ -63,10 +67,7 @@ REPLIES_IN_A_NEW_TERM: dict[str, tuple[Message, type]] = {
     "append accepted": (append("c", 5), AppendEntriesReply),
     "append rejected for its log position": (append("c", 5, (7, 4)), AppendEntriesReply),
     "append rejected for its term": (append("b", 1), AppendEntriesReply),
-    "outdated snapshot": (
-        InstallSnapshot("c", "a", 5, 9, SnapshotMeta(0, 0, 0, THREE)),
-        InstallSnapshotReply,
-    ),
+    "outdated snapshot": (InstallSnapshot("c", "a", 5, 9, SnapshotMeta(0, 0, 0, THREE)), InstallSnapshotReply),
     "vote rejected": (vote_request("b", 5), RequestVoteReply),
     "pre-vote rejected": (vote_request("b", 3, pre_vote=True), RequestVoteReply),
     "read rejected": (ReadIndex("b", "a", 5, 3), ReadIndexReply),
@@ -147,7 +148,7 @@ def test_a_snapshot_is_acknowledged_only_once_its_entries_are_durable(held) -> N
     follower.receive(append("b", 1, new=entries(*held)))
     follower.sent()
 
-    follower.receive(InstallSnapshot("b", "a", 1, 2, SnapshotMeta(2, 1, 0, THREE)))
+    follower.receive(install(2))
     assert follower.sent() == []
     follower.sync()
 
@@ -198,33 +199,33 @@ def test_a_leader_sends_without_waiting_for_its_own_disk(action, kind) -> None:
 # Completed writes
 
 
-def test_entry_written_replaced_and_written_again_is_durable_after_the_third_write() -> None:
-    """Known bug 33 (etcd's async_storage_writes_append_aba_race): writes 1 and 3 have the same index and term."""
+#: Messages that start one write each, and the durable index after each of these writes. The log has entry 1.
+OVERLAPPING_WRITES = {
+    # Known bug 33 (etcd's async_storage_writes_append_aba_race): writes 1 and 3 have the same index and term.
+    "written, replaced and written again": (
+        [append(id, term, (1, 1), [entry(2, of)]) for id, term, of in (("b", 2, 2), ("c", 3, 3), ("d", 4, 2))],
+        [1, 1, 2],
+    ),
+    "partly replaced": (
+        [append("b", 1, (1, 1), entries(1, 1, 1, first=2)), append("c", 2, (2, 1), [entry(3, 2)])],
+        [2, 3],
+    ),
+    # Known bugs 42 and 43: the logs on disk and in memory differ until the snapshot is stored.
+    "replaced by a snapshot": (
+        [append("b", 1, (1, 1), entries(1, 1, first=2)), install(9)],
+        [0, 9],
+    ),
+}
+
+
+@pytest.mark.parametrize(("messages", "durable"), OVERLAPPING_WRITES.values(), ids=OVERLAPPING_WRITES.keys())
+def test_entries_of_a_write_are_durable_unless_a_later_write_replaces_them(messages, durable) -> None:
     follower = slow_follower(1)
-    old = entries(2, first=2)
-    follower.receive(append("b", 2, (1, 1), old))
-    follower.receive(append("c", 3, (1, 1), entries(3, first=2)))
-    follower.receive(append("d", 4, (1, 1), old))
-    assert follower.log_terms == [1, 2]
+    for message in messages:
+        follower.receive(message)
 
-    follower.sync(1)
-    assert follower.core.log.durable_index == 1
-    follower.sync(1)
-    assert follower.core.log.durable_index == 1
-    follower.sync(1)
-
-    assert follower.core.log.durable_index == 2
-    assert follower.disk.entries == list(entries(1)) + list(old)
-
-
-def test_entries_of_a_write_are_durable_unless_a_later_write_replaces_them() -> None:
-    follower = slow_follower(1)
-    follower.receive(append("b", 1, (1, 1), entries(1, 1, 1, first=2)))
-    follower.receive(append("c", 2, (2, 1), entries(2, first=3)))
-
-    follower.sync(1)
-
-    assert follower.core.log.durable_index == 2
+    assert [follower.sync(1).core.log.durable_index for _ in messages] == durable
+    assert [each.term for each in follower.disk.entries] == follower.log_terms
 
 
 def test_truncation_that_is_only_in_memory_also_limits_the_durable_index() -> None:
@@ -238,30 +239,11 @@ def test_truncation_that_is_only_in_memory_also_limits_the_durable_index() -> No
     assert follower.core.log.durable_index == 1
 
 
-def test_completed_write_is_ignored_while_a_snapshot_replaces_the_log() -> None:
-    """Known bugs 42 and 43: the logs on disk and in memory differ until the snapshot is stored."""
-    follower = slow_follower(1)
-    follower.receive(append("b", 1, (1, 1), entries(1, 1, first=2)))
-    follower.receive(InstallSnapshot("b", "a", 1, 2, SnapshotMeta(9, 1, 0, THREE)))
-
-    follower.sync(1)
-    assert follower.core.log.durable_index == 0
-    follower.sync(1)
-
-    assert follower.core.log.durable_index == 9
-
-
 def test_two_consecutive_snapshots_are_durable_after_the_second_write() -> None:
     """Known bug 43: etcd#18055 panicked."""
-    follower = slow_follower(1)
-    for sequence, index in ((2, 9), (3, 20)):
-        follower.receive(InstallSnapshot("b", "a", 1, sequence, SnapshotMeta(index, 1, 0, THREE)))
+    follower = slow_follower(1).receive(install(9)).receive(install(20))
 
-    follower.sync(1)
-    assert follower.core.log.durable_index == 0
-    follower.sync(1)
-
-    assert follower.core.log.durable_index == 20
+    assert [follower.sync(1).core.log.durable_index for _ in range(2)] == [0, 20]
     assert follower.core.applied_index == 20
 
 

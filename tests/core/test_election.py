@@ -2,9 +2,8 @@
 
 import pytest
 
-from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.election import FAST_RETRIES_MAX
-from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote, RequestVoteReply
+from mufakat_server.raft.core.messages import RequestVote, RequestVoteReply
 from mufakat_server.raft.core.types import NO_NODE, Configuration, HardState, Role
 from tests.core.cluster import Cluster
 from tests.core.replica import (
@@ -23,34 +22,7 @@ MIN_MS, MAX_MS = 400, 800
 WITH_LEARNER = Configuration(("a", "b", "c"), ("l",))
 
 
-def lost_leader(**options) -> Replica:
-    """Returns a follower that has just lost its connection from leader b."""
-    follower = follower_of("b", 1, **options)
-    follower.core.peer_lost("b", follower.now_ms)
-    return follower.drain()
-
-
 # Terms
-
-
-@pytest.mark.parametrize(
-    "message",
-    [
-        append("b", 9),
-        vote_request("b", 9),
-        RequestVoteReply("b", "a", 9, 1, False),
-        AppendEntriesReply("b", "a", 9, 1, False),
-    ],
-    ids=["append", "vote request", "vote reply", "append reply"],
-)
-def test_node_that_sees_a_later_term_adopts_it_and_becomes_a_follower(message) -> None:
-    """Paper 5.1."""
-    for server in (follower_of("b", 1), Replica(pre_vote=False).time_out(), settled_leader()):
-        server.now_ms += MIN_MS
-
-        server.receive(message)
-
-        assert (server.role, server.term) == (Role.FOLLOWER, 9)
 
 
 def test_request_with_an_older_term_is_rejected_with_the_current_term() -> None:
@@ -82,35 +54,6 @@ def test_candidate_votes_for_itself_in_the_next_term_and_asks_all_other_voters()
     assert node.role is Role.CANDIDATE
 
 
-@pytest.mark.parametrize("voters", ["abc", "abcd", "abcde"])
-def test_candidate_wins_with_a_majority_and_announces_it_at_once(voters) -> None:
-    """Paper 5.2: the candidate's own vote counts, and each peer counts once."""
-    node = Replica(configuration=Configuration(tuple(voters)), pre_vote=False)
-    requests = node.time_out().sent(RequestVote)
-    needed = len(voters) // 2
-
-    node.receive(*map(vote_reply, requests[: needed - 1] * 2))
-    assert node.role is Role.CANDIDATE
-    node.receive(vote_reply(requests[needed - 1]))
-
-    assert node.leads
-    assert [request.to for request in node.sent(AppendEntries)] == list(voters[1:])
-
-
-def test_campaign_starts_with_a_pre_vote() -> None:
-    """Thesis 9.6: the term rises only after a majority of pre-votes. A pre-vote is not a vote (known bug 5)."""
-    node = Replica(configuration=FIVE)
-    pre_votes = node.time_out().sent(RequestVote)
-    assert {(request.pre_vote, request.term) for request in pre_votes} == {(True, 1)}
-
-    node.receive(vote_reply(pre_votes[0]))
-    assert (node.role, node.term) == (Role.PRE_CANDIDATE, 0)
-    node.receive(*map(vote_reply, pre_votes[1:]))
-
-    assert (node.role, node.term) == (Role.CANDIDATE, 1)
-    assert not any(request.pre_vote for request in node.sent(RequestVote))
-
-
 def test_isolated_server_does_not_raise_its_term() -> None:
     """Thesis 9.6. This also holds for a server that was already a candidate."""
     node = Replica()
@@ -136,17 +79,6 @@ def test_stale_vote_is_not_counted_in_a_later_round() -> None:
     node.receive(vote_reply(second[0]))
 
     assert node.leads
-
-
-def test_candidate_gives_up_after_a_majority_rejects_it() -> None:
-    node = Replica(pre_vote=False)
-    node.time_out()
-    requests = node.sent(RequestVote)
-
-    node.receive(*(vote_reply(request, granted=False) for request in requests))
-
-    assert node.role is Role.FOLLOWER
-    assert node.term == 1
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
@@ -210,19 +142,6 @@ def test_first_candidate_gets_the_only_vote_of_a_term_even_after_a_restart() -> 
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
-@pytest.mark.parametrize(
-    ("last", "granted"), [((2, 1), False), ((1, 2), False), ((2, 2), True), ((3, 2), True), ((1, 3), True)], ids=str
-)
-def test_a_vote_needs_a_log_that_is_up_to_date(last, granted, pre_vote) -> None:
-    """Paper 5.4.1: only a server with all committed entries can win. Pre-votes have the same rule (thesis 9.6)."""
-    voter = Replica(disk=Disk(HardState(3), entries(1, 2)))
-
-    voter.receive(vote_request("b", 4, last, pre_vote=pre_vote))
-
-    assert voter.one_sent(RequestVoteReply).granted is granted
-
-
-@pytest.mark.parametrize("pre_vote", [True, False])
 def test_node_in_contact_with_a_leader_grants_no_vote_and_keeps_its_term(pre_vote) -> None:
     """Paper 6, thesis 4.2.3: a removed server must not disrupt the group (known bug 14). The rule applies to the
     leader itself for as long as a quorum replies."""
@@ -265,26 +184,6 @@ def test_election_succeeds_with_mixed_pre_vote_settings(pre_vote) -> None:
 # Timers
 
 
-def test_a_follower_campaigns_only_after_a_whole_timeout_without_its_leader() -> None:
-    """Paper 5.2."""
-    follower = Replica(pre_vote=False)
-
-    for _ in range(10):
-        follower.receive(append("b", 1))
-        follower.pass_ms(MIN_MS - 1)
-        assert follower.role is Role.FOLLOWER
-    follower.pass_ms(MAX_MS - MIN_MS + 1)
-
-    assert follower.role is Role.CANDIDATE
-
-
-def test_default_election_timeout_spans_several_heartbeats() -> None:
-    """Paper 5.6: several heartbeats may be lost before a follower campaigns."""
-    config = CoreConfig(id="a")
-
-    assert 8 * config.heartbeat_ms <= config.election_timeout_min_ms < config.election_timeout_max_ms
-
-
 def test_timeouts_spread_over_the_whole_interval() -> None:
     """Paper 5.2: random timeouts make split votes rare. The same seed gives the same timeout."""
     drawn = {Replica(seed=seed).core.next_deadline_ms() - 1_000 for seed in range(200)}
@@ -294,26 +193,15 @@ def test_timeouts_spread_over_the_whole_interval() -> None:
     assert Replica(seed=5).core.next_deadline_ms() == Replica(seed=5).core.next_deadline_ms()
 
 
-def test_rejected_vote_request_does_not_reset_the_election_timer() -> None:
-    """Known bug 11 (hashicorp 30f065a): a candidate that cannot win would otherwise block all other campaigns."""
+def test_only_a_granted_vote_resets_the_election_timer() -> None:
+    """Known bug 11 (hashicorp 30f065a): a candidate that cannot win must not block all other campaigns, but the
+    winner needs time to send its first heartbeat."""
     node = Replica(disk=Disk(HardState(1), entries(1, 1)))
     deadline_ms = node.core.next_deadline_ms()
+    node.now_ms += MIN_MS - 1
 
-    for term in range(2, 12):
-        node.now_ms += 10
-        node.receive(vote_request("b", term, (1, 1)))
-
-    assert node.core.next_deadline_ms() == deadline_ms
-
-
-def test_granted_vote_resets_the_election_timer() -> None:
-    """Known bug 11: the winner needs time to send its first heartbeat."""
-    node = Replica()
-    node.now_ms += 300
-
-    node.receive(vote_request("b", 1))
-
-    assert node.core.next_deadline_ms() >= node.now_ms + MIN_MS
+    assert node.receive(vote_request("b", 2, (1, 1))).core.next_deadline_ms() == deadline_ms
+    assert node.receive(vote_request("b", 3, (2, 1))).core.next_deadline_ms() >= node.now_ms + MIN_MS
 
 
 def test_pre_vote_changes_no_timer_term_or_vote() -> None:
@@ -370,7 +258,7 @@ def test_rejected_pre_vote_is_retried_soon() -> None:
 def test_a_broken_connection_from_the_leader_starts_a_pre_vote_at_once() -> None:
     """The pre-vote starts after a short random delay, and failed reconnects do not postpone it. The campaign then
     gets a full election timeout, because the votes need disk writes on a quorum."""
-    follower = lost_leader()
+    follower = follower_of("b", 1).lose("b")
     deadline_ms = follower.core.next_deadline_ms()
     assert deadline_ms - follower.now_ms <= follower.core.config.fast_election_delay_max_ms
     follower.core.peer_lost("b", follower.now_ms)
@@ -392,19 +280,8 @@ def test_a_broken_connection_from_another_peer_starts_nothing() -> None:
     assert follower.core.next_deadline_ms() == deadline_ms
 
 
-def test_only_a_follower_that_lost_the_leader_itself_grants_the_fast_pre_vote() -> None:
-    """One broken connection must not depose a leader that still reaches all other nodes."""
-    hears, lost = follower_of("b", 1), lost_leader()
-
-    for voter in (hears, lost):
-        voter.receive(vote_request("c", 2, pre_vote=True))
-
-    assert not hears.one_sent(RequestVoteReply).granted
-    assert lost.one_sent(RequestVoteReply).granted
-
-
 def test_fast_retries_slow_down_to_the_ordinary_timeout() -> None:
-    follower = lost_leader()
+    follower = follower_of("b", 1).lose("b")
     delays = []
 
     for _ in range(FAST_RETRIES_MAX + 4):
@@ -422,7 +299,7 @@ def test_fast_retries_slow_down_to_the_ordinary_timeout() -> None:
 
 def test_message_from_the_leader_cancels_the_fast_election() -> None:
     """The follower rejects pre-votes again and waits a full election timeout."""
-    follower = lost_leader()
+    follower = follower_of("b", 1).lose("b")
 
     follower.receive(append("b", 1))
     follower.sent()

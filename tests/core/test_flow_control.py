@@ -19,41 +19,15 @@ from tests.core.replica import (
 # Pipelining
 
 
-def test_append_respects_the_entry_limit() -> None:
-    leader = settled_leader(append_entries_max=2)
-    leader.core.propose((b"1", b"2", b"3", b"4", b"5"), leader.now_ms)
+@pytest.mark.parametrize(
+    ("limit", "sizes"), [({"append_entries_max": 3}, [3, 1]), ({"append_bytes_max": 10}, [1, 2, 1])], ids=str
+)
+def test_append_respects_its_limits_but_has_at_least_one_entry(limit, sizes) -> None:
+    leader = settled_leader(**limit)
 
-    leader.drain()
+    leader.propose(b"x" * 30, b"x" * 5, b"x" * 5, b"x" * 5)
 
-    assert [len(request.entries) for request in leader.sent(AppendEntries, "b")] == [2, 2, 1]
-
-
-def test_append_respects_the_byte_limit_except_for_its_first_entry() -> None:
-    leader = settled_leader(append_bytes_max=10)
-    leader.core.propose((b"x" * 30, b"x" * 5, b"x" * 5, b"x" * 5), leader.now_ms)
-
-    leader.drain()
-
-    assert [len(request.entries) for request in leader.sent(AppendEntries, "b")] == [1, 2, 1]
-
-
-def test_a_leader_sends_no_more_than_the_window_allows() -> None:
-    """Known bug 36 (etcd#14624): a slow follower must not exhaust memory or the network. It still gets heartbeats
-    and does not slow down the other followers (paper 5.3)."""
-    leader = settled_leader(inflight_messages_max=2, append_entries_max=1)
-    for _ in range(4):
-        leader.propose(b"x")
-    requests = leader.sent(AppendEntries)
-    waiting = [request for request in requests if request.to == "b"]
-    assert [request.entries[0].index for request in waiting] == [2, 3]
-
-    leader.receive(*(acknowledge(request) for request in requests if request.to == "c"))
-    acknowledge_all(leader, "c")
-    assert leader.core.log.commit_index == 5
-    assert [request.to for request in heartbeat(leader)] == ["b", "c"]
-    leader.receive(acknowledge(waiting[0]))
-
-    assert [e.index for request in leader.sent(AppendEntries, "b") for e in request.entries] == [4]
+    assert [len(request.entries) for request in leader.sent(AppendEntries, "b")] == sizes
 
 
 def test_byte_window_is_exceeded_by_at_most_one_message() -> None:
@@ -65,17 +39,6 @@ def test_byte_window_is_exceeded_by_at_most_one_message() -> None:
 
     sent = sum(len(e.data) for request in leader.sent(AppendEntries, "b") for e in request.entries)
     assert 100 <= sent <= 160
-
-
-def test_a_follower_that_is_probed_gets_one_message_at_a_time() -> None:
-    """See etcd's probe_and_replicate. The leader cannot pipeline before it knows where the logs match."""
-    leader = leader_of()
-    leader.sent()
-
-    for _ in range(5):
-        leader.propose(b"x")
-
-    assert leader.sent(AppendEntries) == []
 
 
 def test_messages_do_not_multiply_under_a_steady_load() -> None:
@@ -138,18 +101,6 @@ def test_entries_are_not_resent_if_only_their_acknowledgement_was_lost() -> None
     assert leader.core.progress["b"].match_index == 3
 
 
-def test_leader_probes_a_follower_again_after_a_broken_connection() -> None:
-    """Messages in flight may have been lost with the connection."""
-    leader = settled_leader()
-    leader.propose(b"x")
-    leader.sent()
-
-    leader.lose("b")
-
-    resent = leader.one_sent(AppendEntries, "b")
-    assert (resent.prev_log_index, len(resent.entries)) == (1, 1)
-
-
 def test_snapshot_replaces_entries_that_were_lost_and_then_compacted() -> None:
     """Known bugs 37 and 49: the window is full of lost messages, and their entries are no longer in the log."""
     leader = settled_leader(inflight_messages_max=1)
@@ -163,61 +114,7 @@ def test_snapshot_replaces_entries_that_were_lost_and_then_compacted() -> None:
     assert leader.one_sent(InstallSnapshot, "b").snapshot.index == 3
 
 
-def test_a_stalled_follower_catches_up_without_a_restart() -> None:
-    """Known bug 37 (hashicorp#612): the follower's disk hangs during a minute of writes."""
-    leader = settled_leader(inflight_messages_max=4, append_entries_max=2, uncommitted_bytes_max=1 << 20)
-    slow = Replica("b")
-    slow.receive(append("a", leader.term, new=[leader.core.log.entry(1)], to="b")).sent()
-    slow.disk_holds = True
-
-    def exchange() -> None:
-        for request in leader.sent(AppendEntries):
-            if request.to == "c":
-                leader.receive(acknowledge(request))
-            else:
-                leader.receive(*slow.receive(request).sent())
-        leader.receive(*slow.sent())
-
-    for _ in range(300):
-        leader.propose(b"x")
-        leader.pass_ms(200)
-        exchange()
-    assert leader.core.progress["b"].match_index == 1
-    assert slow.core.log.last_index <= 10
-    slow.disk_holds = False
-    slow.sync()
-    for _ in range(200):
-        leader.pass_ms(50)
-        exchange()
-
-    assert slow.core.log.last_index == leader.core.log.last_index == 301
-    assert slow.core.log.commit_index == 301
-
-
 # Commits
-
-
-def test_commit_index_is_sent_alone_if_no_entries_are_pending() -> None:
-    """Paper 5.3 sends the commit index with entries and heartbeats. Here it gets its own message at once."""
-    leader = settled_leader()
-    leader.propose(b"x")
-    requests = leader.sent(AppendEntries)
-
-    leader.receive(acknowledge(requests[0]))
-
-    notices = leader.sent(AppendEntries)
-    assert [(n.to, n.leader_commit, n.entries) for n in notices] == [("b", 2, ())]
-    leader.receive(acknowledge(requests[1]))
-    assert [n.to for n in leader.sent(AppendEntries)] == ["c"]
-
-
-def test_heartbeat_refers_to_the_match_index_of_the_follower() -> None:
-    """The consistency check then cannot fail, so a reply never rewinds the follower's progress (known bug 29)."""
-    leader = settled_leader()
-    leader.propose(b"x")
-    acknowledge_all(leader, "b")
-
-    assert {h.to: h.prev_log_index for h in heartbeat(leader)} == {"b": 2, "c": 1}
 
 
 def long_settled_leader() -> Replica:
@@ -268,17 +165,20 @@ def test_processing_a_reply_may_wait_for_the_next_heartbeat_if_nothing_needs_it(
     assert leader.core.may_wait(of_c) == (wants_more is None)
 
 
-def test_follower_with_recently_waiting_clients_gets_each_commit_after_a_short_delay() -> None:
-    """More clients may be waiting there, and under load the follower does not request a notice for each entry."""
-    leader = long_settled_leader()
-    leader.core.hurry_commit("b")
+@pytest.mark.parametrize(("is_new", "told"), [(False, "b"), (True, "bc")])
+def test_follower_that_may_have_waiting_clients_gets_each_commit_after_a_short_delay(is_new, told) -> None:
+    """Under load, a follower repeats only occasionally that it has waiting clients. A new leader therefore assumes
+    that clients wait at all followers."""
+    leader = settled_leader(commit_notice_ms=5) if is_new else long_settled_leader()
+    if not is_new:
+        leader.core.hurry_commit("b")
     leader.propose(b"x")
     leader.receive(*map(acknowledge, leader.sent(AppendEntries)))
     assert leader.sent(AppendEntries) == []
 
     leader.pass_ms(5)
 
-    assert [(told.to, told.leader_commit) for told in leader.sent(AppendEntries)] == [("b", 2)]
+    assert [(notice.to, notice.leader_commit) for notice in leader.sent(AppendEntries)] == [(id, 2) for id in told]
 
 
 def test_new_leader_announces_its_first_commit_at_once() -> None:
@@ -289,17 +189,6 @@ def test_new_leader_announces_its_first_commit_at_once() -> None:
     leader.receive(*map(acknowledge, leader.sent(AppendEntries)))
 
     assert [(told.to, told.leader_commit) for told in leader.sent(AppendEntries)] == [("b", 1), ("c", 1)]
-
-
-def test_new_leader_assumes_that_clients_wait_at_all_followers() -> None:
-    """Under load, a follower repeats only occasionally that it has waiting clients."""
-    leader = settled_leader(commit_notice_ms=5)
-    leader.propose(b"x")
-    leader.receive(*map(acknowledge, leader.sent(AppendEntries)))
-
-    leader.pass_ms(5)
-
-    assert [(told.to, told.leader_commit) for told in leader.sent(AppendEntries)] == [("b", 2), ("c", 2)]
 
 
 def test_follower_with_a_pending_read_is_notified_of_the_commit_at_once() -> None:

@@ -269,16 +269,11 @@ def test_leader_grants_no_lease_longer_than_the_agreed_length(agreed_ms, own_ms)
     assert may_serve(leader)
 
 
-def test_new_leader_waits_for_the_agreed_lease_length_not_its_own_setting() -> None:
-    leader = leader_of(AGREED, lease_ms=300, lease_drift_percent=5)
-
-    assert leader.core.leases.may_serve_until_ms("unheard of") == leader.now_ms + LONGEST_MS
-
-
 def test_agreed_lease_length_shrinks_only_after_all_longer_leases_expire() -> None:
     """A node may hold a lease from an earlier leader, and the next leader must still wait for that lease."""
     leader = leader_of(AGREED, check_quorum=False, lease_ms=300, lease_drift_percent=5)
     elected_ms = leader.now_ms
+    assert leader.core.leases.may_serve_until_ms("unheard of") == elected_ms + LONGEST_MS
 
     acknowledged(leader)
     given = granted(leader, "b")[1]

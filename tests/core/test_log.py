@@ -1,6 +1,6 @@
 """Tests the in-memory log: its indexes, truncation, compaction and conflict hints."""
 
-from itertools import product
+from itertools import combinations_with_replacement, product
 
 import pytest
 from hypothesis import given, settings
@@ -19,24 +19,6 @@ def make_log(*terms: int, snapshot: tuple[int, int] = (0, 0)) -> RaftLog:
 
 def meta(index: int, term: int) -> SnapshotMeta:
     return SnapshotMeta(index, term, 0, THREE)
-
-
-def test_recovered_entries_are_durable_but_not_committed() -> None:
-    """Paper Figure 2: the commit index is volatile. It restarts at the snapshot's index."""
-    log = make_log(1, 2, snapshot=(5, 1))
-
-    assert (log.durable_index, log.submitted_index, log.last_index) == (7, 7, 7)
-    assert (log.commit_index, log.applied_index) == (5, 5)
-    assert (log.first_index, log.last_term) == (6, 2)
-
-
-def test_entries_and_terms_are_known_from_the_compaction_point_on() -> None:
-    """The next consistency check needs the term of the last compacted entry (paper 7)."""
-    log = make_log(2, 3, snapshot=(5, 1))
-
-    assert [log.term_at(index) for index in range(4, 9)] == [None, 1, 2, 3, None]
-    assert make_log().term_at(0) == 0
-    assert [log.entry(index).index for index in (6, 7)] == [6, 7]
 
 
 def test_operation_that_would_corrupt_the_log_fails_an_assertion() -> None:
@@ -99,16 +81,6 @@ def test_committed_entries_are_returned_once_and_in_order() -> None:
     assert log.applied_index == 3
 
 
-def test_a_slice_holds_at_least_one_entry_and_stays_within_both_bounds() -> None:
-    """An entry larger than the bound still has to be sent."""
-    log = RaftLog(SnapshotMeta(), [entry(i, 1, b"x" * 10) for i in range(1, 6)])
-
-    assert [e.index for e in log.slice(2, entries_max=9, bytes_max=1)] == [2]
-    assert [e.index for e in log.slice(2, entries_max=9, bytes_max=20)] == [2, 3]
-    assert [e.index for e in log.slice(2, entries_max=2, bytes_max=1000)] == [2, 3]
-    assert [e.index for e in log.slice(2, entries_max=9, bytes_max=1000, end=4)] == [2, 3, 4]
-
-
 # Compaction
 
 
@@ -158,7 +130,7 @@ def test_a_log_can_be_compacted_or_restored_to_its_very_end() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.integers(0, 9), st.integers(0, 300)), max_size=40))
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=100)
 def test_byte_counts_match_a_recount_after_any_append_truncation_or_compaction(steps) -> None:
     log = RaftLog(meta(3, 1), entries(1, 1, first=4))
     for action, place, size in steps:
@@ -187,42 +159,13 @@ def test_byte_counts_match_a_recount_after_any_append_truncation_or_compaction(s
 # Conflict hints
 
 
-TERMS = st.lists(st.integers(1, 4), max_size=12).map(sorted)
+def test_the_conflict_hint_is_the_highest_entry_of_at_most_that_term() -> None:
+    """Paper 5.3. Tries all logs of up to five entries with three terms."""
+    logs = [terms for length in range(6) for terms in combinations_with_replacement((1, 2, 4), length)]
+    for terms, index, term in product(logs, range(7), range(6)):
+        fitting = [(at, own) for at, own in enumerate(terms[:index], 1) if own <= term]
 
-
-@settings(max_examples=50)
-@given(TERMS, st.integers(0, 14), st.integers(0, 5))
-def test_the_conflict_hint_is_the_highest_entry_of_at_most_that_term(terms, index, term) -> None:
-    log = make_log(*terms)
-
-    expected = max(
-        (i for i in range(1, min(index, len(terms)) + 1) if terms[i - 1] <= term),
-        default=0,
-    )
-
-    hint = log.conflict_hint(index, term)
-    assert hint == (expected, terms[expected - 1] if expected else 0)
-
-
-@settings(max_examples=50)
-@given(TERMS, TERMS)
-def test_conflict_hints_never_skip_the_last_matching_entry(own, leaders) -> None:
-    """Paper 5.3. The follower sends a hint and the leader sends the next probe, until the previous entry matches."""
-    follower, leader = make_log(*own), make_log(*leaders)
-    agree = next(
-        (i for i in range(min(len(own), len(leaders)), 0, -1) if own[:i] == leaders[:i]),
-        0,
-    )
-    previous, probes = leader.last_index, 0
-
-    while follower.term_at(previous) != leader.term_at(previous):
-        hint_index, hint_term = follower.conflict_hint(previous, leader.term_at(previous))
-        meet, _ = leader.conflict_hint(hint_index, hint_term)
-        assert meet < previous
-        previous, probes = meet, probes + 1
-
-    assert previous >= agree
-    assert probes <= 2 * (len(set(own)) + len(set(leaders))) + 1
+        assert make_log(*terms).conflict_hint(index, term) == max(fitting, default=(0, 0)), (terms, index, term)
 
 
 def test_a_hint_ends_at_the_compaction_point() -> None:

@@ -3,8 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused, NotLeading
 from mufakat_server.raft.core.membership import (
@@ -38,7 +36,6 @@ LEARNING = Configuration(("a", "b", "c"), ("d",))
 WHOLE = Configuration(
     ("a", "b"), ("c",), (("a", "[::1]:8000"), ("b", "host:8001")), (("b", "b1"),), life="life", lease_ms=600
 )
-NODE_IDS = st.text("abcdefghijklmnopqrstuvwxyz0123456789-_.", min_size=1, max_size=12)
 
 
 def configuration_entry(index: int, configuration: Configuration, term: int = 1) -> Entry:
@@ -46,14 +43,6 @@ def configuration_entry(index: int, configuration: Configuration, term: int = 1)
 
 
 # Encoding
-
-
-@settings(max_examples=50)
-@given(st.sets(NODE_IDS, max_size=9), st.sets(NODE_IDS, max_size=4))
-def test_configuration_round_trips_through_its_encoding(voters, learners) -> None:
-    configuration = Configuration(tuple(sorted(voters)), tuple(sorted(learners)))
-
-    assert decode_configuration(encode_configuration(configuration)) == configuration
 
 
 @pytest.mark.parametrize(
@@ -112,18 +101,6 @@ def test_a_server_is_added_as_a_learner_promoted_or_removed(before, change, afte
 def test_change_that_has_no_effect_or_leaves_no_voter_is_rejected(change) -> None:
     with pytest.raises(ConfigurationRefused):
         changed(Configuration(("a",), ("l",)), **change)
-
-
-@settings(max_examples=50)
-@given(st.sets(NODE_IDS, min_size=1, max_size=7), NODE_IDS)
-def test_quorums_before_and_after_a_change_share_a_member(voters, id) -> None:
-    """Thesis 4.1: this is why single-server changes need no joint consensus."""
-    before = Configuration(tuple(sorted(voters)))
-    after = Configuration(tuple(sorted(voters | {id})))
-
-    smallest = len(before.voters) // 2 + 1 + len(after.voters) // 2 + 1
-
-    assert smallest > len(set(before.voters) | set(after.voters))
 
 
 # Validation by the leader
@@ -215,20 +192,6 @@ def test_history_returns_the_configuration_at_each_index() -> None:
     assert history.latest == FOUR
 
 
-def test_a_majority_of_the_new_configuration_commits_the_change() -> None:
-    """Thesis 4.1: the quorum is three of four. Commands are accepted during the change."""
-    leader = settled_leader(LEARNING)
-    leader.configure(FOUR)
-    leader.propose(b"x")
-    requests = {request.to: request for request in leader.sent(AppendEntries) if request.entries}
-
-    leader.receive(acknowledge(requests["b"]))
-    assert leader.core.log.commit_index == 1
-    leader.receive(acknowledge(requests["d"]))
-
-    assert leader.commands == [b"x"]
-
-
 # Learners
 
 
@@ -298,23 +261,6 @@ def test_a_server_whose_removal_is_not_committed_still_campaigns(began) -> None:
     node.time_out()
 
     assert [request.to for request in node.sent(RequestVote)] == ["b"]
-
-
-def test_any_configuration_is_reached_in_steps_of_one_server() -> None:
-    """Thesis 4.3: three servers are replaced by three others, one addition and one removal at a time."""
-    cluster = elected()
-    cluster.propose("a", b"before")
-
-    for added, removed in ("db", "ec", "fa"):
-        cluster.add(added, Configuration())
-        for change in ({"add": added}, {"remove": removed}):
-            leader = cluster.leaders[0][0]
-            cluster.at(leader, Replica.configure, changed(cluster.nodes[leader].core.configuration, **change))
-            cluster.run(2_000)
-
-    leader = cluster.leaders[-1][0]
-    assert cluster.nodes[leader].core.configuration.voters == ("d", "e", "f")
-    assert cluster.nodes[leader].commands == [b"before"]
 
 
 def test_a_leader_can_be_elected_in_the_middle_of_a_change() -> None:

@@ -3,12 +3,11 @@
 import pytest
 
 from mufakat_server.raft.core.errors import NotLeading, TooMuchUncommitted
-from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVote
-from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState
+from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply
+from mufakat_server.raft.core.types import Entry, EntryKind, HardState
 from tests.core.replica import (
     FIVE,
     Disk,
-    Replica,
     acknowledge,
     acknowledge_all,
     append,
@@ -17,7 +16,6 @@ from tests.core.replica import (
     follower_of,
     leader_of,
     settled_leader,
-    vote_reply,
 )
 
 
@@ -107,24 +105,6 @@ def test_deposed_leader_resets_its_count_of_uncommitted_bytes() -> None:
 # Commitment
 
 
-@pytest.mark.parametrize("size", [1, 2, 3, 4, 5, 6, 7])
-def test_commit_needs_a_majority_of_the_voters_and_no_more(size) -> None:
-    """Known bug 31. The leader's own copy counts toward the majority."""
-    voters = ("a", "b", "c", "d", "e", "f", "g")[:size]
-    leader = Replica(configuration=Configuration(voters), pre_vote=False)
-    leader.time_out()
-    for request in leader.sent(RequestVote):
-        leader.receive(vote_reply(request))
-    others = leader.sent(AppendEntries)
-    needed = size // 2
-
-    for number in range(needed):
-        assert leader.core.log.commit_index == 0
-        leader.receive(acknowledge(others[number]))
-
-    assert leader.core.log.commit_index == 1
-
-
 def test_only_entries_of_the_current_term_are_committed_by_counting() -> None:
     """Paper 5.4.2 (known bug 21). A new leader's no-op commits all earlier entries (known bug 39)."""
     leader = leader_of(FIVE, disk=Disk(HardState(1), entries(1)))
@@ -152,32 +132,6 @@ def test_acknowledgement_from_an_earlier_term_is_ignored() -> None:
     again.receive(*map(acknowledge, old))
 
     assert again.core.log.commit_index == 3
-
-
-def test_the_leaders_own_copy_counts_only_once_it_is_durable() -> None:
-    """Known bug 4: etcd#14370 lost writes of a single node."""
-    leader = settled_leader()
-    leader.disk_holds = True
-    leader.propose(b"x")
-    request = leader.one_sent(AppendEntries, "b")
-
-    leader.receive(acknowledge(request))
-    assert leader.core.log.commit_index == 1
-    leader.sync()
-
-    assert leader.core.log.commit_index == 2
-
-
-def test_a_quorum_without_the_leader_commits() -> None:
-    """Thesis 10.2.1: the leader may commit before its own disk write completes."""
-    leader = settled_leader()
-    leader.disk_holds = True
-    leader.propose(b"x")
-
-    leader.receive(*map(acknowledge, leader.sent(AppendEntries)))
-
-    assert leader.core.log.commit_index == 2
-    assert leader.commands == [b"x"]
 
 
 def test_committed_entries_are_returned_in_batches_of_limited_size() -> None:

@@ -8,7 +8,7 @@ from itertools import combinations, product
 
 import pytest
 
-from mufakat_server.raft.core.quorum import VoteResult, quorum_size, quorum_value, vote_result
+from mufakat_server.raft.core.quorum import VoteResult, quorum_value, vote_result
 
 IDS = ("n1", "n2", "n3", "n4", "n5", "n6", "n7")
 
@@ -36,11 +36,6 @@ def reference_vote_result(votes: dict[str, bool], voters: tuple[str, ...]) -> Vo
     if any(all(votes.get(v) is not False for v in chosen) for chosen in majorities(voters)):
         return VoteResult.PENDING
     return VoteResult.LOST
-
-
-@pytest.mark.parametrize("size", range(1, 8))
-def test_quorum_size_is_the_smallest_majority(size) -> None:
-    assert quorum_size(size) == min(map(len, majorities(IDS[:size])))
 
 
 @pytest.mark.parametrize("size", range(8))

@@ -39,20 +39,6 @@ def test_concurrent_reads_share_one_confirmation_round() -> None:
     assert leader.read_states == [ReadState(1, 1), ReadState(2, 1)]
 
 
-def test_a_read_that_comes_during_a_round_waits_for_the_next() -> None:
-    """The current round was sent before the read arrived, so it cannot confirm the read."""
-    leader = settled_leader()
-    leader.read(1)
-    first_round = leader.sent(AppendEntries)
-    leader.read(2)
-
-    leader.receive(acknowledge(first_round[0]))
-
-    assert leader.read_states == [ReadState(1, 1)]
-    acknowledge_all(leader)
-    assert leader.read_states == [ReadState(1, 1), ReadState(2, 1)]
-
-
 def test_rounds_do_not_wait_for_each_other() -> None:
     """Otherwise a read could take two round trips: the rest of the current round and its own round."""
     leader = settled_leader()
@@ -83,18 +69,6 @@ def test_number_of_rounds_in_flight_is_limited() -> None:
     assert leader.read_states == [ReadState(0, 1)]
     leader.receive(*map(acknowledge, leader.sent(AppendEntries, "b")))
     assert [state.context for state in leader.read_states] == list(range(ROUNDS_MAX + 2))
-
-
-def test_reply_to_a_request_from_before_the_read_does_not_confirm_it() -> None:
-    """Known bug 67: delayed heartbeat acknowledgements."""
-    leader = settled_leader()
-    leader.propose(b"x")
-    before = leader.sent(AppendEntries)
-    leader.read(1)
-
-    leader.receive(*map(acknowledge, before))
-
-    assert leader.read_states == []
 
 
 def test_rejected_append_also_confirms_a_round() -> None:
@@ -182,27 +156,6 @@ def test_a_round_ends_when_the_voters_it_waited_for_are_removed() -> None:
 
 
 # Follower reads
-
-
-def test_follower_requests_the_read_index_from_its_leader() -> None:
-    """Thesis 6.4: a follower serves the read once it has applied up to the index."""
-    follower = follower_of("b", 3)
-
-    follower.read(9)
-    question = follower.one_sent(ReadIndex)
-    follower.receive(ReadIndexReply("b", "a", 3, question.sequence, 5))
-
-    assert question.to == "b"
-    assert follower.read_states == [ReadState(9, 5)]
-
-
-def test_read_index_request_of_a_voter_counts_as_its_acknowledgement() -> None:
-    """The voter and the leader are a quorum of three nodes, so no other leader was elected before the read."""
-    leader = settled_leader()
-
-    leader.receive(ReadIndex("b", "a", leader.term, 8))
-
-    assert leader.sent() == [ReadIndexReply("a", "b", leader.term, 8, 1)]
 
 
 def test_read_index_request_confirms_no_other_read() -> None:

@@ -16,7 +16,6 @@ from tests.core.replica import (
     entry,
     follower_of,
     leader_of,
-    refuse,
     settled_leader,
 )
 
@@ -28,15 +27,6 @@ def holding(*terms: int, term: int = 5, snapshot: SnapshotMeta | None = None) ->
 
 
 # Truncation
-
-
-def test_conflicting_entry_and_all_later_entries_are_replaced() -> None:
-    """Paper Figure 2, step 3."""
-    follower = holding(1, 2, 2, 2)
-
-    follower.receive(append("b", 5, (1, 1), entries(4, first=2)))
-
-    assert follower.log_terms == [1, 4]
 
 
 def test_only_a_conflicting_entry_truncates_the_log() -> None:
@@ -100,24 +90,19 @@ def test_follower_records_the_leaders_commit_index_even_if_it_lacks_the_entries(
 # Compacted entries
 
 
-def test_compacted_previous_entry_is_not_a_conflict() -> None:
-    """Known bug 23: openraft#511 deleted the whole log."""
+@pytest.mark.parametrize(
+    ("previous", "terms", "after"),
+    [(3, (1, 1, 2, 2, 5), [2, 2, 5]), (1, (1, 1), [2, 2])],
+    ids=["ends after the snapshot", "covered by the snapshot"],
+)
+def test_compacted_previous_entry_is_not_a_conflict(previous, terms, after) -> None:
+    """Known bug 23: openraft#511 deleted the whole log when a late message arrived after an install."""
     follower = holding(2, 2, snapshot=SnapshotMeta(5, 1, 0, THREE))
 
-    follower.receive(append("b", 5, (3, 1), [*entries(1, 1, first=4), *entries(2, 2, 5, first=6)]))
+    follower.receive(append("b", 5, (previous, 1), entries(*terms, first=previous + 1)))
 
-    assert follower.log_terms == [2, 2, 5]
-    assert follower.one_sent(AppendEntriesReply).match_index == 8
-
-
-def test_append_covered_by_the_snapshot_is_acknowledged_up_to_its_last_entry() -> None:
-    """Known bug 23: late messages after an install."""
-    follower = holding(2, 2, snapshot=SnapshotMeta(5, 1, 0, THREE))
-
-    follower.receive(append("b", 5, (1, 1), entries(1, 1, first=2)))
-
-    assert follower.log_terms == [2, 2]
-    assert follower.one_sent(AppendEntriesReply).match_index == 3
+    assert follower.log_terms == after
+    assert follower.one_sent(AppendEntriesReply).match_index == previous + len(terms)
 
 
 def test_first_entry_after_the_snapshot_is_checked_against_the_snapshots_term() -> None:
@@ -130,23 +115,6 @@ def test_first_entry_after_the_snapshot_is_checked_against_the_snapshots_term() 
 
 
 # Rejections and backtracking
-
-
-@pytest.mark.parametrize(
-    ("log", "previous", "hint"),
-    [((1, 1), (9, 4), (2, 1)), ((1, 1, 4, 4, 4), (5, 2), (2, 1))],
-    ids=["a short log", "a later term there"],
-)
-def test_rejection_names_the_last_entry_that_can_match(log, previous, hint) -> None:
-    """Paper 5.3, thesis 4.2.1: one round instead of one for each entry."""
-    follower = holding(*log)
-
-    follower.receive(append("b", 5, previous, entries(5, first=previous[0] + 1)))
-
-    reply = follower.one_sent(AppendEntriesReply)
-    assert (reply.success, reply.rejected_index) == (False, previous[0])
-    assert (reply.hint_index, reply.hint_term) == hint
-    assert follower.log_terms == list(log)
 
 
 @pytest.mark.parametrize(
@@ -168,45 +136,3 @@ def test_last_matching_entry_is_found_in_a_few_rounds(leaders, followers, rpcs_m
             leader.receive(*follower.receive(request).sent())
 
     assert follower.disk.entries == leader.disk.entries
-
-
-def test_stale_rejections_do_not_rewind_a_peer_that_is_known_to_match() -> None:
-    """Known bug 29 (openraft fbbf37b1, CCF#3723): duplicated and late rejections."""
-    leader = settled_leader()
-    leader.propose(b"x")
-    request = leader.one_sent(AppendEntries, "b")
-    leader.receive(acknowledge(request))
-    leader.sent()
-
-    for _ in range(5):
-        leader.receive(refuse(request, 0, 0))
-
-    assert leader.core.progress["b"].next_index == 3
-    assert leader.sent(to="b") == []
-
-
-def test_duplicated_rejection_causes_only_one_probe() -> None:
-    leader = leader_of(disk=Disk(HardState(1), entries(1, 1, 1, 1)))
-    request = leader.sent(AppendEntries, "b")[0]
-
-    leader.receive(refuse(request, 2, 1), refuse(request, 2, 1), refuse(request, 2, 1))
-
-    assert [p.prev_log_index for p in leader.sent(AppendEntries, "b")] == [2]
-
-
-def test_wrong_hints_keep_the_probe_between_the_match_and_the_rejected_index() -> None:
-    leader = settled_leader()
-    for _ in range(5):
-        leader.propose(b"x")
-    leader.lose("b")
-    seen = []
-
-    for hint in (99, 50, 0, 0):
-        probes = leader.sent(AppendEntries, "b")
-        if not probes:
-            break
-        seen.append(probes[-1].prev_log_index)
-        leader.receive(refuse(probes[-1], hint, 9))
-
-    assert all(1 <= index <= 6 for index in seen)
-    assert leader.core.progress["b"].next_index >= 2

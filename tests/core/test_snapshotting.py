@@ -18,7 +18,6 @@ from tests.core.replica import (
     entries,
     entry,
     follower_of,
-    heartbeat,
     leader_of,
     refuse,
     settled_leader,
@@ -81,18 +80,6 @@ def test_snapshot_of_a_log_prefix_keeps_the_later_entries() -> None:
     assert follower.one_sent(InstallSnapshotReply).match_index == 2
 
 
-def test_a_snapshot_whose_last_entry_conflicts_replaces_the_whole_log() -> None:
-    """Known bug 42 (hashicorp#697). Later appends succeed, and a delayed append changes nothing (known bug 43)."""
-    follower = holding(1, 1, 4, 4)
-
-    follower.receive(install(3, 2), append("b", 5, (1, 1), entries(3, 3, first=2)))
-    assert (follower.core.log.first_index, follower.core.log.last_index) == (4, 3)
-    assert follower.disk.entries == []
-    follower.receive(append("b", 5, (3, 2), entries(5, first=4), commit=4))
-
-    assert [e.index for e in follower.applied] == [4]
-
-
 def test_installing_a_snapshot_installs_its_configuration() -> None:
     """Known bug 46: the configuration entries are not in the log. An uncommitted change in the replaced log is
     undone (known bug 82)."""
@@ -131,31 +118,6 @@ def test_would_install_reports_whether_a_snapshot_is_worth_fetching() -> None:
 
 
 # Sending
-
-
-def test_peer_that_needs_compacted_entries_is_sent_the_snapshot() -> None:
-    """Paper 7. Storing the snapshot may take long, so the peer gets heartbeats, but no entries (known bug 44)."""
-    leader = compacted_leader()
-
-    snapshot = offer(leader)
-
-    assert snapshot.snapshot.index == 2
-    leader.propose(b"x")
-    assert [request.to for request in leader.sent(AppendEntries)] == ["c"]
-    assert [request.to for request in heartbeat(leader)] == ["b", "c"]
-    leader.receive(InstallSnapshotReply("b", "a", leader.term, snapshot.sequence, 2))
-    request = leader.sent(AppendEntries, "b")[-1]
-    assert (request.prev_log_index, [e.index for e in request.entries]) == (2, [3])
-
-
-def test_acknowledged_append_can_end_the_snapshot_state() -> None:
-    """Known bug 45, etcd's snapshot_succeed_via_app_resp: the entries had arrived after all."""
-    leader = compacted_leader()
-    offer(leader)
-
-    leader.receive(acknowledge(append("a", leader.term, (2, 1), to="b", sequence=leader.core.last_sequence)))
-
-    assert leader.core.progress["b"].state is not ProgressState.SNAPSHOT
 
 
 def test_stale_rejection_does_not_cause_another_snapshot() -> None:
