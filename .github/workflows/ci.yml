@@ -1,0 +1,26 @@
+# Runs the checks that a change must pass before it is merged.
+name: CI
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 40
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+      # Network namespaces and mounts need root. `-rfEs` makes pytest list each skipped test with its reason.
+      - run: sudo env "PATH=$PATH" PYTEST_ADDOPTS=-rfEs .ci/run

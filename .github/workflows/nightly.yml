@@ -1,0 +1,26 @@
+# Runs the tests that are too slow for every change.
+name: Nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+      # Network namespaces and mounts need root. `-rfEs` makes pytest list each skipped test with its reason.
+      - run: sudo env "PATH=$PATH" PYTEST_ADDOPTS=-rfEs make test-nightly
