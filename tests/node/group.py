@@ -1,15 +1,17 @@
 """Runs a group of RaftNodes in one event loop, with a `MemoryNetwork` and in-memory filesystems.
 
-The nodes share one clock that skips pauses of the test process. Such a pause stops all nodes at once, so with a
-real clock the group would lose its leader whenever the host is busy. Tests must measure durations on this clock. To
-simulate a stall, a test gives one node its own clock (tests/node/test_stalls.py).
+The nodes and the event loop share one clock. It skips the time in which all nodes only wait, so an election or a
+lease costs no real time. It also skips pauses of the test process, or the group would lose its leader whenever the
+host is busy. Tests must measure durations on this clock.
 """
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator
+from functools import partial
+from time import monotonic
 from typing import Any
 
-from mufakat_server.common.clock import now_ms
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.types import Role
@@ -18,38 +20,60 @@ from mufakat_server.raft.group_identity import UNKNOWN_LIFE
 from mufakat_server.raft.joining import is_empty
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import ApplyContext
-from tests.helpers import POLL_SECONDS, eventually
+from tests.helpers import eventually
+from tests.node.faulty_files import FaultyFiles
 from tests.node.network import MemoryNetwork
 from tests.storage.memory import MemoryFiles, open_memory_storage
 
-#: The interval at which the clock samples the real time, and the most that it advances per sample. Nodes tolerate
-#: several such steps in a row before they detect a stall.
-LOOK_SECONDS = 0.01
-PAUSE_MS_MAX = 40
+#: The most real time that the clock counts at once. Nodes tolerate several such steps before they detect a stall.
+STEP_SECONDS_MAX = 0.02
 
 
 class GroupClock:
-    """A millisecond clock that skips pauses of this process."""
+    """Replaces the clock of the running event loop. It jumps to the next timer unless a thread is at work."""
 
-    def __init__(self) -> None:
-        self._now_ms = self._looked_ms = now_ms()
-        self._timer: asyncio.TimerHandle | None = None
+    def __init__(self, may_skip: Callable[[], bool]) -> None:
+        loop: Any = asyncio.get_running_loop()
+        self._may_skip = may_skip
+        self._now_s, self._real_s = loop.time(), monotonic()
+        self._select = partial(type(loop._selector).select, loop._selector)
+        self._run_in_executor = partial(type(loop).run_in_executor, loop)
+        self._jobs: list[asyncio.Future] = []
+        loop.time, loop._selector.select, loop.run_in_executor = self._seconds, self._wait, self._start_job
 
     def __call__(self) -> int:
-        real_ms = now_ms()
-        self._now_ms += min(real_ms - self._looked_ms, PAUSE_MS_MAX)
-        self._looked_ms = real_ms
-        return self._now_ms
+        return int(self._seconds() * 1000)
 
-    def run(self) -> None:
-        """Starts sampling the real time periodically."""
-        self.stop()
-        self()
-        self._timer = asyncio.get_running_loop().call_later(LOOK_SECONDS, self.run)
+    def _seconds(self) -> float:
+        before_s, self._real_s = self._real_s, monotonic()
+        self._now_s += min(self._real_s - before_s, STEP_SECONDS_MAX)
+        return self._now_s
 
-    def stop(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+    def _start_job(self, *arguments: Any) -> asyncio.Future:
+        self._jobs.append(self._run_in_executor(*arguments))
+        return self._jobs[-1]
+
+    def _wait(self, timeout_s: float | None) -> list[Any]:
+        if timeout_s is None or not self._may_skip() or not all(job.done() for job in self._jobs):
+            return self._select(timeout_s and min(timeout_s, STEP_SECONDS_MAX))
+        events = self._select(0)
+        if not events:
+            self._now_s += timeout_s
+        return events
+
+
+def _is_busy(disk: DiskQueue) -> bool:
+    """A write that waits for free space does not count, because only the test can end that wait."""
+    if disk._closing.is_set():
+        return not all(thread.done() for thread in disk._ends)
+    return bool(disk._futures or (disk._waiting and not disk._full))
+
+
+async def each_turn_until(predicate: Callable[[], Any]) -> None:
+    """Checks the predicate in each iteration of the event loop, to catch the first moment at which it holds."""
+    async with asyncio.timeout(20):
+        while not predicate():  # noqa: ASYNC110 - the test needs the exact iteration
+            await asyncio.sleep(0)
 
 
 class ListMachine:
@@ -78,16 +102,25 @@ class ListMachine:
 
 
 class Group:
-    """A group of voters that can be crashed and restarted. By default, requests wait longer than an election."""
+    """A group of voters that can be crashed and restarted. By default, requests wait longer than an election.
 
-    def __init__(self, ids: tuple[str, ...] = ("a", "b", "c"), **config: Any) -> None:
-        self.ids = ids
+    `machine` creates a state machine, `core` has options for `CoreConfig`, and `config` for `NodeConfig`.
+    """
+
+    def __init__(
+        self, ids: Iterable[str] = "abc", *, machine: Any = ListMachine, core: dict | None = None, **config: Any
+    ) -> None:
+        self.ids = tuple(ids)
         self.network = MemoryNetwork()
-        self.files = {id: MemoryFiles() for id in ids}
+        self.files: dict[str, MemoryFiles] = defaultdict(FaultyFiles)
         self.nodes: dict[str, RaftNode] = {}
         self.fatal: list[BaseException] = []
-        self._config = {"leader_wait_ms": 10_000, "request_timeout_ms": 10_000, **config}
-        self.clock_ms = GroupClock()
+        #: How far the clock of each node is ahead. Raising a value simulates a stall of that node.
+        self.ahead_ms: dict[str, int] = defaultdict(int)
+        self._machine, self._core = machine, core or {}
+        self._config = {"voters": self.ids, "leader_wait_ms": 10_000, "request_timeout_ms": 10_000, **config}
+        self._disks: list[DiskQueue] = []
+        self.clock_ms = GroupClock(lambda: bool(self.nodes) and not any(map(_is_busy, self._disks)))
 
     async def __aenter__(self) -> "Group":
         for id in self.ids:
@@ -95,66 +128,48 @@ class Group:
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        for node in tuple(self.nodes.values()):
-            await node.stop(handover_s=0)
-        self.clock_ms.stop()
+        await self.crash(*self.nodes)
 
     def start(
-        self,
-        id: str,
-        *,
-        voters: tuple[str, ...] | None = None,
-        clock_ms: Callable[[], int] | None = None,
-        must_be_admitted: bool = False,
-        incarnation: str = "",
-        life: str = UNKNOWN_LIFE,
-        **config: Any,
+        self, id: str, *, must_be_admitted: bool = False, incarnation: str = "", life: str = UNKNOWN_LIFE, **config
     ) -> RaftNode:
-        """Starts a node from its disk. `voters` is the initial configuration (default: all of `ids`)."""
-        self.clock_ms.run()
+        """Starts a node from its disk."""
         storage, recovered = open_memory_storage(self.files[id])
-        machine = self.make_machine()
         disk = DiskQueue(
             storage,
             on_fatal=lambda error: self.nodes[id].fail(error),
             on_full=lambda full: self.nodes[id].disk_full(full),
+            full_retry_seconds=0.005,
         )
-        settings = {"voters": self.ids if voters is None else voters, **self._config, **config}
         node = RaftNode(
-            NodeConfig(group="test", core=self.core_config(id), **settings),
-            machine=machine,
+            NodeConfig(group="test", core=CoreConfig(id=id, **self._core), **{**self._config, **config}),
+            machine=self._machine(),
             storage=storage,
             disk=disk,
             recovered=recovered,
             transport=self.network.transport(id),
-            clock_ms=clock_ms or self.clock_ms,
+            clock_ms=lambda: self.clock_ms() + self.ahead_ms[id],
             on_fatal=self.fatal.append,
             admitted=not (must_be_admitted and is_empty(recovered)),
             incarnation=incarnation,
             life=life,
         )
         self.nodes[id] = node
+        self._disks.append(disk)
         self.network.attach(id, node)
         self.prepare(node)
         node.start()
         return node
 
-    # Hooks for groups with another state machine
-
-    def make_machine(self) -> Any:
-        return ListMachine()
-
-    def core_config(self, id: str) -> CoreConfig:
-        return CoreConfig(id=id)
-
     def prepare(self, node: RaftNode) -> None:
         """Called just before a node starts."""
 
-    async def crash(self, id: str) -> None:
-        """Stops the node without a leadership transfer. Its peers see a broken connection."""
-        node = self.nodes.pop(id)
-        self.network.detach(id)
-        await node.stop(handover_s=0)
+    async def crash(self, *ids: str) -> None:
+        """Stops the nodes without a leadership transfer. Their peers see broken connections."""
+        for id in ids:
+            node = self.nodes.pop(id)
+            self.network.detach(id)
+            await node.stop(handover_s=0)
 
     @property
     def leaders(self) -> list[RaftNode]:
@@ -190,12 +205,6 @@ class Group:
 
         await eventually(leads)
         await self.leader()
-
-    async def pass_ms(self, milliseconds: int) -> None:
-        """Waits for the given time on the group's clock."""
-        until_ms = self.clock_ms() + milliseconds
-        while self.clock_ms() < until_ms:  # noqa: ASYNC110 - this clock has no event to wait for
-            await asyncio.sleep(POLL_SECONDS)
 
     async def seconds_of(self, work: Awaitable[Any]) -> float:
         """Awaits `work` and returns its duration on the group's clock."""

@@ -8,14 +8,15 @@ from mufakat_server.raft.joining import Joining
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.storage.incarnation import load_life, save_life, take_incarnation
 from mufakat_server.raft.storage.recovery import segment_sequences
+from tests.helpers import eventually
 from tests.node.group import Group
-from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles
+from tests.storage.memory import MEMORY_DIRECTORY
 
 
 class AdmittingGroup(Group):
     """`ids` are the founding members. A node's address is `<id>:1`."""
 
-    def __init__(self, ids: tuple[str, ...] = ("a", "b", "c"), **config: Any) -> None:
+    def __init__(self, ids: str = "abc", **config: Any) -> None:
         super().__init__(ids, **config)
         self._admissions: dict[str, asyncio.Task] = {}
         #: Nodes that act as an earlier release, which has no group identities.
@@ -24,21 +25,14 @@ class AdmittingGroup(Group):
     async def __aenter__(self) -> "AdmittingGroup":
         return self
 
-    async def __aexit__(self, *_: object) -> None:
-        for id in tuple(self._admissions):
-            await self._stop_admission(id)
-        await super().__aexit__()
-
     def run(self, id: str, *, joins: bool = False, joins_itself: bool = False, **config: Any) -> RaftNode:
         """Starts a node as `services.app` does. The node needs admission if its disk is empty."""
-        files = self.files.setdefault(id, MemoryFiles())
+        files = self.files[id]
         fresh = not segment_sequences(files.names(MEMORY_DIRECTORY))
         life = load_life(MEMORY_DIRECTORY, fresh=fresh, files=files)
         incarnation = take_incarnation(MEMORY_DIRECTORY, fresh=fresh, files=files)
         voters = () if joins else self.ids
-        node = self.start(
-            id, voters=voters, must_be_admitted=True, incarnation=incarnation, life=life, **config
-        )
+        node = self.start(id, voters=voters, must_be_admitted=True, incarnation=incarnation, life=life, **config)
         admission = Joining(
             node,
             incarnation=incarnation,
@@ -53,15 +47,28 @@ class AdmittingGroup(Group):
         self._admissions[id] = asyncio.create_task(admission.run())
         return node
 
-    async def crash(self, id: str) -> None:
-        await self._stop_admission(id)
-        await super().crash(id)
+    async def found(self) -> RaftNode:
+        """Starts all founding members. Returns the leader once it has applied its no-op and bound all ids."""
+        for id in self.ids:
+            self.run(id)
+        leader = await self.leader()
+        await self.all_bound()
+        await eventually(lambda: leader.applier.applied_index >= leader.core.term_start_index)
+        return leader
 
-    def wipe(self, id: str) -> None:
-        """Replaces the node's disk with an empty disk."""
-        self.files[id] = MemoryFiles()
+    async def all_bound(self) -> None:
+        """Waits until every node knows the incarnation of every running node."""
+        nodes = self.nodes.values()
+        await eventually(lambda: all(one.core.configuration.incarnation_of(id) for one in nodes for id in self.nodes))
 
-    async def _stop_admission(self, id: str) -> None:
-        task = self._admissions.pop(id)
-        task.cancel()
-        await asyncio.gather(task, return_exceptions=True)
+    async def crash(self, *ids: str) -> None:
+        for id in ids:
+            task = self._admissions.pop(id)
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+            await super().crash(id)
+
+    def wipe(self, *ids: str) -> None:
+        """Replaces the disks of the nodes with empty disks."""
+        for id in ids:
+            del self.files[id]

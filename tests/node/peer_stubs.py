@@ -6,14 +6,17 @@ from contextlib import asynccontextmanager
 from types import SimpleNamespace
 from typing import Any
 
+from aiohttp import ClientResponse
+from aiohttp.test_utils import TestClient
+
 from mufakat_server.raft.cluster_id import ClusterId
-from mufakat_server.raft.core.messages import RequestVoteReply
-from mufakat_server.raft.core.types import Configuration, Role
+from mufakat_server.raft.core.messages import RequestVote, RequestVoteReply
+from mufakat_server.raft.core.types import NO_NODE, Configuration, Role
 from mufakat_server.raft.group_identity import UNKNOWN_LIFE
 from mufakat_server.raft.peer_messages import PeerMessage
 from mufakat_server.raft.transport.client import PeerLink
-from mufakat_server.raft.transport.codec import encode_for, take_frame
-from mufakat_server.raft.transport.identity import Identity
+from mufakat_server.raft.transport.codec import encode, encode_for, take_frame
+from mufakat_server.raft.transport.identity import NODE_HEADER, Identity
 from mufakat_server.raft.transport.peers import Peers
 from mufakat_server.raft.transport.routes import PeerListener
 from tests.helpers import serving
@@ -24,17 +27,20 @@ CONFIGURATION = Configuration(("a", "b", "c"), (), (("a", "h:1"), ("b", "h:2"), 
 
 
 class StubNode:
-    """The parts of a node that the listener uses. It grants every vote."""
+    """The parts of a node that the listener uses. It follows c and grants every vote."""
 
-    def __init__(self, leader: str = "c", group: str = "lock") -> None:
-        self.id, self.group = "a", group
+    def __init__(self) -> None:
+        self.id, self.group = "a", "lock"
         self.admitted = True
         self.life = UNKNOWN_LIFE
         self.received: list[Any] = []
         log = SimpleNamespace(last_index=9, commit_index=9)
-        state = SimpleNamespace(leader=leader, role=Role.FOLLOWER, term=3, leader_changes=int(leader != ""))
+        state = SimpleNamespace(leader="c", role=Role.FOLLOWER, term=3, leader_changes=1)
         known = SimpleNamespace(latest=CONFIGURATION)
         self.core = SimpleNamespace(configuration=CONFIGURATION, configurations=known, state=state, log=log)
+
+    def follow(self, leader: str) -> None:
+        self.core.state.leader, self.core.state.leader_changes = leader, int(leader != NO_NODE)
 
     async def call(self, message: Any, timeout_s: float) -> RequestVoteReply:
         return RequestVoteReply("a", message.sender, message.term, message.sequence, True)
@@ -43,23 +49,14 @@ class StubNode:
         self.received.append(message)
 
 
-def peers_of(*nodes: StubNode, cluster: ClusterId | None = None) -> Peers:
-    """Returns a `Peers` object for these nodes and this cluster id."""
-    by_group = {node.group: node for node in nodes}
-    identity = Identity(
-        "a",
-        "h:1",
-        SECRET,
-        dict.fromkeys(by_group, "a1"),
-        lambda: {group: node.life for group, node in by_group.items()},
-        cluster or ClusterId(),
-    )
-    return Peers(identity, by_group, {}, on_failure=lambda _: None)
+def peers_of(node: StubNode, cluster: ClusterId | None = None) -> Peers:
+    """Returns a `Peers` object for this node and this cluster id."""
+    identity = Identity("a", "h:1", SECRET, {"lock": "a1"}, lambda: {"lock": node.life}, cluster or ClusterId())
+    return Peers(identity, {"lock": node}, {}, on_failure=lambda _: None)
 
 
-def listening(*nodes: StubNode, cluster: ClusterId | None = None, peers: Peers | None = None):
-    """Serves a peer listener for these nodes and returns a test client as a context manager."""
-    peers = peers or peers_of(*nodes, cluster=cluster)
+def listening(peers: Peers):
+    """Serves a peer listener and returns a test client as a context manager."""
     return serving(PeerListener(peers.nodes, peers, SECRET).application())
 
 
@@ -70,10 +67,14 @@ def encode_frame(messages: list[tuple[str, PeerMessage]]) -> bytes:
 
 def headers_of(peer: str, incarnation: str, life: str = UNKNOWN_LIFE, *, cluster: str = "") -> dict[str, str]:
     """Returns the headers that `peer` sends with each request."""
-    identity = Identity(
-        peer, f"{peer}:1", SECRET, {"lock": incarnation}, lambda: {"lock": life}, ClusterId(cluster)
-    )
+    identity = Identity(peer, f"{peer}:1", SECRET, {"lock": incarnation}, lambda: {"lock": life}, ClusterId(cluster))
     return identity.request_headers()
+
+
+async def vote(client: TestClient, headers: dict[str, str]) -> ClientResponse:
+    """Requests a vote for the peer that the headers name."""
+    message = RequestVote(headers[NODE_HEADER], "a", 4, 1, 9, 3)
+    return await client.post("/raft/lock/request_vote", data=encode(message), headers=headers)
 
 
 class Receiver:

@@ -44,7 +44,7 @@ def subject(loop: Loop) -> Alarm:
     return Alarm(loop.clock, lambda: loop.woken.append(loop.clock()))
 
 
-def test_postponed_alarm_fires_only_at_the_new_time_and_starts_no_new_timer(subject: Alarm, loop: Loop) -> None:
+def test_postponed_alarm_fires_only_at_the_new_time_and_starts_no_new_timer(subject, loop):
     """Heartbeats postpone the election every 50 ms, so postponing must be cheap."""
     for _ in range(20):
         subject.set(loop.clock() + 400, loop.clock())
@@ -57,7 +57,7 @@ def test_postponed_alarm_fires_only_at_the_new_time_and_starts_no_new_timer(subj
     assert loop.woken == [last_set_ms + 400]
 
 
-def test_an_earlier_time_replaces_a_later_one(subject: Alarm, loop: Loop) -> None:
+def test_an_earlier_time_replaces_a_later_one(subject, loop):
     subject.set(100, 0)
     subject.set(20, 0)
 
@@ -66,7 +66,7 @@ def test_an_earlier_time_replaces_a_later_one(subject: Alarm, loop: Loop) -> Non
     assert loop.woken == [20]
 
 
-def test_alarm_set_in_the_past_fires_in_the_next_millisecond(subject: Alarm, loop: Loop) -> None:
+def test_alarm_set_in_the_past_fires_in_the_next_millisecond(subject, loop):
     """Firing at once could cause a busy loop that starves other tasks."""
     loop.clock.advance(500)
     subject.set(100, 500)

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from mufakat_server.common.wire import WireError, pack, unpack
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, InstallSnapshot
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, SnapshotMeta
+from mufakat_server.raft.group_identity import given_life
 from mufakat_server.raft.joining import ADMITTED, EMPTY, REFUSED, TOO_OLD, WAIT, JoinReply, JoinRequest
 from mufakat_server.raft.peer_messages import PeerMessage
 from mufakat_server.raft.state_machine import VERSION_0
@@ -20,51 +21,39 @@ from mufakat_server.raft.transport.codec import (
 )
 from tests.node.peer_stubs import encode_frame
 
-MESSAGE = AppendEntries(
-    "a",
-    "b",
-    3,
-    7,
-    4,
-    2,
-    4,
-    (Entry(5, 3, 90, EntryKind.COMMAND, b"x"),),
-    (9, 600),
-    (4, (2,)),
-    True,
-    time_ms=95,
-)
+ENTRY = Entry(5, 3, 90, EntryKind.COMMAND, b"x")
+MESSAGE = AppendEntries("a", "b", 3, 7, 4, 2, 4, (ENTRY,), (9, 600), (4, (2,)), True, time_ms=95)
 
 
 def packed(message: PeerMessage) -> list:
     return unpack(encode(message))
 
 
-def test_message_round_trips() -> None:
+def test_message_round_trips_and_omits_an_unset_cluster_time_for_fc3f489():
+    """That release sends and accepts exactly the fields that it knows. Later fields come last and have a default."""
+    silent = replace(MESSAGE, time_ms=0)
+
     assert decode(encode(MESSAGE)) == MESSAGE
+    assert decode(pack(packed(MESSAGE)[:-1])) == decode(encode(silent)) == silent
+    assert len(packed(silent)) == 12
 
 
-def test_a_frame_holds_messages_of_several_groups_in_their_order() -> None:
+def test_a_frame_holds_messages_of_several_groups_in_their_order():
     messages = [("lock", MESSAGE), ("queue", AppendEntriesReply("b", "a", 3, 7, True)), ("lock", MESSAGE)]
 
     assert decode_frame(encode_frame(messages)) == messages
 
 
-def test_message_from_a_release_without_the_time_field_is_decoded() -> None:
-    """Fields are added at the end, with a default."""
-    read = decode(pack(packed(MESSAGE)[:-1]))
-
-    assert (read.entries, read.wants_applied, read.time_ms) == (MESSAGE.entries, True, 0)
-
-
-def test_snapshot_metadata_round_trips() -> None:
-    members = (("a", "host:1"),), (("a", "i"),)
-    snapshot = SnapshotMeta(7, 3, 90, Configuration(("a", "b"), ("c",), *members, lease_ms=600))
-    message = InstallSnapshot("a", "b", 3, 7, snapshot)
-    *row, described = packed(message)
+@pytest.mark.parametrize(
+    ("later", "fields"), [({}, 7), ({"life": given_life()}, 8), ({"lease_ms": 600}, 9)], ids=["none", "life", "lease"]
+)
+def test_snapshot_metadata_round_trips_and_has_later_fields_only_if_they_are_set(later, fields):
+    """An earlier release reads seven fields. It is never a member of a group that has an identity."""
+    configuration = Configuration(("a", "b"), ("c",), (("a", "host:1"),), (("a", "i"),), **later)
+    message = InstallSnapshot("a", "b", 3, 7, SnapshotMeta(7, 3, 90, configuration))
 
     assert decode(encode(message)) == message
-    assert decode(pack([*row, described[:-1]])).snapshot.configuration.lease_ms == 0
+    assert len(packed(message)[-1]) == fields
 
 
 @pytest.mark.parametrize(
@@ -72,7 +61,7 @@ def test_snapshot_metadata_round_trips() -> None:
     [(0, 99), (0, "3"), (1, b"a"), (3, "3"), (3, True), (8, 1), (8, [[3, 90, 0]]), (8, [[3, 90, 9, b"x"]]),
      (8, [[3, 90, 0, "x"]]), (9, [1]), (10, [4, ["2"]]), (11, 1)],
 )  # fmt: skip
-def test_message_with_a_field_of_the_wrong_type_is_rejected(place: int, wrong: object) -> None:
+def test_message_with_a_field_of_the_wrong_type_is_rejected(place, wrong):
     """Nested fields are checked too, because the core trusts the types."""
     row = packed(MESSAGE)
     row[place] = wrong
@@ -81,23 +70,13 @@ def test_message_with_a_field_of_the_wrong_type_is_rejected(place: int, wrong: o
         decode(pack(row))
 
 
-def test_message_with_an_extra_field_or_a_missing_required_field_is_rejected() -> None:
+def test_message_with_an_extra_field_or_a_missing_required_field_is_rejected():
     for row in ([*packed(MESSAGE), 1], packed(MESSAGE)[:5]):
         with pytest.raises(WireError):
             decode(pack(row))
 
 
-def test_a_message_without_the_cluster_time_is_read_by_fc3f489() -> None:
-    """That release accepts exactly the fields that it knows."""
-    silent = replace(MESSAGE, time_ms=0)
-
-    fields = unpack(encode(silent))
-
-    assert len(fields) == 12
-    assert decode(encode(silent)) == silent
-
-
-def test_admission_reply_omits_the_begins_field_by_default_for_older_releases() -> None:
+def test_admission_reply_omits_the_begins_field_by_default_for_older_releases():
     reply = JoinReply(ADMITTED, 3, "a", commit_index=9)
     earliest = JoinReply(ADMITTED, 3, "a", commit_index=9, begins=VERSION_0)
 
@@ -106,10 +85,8 @@ def test_admission_reply_omits_the_begins_field_by_default_for_older_releases() 
     assert decode_admission_reply(encode_admission_reply(earliest)) == earliest
 
 
-@pytest.mark.parametrize(
-    ("said", "taken"), [(ADMITTED, TOO_OLD), (EMPTY, TOO_OLD), (WAIT, WAIT), (REFUSED, REFUSED)]
-)
-def test_admission_reply_of_fc3f489_is_decoded_but_admits_no_node(said: str, taken: str) -> None:
+@pytest.mark.parametrize(("said", "taken"), [(ADMITTED, TOO_OLD), (EMPTY, TOO_OLD), (WAIT, WAIT), (REFUSED, REFUSED)])
+def test_admission_reply_of_fc3f489_is_decoded_but_admits_no_node(said, taken):
     """That release does not report its log version. A node that ignored the reply would assume that the group has
     no data, and would create a second group."""
     reply = decode_admission_reply(pack([said, 3, "a", "a:1", "why"]))
@@ -117,7 +94,7 @@ def test_admission_reply_of_fc3f489_is_decoded_but_admits_no_node(said: str, tak
     assert reply == JoinReply(taken, 3, "a", "a:1", "why")
 
 
-def test_admission_request_omits_the_joins_field_by_default_for_older_releases() -> None:
+def test_admission_request_omits_the_joins_field_by_default_for_older_releases():
     request = JoinRequest("d", "d1", "d:1")
     joining = JoinRequest("d", "d1", "d:1", joins=True)
 

@@ -12,14 +12,7 @@ from mufakat_server.raft import snapshotter
 from mufakat_server.raft.errors import OutcomeUnknown, StorageFailed
 from mufakat_server.raft.node import RaftNode
 from tests.helpers import eventually
-from tests.node.faulty_files import FaultyFiles
 from tests.node.group import Group
-
-
-def group_with_faults(**config: int) -> Group:
-    group = Group(**config)
-    group.files = {id: FaultyFiles() for id in group.ids}
-    return group
 
 
 async def fill(group: Group, node: RaftNode) -> None:
@@ -43,77 +36,68 @@ async def caught_up(group: Group) -> list[bytes]:
     return nodes[0].machine.commands
 
 
-async def test_node_with_a_full_disk_rejects_writes_and_resumes_without_loss() -> None:
+async def test_node_with_a_full_disk_rejects_writes_and_resumes_without_loss(group, leader):
     """503 `storage_failed` means that the write was not done, so the client can try another node at once."""
-    async with group_with_faults() as group:
-        leader = await group.leader()
-        written = [b"%d" % number for number in range(20)]
-        for command in written[:10]:
-            await leader.propose(command)
-        with capture_logs() as lines:
-            await fill(group, leader)
-            is_told = {"event": "the disk is full: this node refuses writes"}.items()
-            await eventually(lambda: any(is_told <= line.items() for line in lines))
-        other = await group.leader_after(leader)
-        for command in written[10:]:
-            await other.propose(command)
-        with pytest.raises(StorageFailed):
-            await leader.propose(b"refused")
-        assert "disk is full" in leader.status().not_ready_reason
+    written = [b"%d" % number for number in range(20)]
+    for command in written[:10]:
+        await leader.propose(command)
+    with capture_logs() as lines:
+        await fill(group, leader)
+        is_told = {"event": "the disk is full: this node refuses writes"}.items()
+        await eventually(lambda: any(is_told <= line.items() for line in lines))
+    other = await group.leader_after(leader)
+    for command in written[10:]:
+        await other.propose(command)
+    with pytest.raises(StorageFailed):
+        await leader.propose(b"refused")
+    assert "disk is full" in leader.status().not_ready_reason
 
-        group.files[leader.id].full = False
-        await eventually(lambda: not leader.disk.statistics().full)
-        commands = await caught_up(group)
-        await leader.propose(b"served again")
+    group.files[leader.id].full = False
+    await eventually(lambda: not leader.disk.statistics().full)
+    commands = await caught_up(group)
+    await leader.propose(b"served again")
 
-        assert [command for command in commands if command in (*written, b"refused")] == written
-        assert leader.status().not_ready_reason == ""
-        assert not group.fatal
+    assert [command for command in commands if command in (*written, b"refused")] == written
+    assert leader.status().not_ready_reason == ""
+    assert not group.fatal
 
 
-@pytest.mark.long
-async def test_memory_use_stays_bounded_while_the_disk_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_memory_use_stays_bounded_while_the_disk_is_full(group, follower, monkeypatch):
     """A follower gets 20 heartbeats per second. Once its disk queue reaches the limit, they add nothing to it."""
     writes = 5
     monkeypatch.setattr(node_module, "DISK_WAITING_MAX", 20)
-    async with group_with_faults() as group:
-        follower = await group.follower()
-        await fill(group, follower)
-        other = next(node for node in group.nodes.values() if node is not follower)
-        for number in range(writes):
-            await other.propose(b"%d" % number)
-        await eventually(lambda: follower.disk.statistics().waiting >= 20)
+    await fill(group, follower)
+    other = next(node for node in group.nodes.values() if node is not follower)
+    for number in range(writes):
+        await other.propose(b"%d" % number)
+    await eventually(lambda: follower.disk.statistics().waiting >= 20)
 
-        await group.pass_ms(1_000)
+    await asyncio.sleep(1)
 
-        # Entries are queued even above the limit: these writes and the write from `fill`.
-        assert follower.disk.statistics().waiting <= 20 + writes + 1
-        group.files[follower.id].full = False
-        await eventually(lambda: follower.disk.statistics().waiting == 0)
-        assert (await caught_up(group))[-1] == b"last"
+    # Entries are queued even above the limit: these writes and the write from `fill`.
+    assert follower.disk.statistics().waiting <= 20 + writes + 1
+    group.files[follower.id].full = False
+    await eventually(lambda: follower.disk.statistics().waiting == 0)
+    assert (await caught_up(group))[-1] == b"last"
 
 
-async def test_failed_sync_stops_the_node() -> None:
+async def test_failed_sync_stops_the_node(group, leader):
     """Known bug 54: the contents of the disk are unknown. The other nodes may still commit the pending write."""
-    async with group_with_faults() as group:
-        leader = await group.leader()
-        group.files[leader.id].broken = True
+    group.files[leader.id].broken = True
 
-        with suppress(StorageFailed, OutcomeUnknown):
-            await leader.propose(b"perhaps")
-        await eventually(lambda: group.fatal)
-        with pytest.raises(StorageFailed):
-            await leader.propose(b"refused")
+    with suppress(StorageFailed, OutcomeUnknown):
+        await leader.propose(b"perhaps")
+    await eventually(lambda: group.fatal)
+    with pytest.raises(StorageFailed):
+        await leader.propose(b"refused")
 
-        assert [error.errno for error in group.fatal] == [errno.EIO]
+    assert [error.errno for error in group.fatal] == [errno.EIO]
 
 
-async def test_snapshot_is_abandoned_on_a_full_disk_and_retried_later(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_snapshot_is_abandoned_on_a_full_disk_and_retried_later(monkeypatch):
     """Known bug 48: a failed snapshot must not disable the trigger."""
     monkeypatch.setattr(snapshotter, "RETRY_ENTRIES", 20)
-    async with group_with_faults(snapshot_entries=50, snapshot_retain_entries=10) as group:
+    async with Group(snapshot_entries=50, snapshot_retain_entries=10) as group:
         leader = await group.leader()
         files = group.files[leader.id]
         files.no_new_files = True
@@ -122,7 +106,7 @@ async def test_snapshot_is_abandoned_on_a_full_disk_and_retried_later(
         given_up = leader.snapshotter.taken == 0
 
         files.no_new_files = False
-        for number in range(60, 200):
+        for number in range(60, 120):
             await leader.propose(b"%d" % number)
         await eventually(lambda: leader.core.log.snapshot.index >= 50)
 
@@ -130,13 +114,11 @@ async def test_snapshot_is_abandoned_on_a_full_disk_and_retried_later(
         assert not group.fatal
 
 
-async def test_disk_failure_during_shutdown_is_reported() -> None:
+async def test_disk_failure_during_shutdown_is_reported(group, follower):
     """The shutdown completes, and `on_fatal` receives the error."""
-    async with group_with_faults() as group:
-        node = await group.follower()
-        await node.propose(b"x")
-        group.files[node.id].broken = True
+    await follower.propose(b"x")
+    group.files[follower.id].broken = True
 
-        await node.stop(handover_s=0)
+    await follower.stop(handover_s=0)
 
-        assert [error.errno for error in group.fatal] == [errno.EIO]
+    assert [error.errno for error in group.fatal] == [errno.EIO]

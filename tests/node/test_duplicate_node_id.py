@@ -2,14 +2,13 @@
 
 import asyncio
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import pytest
 from aiohttp import web
 from structlog.testing import capture_logs
 
-from mufakat_server.common.config import PEER_PORT_OFFSET, Settings, load_settings
+from mufakat_server.common.config import PEER_PORT_OFFSET, load_settings
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.tls import Tls
 from mufakat_server.raft.transport import duplicate_id
@@ -54,7 +53,7 @@ async def logged_by_looking(identity: Identity) -> list[str]:
     return [line["event"] for line in logged]
 
 
-async def test_node_that_reaches_itself_logs_nothing_and_stops_checking() -> None:
+async def test_node_that_reaches_itself_logs_nothing_and_stops_checking():
     app, identity = node_a()
     async with serving(app) as client:
         with capture_logs() as logged:
@@ -64,50 +63,38 @@ async def test_node_that_reaches_itself_logs_nothing_and_stops_checking() -> Non
 
 
 @pytest.mark.parametrize(("name", "said"), [("a", [HERE, THERE]), ("b", [THERE])])
-async def test_another_process_at_the_nodes_address_is_logged(name: str, said: list[str]) -> None:
+async def test_another_process_at_the_nodes_address_is_logged(name, said):
     """After a node's settings were copied, perhaps with its data, both logs must show the conflict."""
     app, identity = node_a()
     async with serving(app) as client:
         assert await logged_by_looking(at(client.port, identity, node=name, boot="second")) == said
 
 
-def namesakes(tmp_path: Path) -> tuple[Settings, Settings]:
-    """Returns the settings of two processes that are both called node1."""
-    port = free_node_port()
-    told = {"cluster": f"node1=127.0.0.1:{port},node2=127.0.0.1:{port + 1}", "cluster_secret": SECRET}
-    first = load_settings({}, {**told, "data_dir": str(tmp_path / "1")})
-    return first, load_settings(
-        {}, {**told, "data_dir": str(tmp_path / "2"), "peer_port": port + PEER_PORT_OFFSET + 2}
-    )
-
-
-async def test_two_nodes_with_the_same_settings_find_each_other(tmp_path: Path) -> None:
-    first, second = namesakes(tmp_path)
-    with capture_logs() as logged:
-        async with serving(create_app(first)), serving(create_app(second)):
-            await eventually(lambda: {HERE, THERE} <= {line["event"] for line in logged})
-
-
-async def test_readyz_reports_a_possible_duplicate_node_id(tmp_path: Path) -> None:
+async def test_two_nodes_with_the_same_settings_log_the_conflict_and_readyz_reports_it(tmp_path):
     """Otherwise the duplicate looks like a replaced disk, and an operator might remove the correct node."""
-    first, second = namesakes(tmp_path)
-    async with serving(create_app(first)), serving(create_app(second)) as client:
+    port = free_node_port()
+    copied = {"cluster": f"node1=127.0.0.1:{port},node2=127.0.0.1:{port + 1}", "cluster_secret": SECRET}
+    first = load_settings({}, {**copied, "data_dir": str(tmp_path / "1")})
+    second = load_settings({}, {**copied, "data_dir": str(tmp_path / "2"), "peer_port": port + PEER_PORT_OFFSET + 2})
+    with capture_logs() as logged:
+        async with serving(create_app(first)), serving(create_app(second)) as client:
 
-        async def is_told() -> bool:
-            async with client.get("/readyz") as answer:
-                reasons = (await answer.json())["reasons"].values()
-            return bool(reasons) and all("correct MUFAKAT_NODE_ID" in reason for reason in reasons)
+            async def is_told() -> bool:
+                reasons = (await (await client.get("/readyz")).json())["reasons"].values()
+                return bool(reasons) and all("correct MUFAKAT_NODE_ID" in reason for reason in reasons)
 
-        await eventually(is_told)
+            await eventually(is_told)
+
+    assert {HERE, THERE} <= {line["event"] for line in logged}
 
 
-async def test_process_of_an_earlier_release_at_the_nodes_address_is_logged() -> None:
+async def test_process_of_an_earlier_release_at_the_nodes_address_is_logged():
     _, identity = node_a()
     async with serving(web.Application()) as client:
         assert await logged_by_looking(at(client.port, identity)) == [THERE]
 
 
-async def test_node_recognizes_itself_over_tls(tmp_path: Path) -> None:
+async def test_node_recognizes_itself_over_tls(tmp_path):
     app, identity = node_a()
     tls = Tls(Authority(tmp_path).issue("a"), mutual_name="a")
     async with serving_tls(app, tls) as port:

@@ -1,6 +1,8 @@
 """Tests the election history of a replica (raft/election_history.py). The tests act as the peers."""
 
 
+import pytest
+
 from mufakat_server.raft.core.messages import RequestVote, TimeoutNow
 from mufakat_server.raft.election_history import ELECTIONS_MAX, STEPS_MAX, ElectionRecord, ElectionRecords
 from tests.core.replica import Replica, acknowledge_all, append, entries, vote_reply, vote_request
@@ -33,6 +35,11 @@ def follower(**options: str) -> RecordingReplica:
     return replica
 
 
+@pytest.fixture
+def replica() -> RecordingReplica:
+    return follower()
+
+
 def led_by(replica: Replica, leader: str, term: int) -> None:
     """Delivers and commits the first entry of a new leader."""
     log = replica.core.log
@@ -54,10 +61,8 @@ def told(record: ElectionRecord) -> list[tuple[str, int, str]]:
     return [(step.name, step.term, step.node) for step in record.steps]
 
 
-def test_winner_records_the_time_of_each_step() -> None:
+def test_winner_records_the_time_of_each_step(replica):
     """Operators use these times to analyze a failover."""
-    replica = follower()
-
     replica.pass_ms(3)
     replica.core.peer_lost("b", replica.now_ms)
     replica.drain()
@@ -78,20 +83,8 @@ def test_winner_records_the_time_of_each_step() -> None:
     assert record.over
 
 
-def test_record_includes_how_long_the_leader_was_silent() -> None:
-    """A host that loses power closes no connection, so only the timeout detects the failure."""
-    replica = follower()
-    silent_ms = replica.core.next_deadline_ms() - replica.now_ms
-
-    replica.time_out()
-
-    (record,) = replica.records
-    assert (record.silence_ms, record.leader, record.over) == (silent_ms, "", False)
-
-
-def test_failed_rounds_are_steps_of_the_same_election() -> None:
+def test_failed_rounds_are_steps_of_the_same_election(replica):
     """The sequence is a lost pre-vote, a split vote, and a win by another node."""
-    replica = follower()
     replica.time_out()
     replica.time_out()
     replica.receive(vote_reply(replica.sent(RequestVote)[-1]))
@@ -105,9 +98,8 @@ def test_failed_rounds_are_steps_of_the_same_election() -> None:
     assert [step.name for step in record.steps] == names
 
 
-def test_a_leader_that_is_lost_before_it_commits_belongs_to_the_same_election() -> None:
+def test_a_leader_that_is_lost_before_it_commits_belongs_to_the_same_election(replica):
     """Writes are unavailable until an entry of the new term is committed."""
-    replica = follower()
     replica.receive(append("c", 2, (1, 1)))
     assert not replica.records[0].over
 
@@ -118,8 +110,7 @@ def test_a_leader_that_is_lost_before_it_commits_belongs_to_the_same_election() 
     assert [step.name for step in record.steps] == names
 
 
-def test_broken_connection_to_a_live_leader_is_not_recorded_as_an_election() -> None:
-    replica = follower()
+def test_broken_connection_to_a_live_leader_is_not_recorded_as_an_election(replica):
     replica.core.peer_lost("b", replica.now_ms)
     replica.drain()
     assert [step.name for step in replica.records[0].steps] == ["leader_lost"]
@@ -129,10 +120,12 @@ def test_broken_connection_to_a_live_leader_is_not_recorded_as_an_election() -> 
     assert replica.records == []
 
 
-def test_unsuccessful_pre_vote_is_recorded_even_if_the_leader_stays() -> None:
-    """The record reveals a poor connection to the leader."""
-    replica = follower()
+def test_unsuccessful_pre_vote_after_a_silence_is_recorded_even_if_the_leader_stays(replica):
+    """The record reveals a poor connection to the leader. No connection broke, so only the timeout detects it."""
+    silent_ms = replica.core.next_deadline_ms() - replica.now_ms
     replica.time_out()
+    (record,) = replica.records
+    assert (record.silence_ms, record.leader, record.over) == (silent_ms, "", False)
 
     replica.receive(append("b", 1, (1, 1), commit=1))
 
@@ -141,7 +134,7 @@ def test_unsuccessful_pre_vote_is_recorded_even_if_the_leader_stays() -> None:
     assert record.leader == record.previous_leader == "b"
 
 
-def test_all_nodes_record_a_leadership_transfer_as_a_transfer() -> None:
+def test_all_nodes_record_a_leadership_transfer_as_a_transfer():
     """Thesis 3.10. A graceful shutdown must not look like a failure."""
     successor, voter = follower(), follower(id="c")
     successor.receive(TimeoutNow("b", "a", 1, 1))
@@ -155,7 +148,7 @@ def test_all_nodes_record_a_leadership_transfer_as_a_transfer() -> None:
     assert {replica.records[-1].silence_ms for replica in (successor, voter, former)} == {None}
 
 
-def test_leader_without_a_quorum_records_that_it_stepped_down() -> None:
+def test_leader_without_a_quorum_records_that_it_stepped_down():
     replica = leader("a")
 
     replica.run_ms(2 * replica.core.config.election_timeout_max_ms)
@@ -165,17 +158,14 @@ def test_leader_without_a_quorum_records_that_it_stepped_down() -> None:
     assert (record.previous_leader, record.silence_ms) == ("a", None)
 
 
-def test_replica_that_restarts_under_a_live_leader_records_no_election() -> None:
-    replica = follower()
-
+def test_replica_that_restarts_under_a_live_leader_records_no_election(replica):
     replica.restart()
     replica.receive(append("b", 1, (0, 0), commit=0))
 
     assert replica.records == []
 
 
-def test_endless_election_keeps_only_its_first_and_latest_steps() -> None:
-    replica = follower()
+def test_endless_election_keeps_only_its_first_and_latest_steps(replica):
     rounds = 3 * STEPS_MAX
     for _ in range(rounds):
         replica.time_out()
@@ -186,9 +176,7 @@ def test_endless_election_keeps_only_its_first_and_latest_steps() -> None:
     assert (record.steps[0].name, record.steps[-1].at_ms) == ("leader_lost", replica.now_ms)
 
 
-def test_the_newest_elections_are_kept() -> None:
-    replica = follower()
-
+def test_the_newest_elections_are_kept(replica):
     for term in range(2, 2 + 2 * ELECTIONS_MAX):
         led_by(replica, "bc"[term % 2], term)
 

@@ -3,6 +3,7 @@
 
 import asyncio
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
@@ -21,7 +22,7 @@ from mufakat_server.raft.flow_control import (
 from mufakat_server.services.queue.replicated.commands import Enqueue
 from mufakat_server.services.replicated.envelope import encode_command
 from tests.helpers import eventually
-from tests.node.group import Group
+from tests.node.group import each_turn_until
 from tests.services.queue.server import Queues, queues
 
 #: The size of a command in bytes.
@@ -83,7 +84,7 @@ def asking(here: NodeQuotas) -> FakeClient:
     return FakeClient(ClientQuota(here, ClientActivity()))
 
 
-async def test_busy_client_has_a_small_quota_while_a_light_client_is_active(here: NodeQuotas, monkeypatch):
+async def test_busy_client_has_a_small_quota_while_a_light_client_is_active(here, monkeypatch):
     """A single request must not wait behind thousands. The quota grows again when the light client is idle."""
     busy, other = asking(here), asking(here)
     await busy.ask(2 * QUOTA)
@@ -98,7 +99,7 @@ async def test_busy_client_has_a_small_quota_while_a_light_client_is_active(here
     assert busy.under_way == QUOTA - 1
 
 
-async def test_client_that_is_busy_in_one_group_is_not_a_light_client_in_another(here: NodeQuotas):
+async def test_client_that_is_busy_in_one_group_is_not_a_light_client_in_another(here):
     """For example, a busy queue worker also renews locks on the same stream."""
     client = ClientActivity()
     queue, lock, other = FakeClient(ClientQuota(here, client)), FakeClient(ClientQuota(here, client)), asking(here)
@@ -112,7 +113,7 @@ async def test_client_that_is_busy_in_one_group_is_not_a_light_client_in_another
     assert other.under_way == QUOTA
 
 
-async def test_busy_client_with_slow_commands_still_counts_as_busy(here: NodeQuotas, monkeypatch):
+async def test_busy_client_with_slow_commands_still_counts_as_busy(here, monkeypatch):
     monkeypatch.setattr(flow_control, "ACTIVITY_SECONDS", 0.001)
     one, other = asking(here), asking(here)
     await one.ask(2 * QUOTA)
@@ -125,7 +126,7 @@ async def test_busy_client_with_slow_commands_still_counts_as_busy(here: NodeQuo
     assert (one.under_way, other.under_way) == (QUOTA, QUOTA)
 
 
-async def test_new_command_does_not_overtake_a_command_that_was_just_woken(here: NodeQuotas):
+async def test_new_command_does_not_overtake_a_command_that_was_just_woken(here):
     share = ClientQuota(here, ClientActivity())
     order: list[int] = []
 
@@ -162,7 +163,7 @@ async def test_waiting_commands_of_one_client_are_limited():
     assert busy.done == QUOTA + 1_000
 
 
-async def test_command_that_waits_too_long_is_rejected(here: NodeQuotas, monkeypatch):
+async def test_command_that_waits_too_long_is_rejected(here, monkeypatch):
     """The client must get `Overloaded` before it concludes that the node is dead."""
     monkeypatch.setattr(flow_control, "WAIT_SECONDS_MAX", -1.0)
     busy = asking(here)
@@ -174,7 +175,7 @@ async def test_command_that_waits_too_long_is_rejected(here: NodeQuotas, monkeyp
     assert [type(each) for each in busy.refused] == [Overloaded] * flow_control.REJECTED_MAX
 
 
-async def test_cancelled_waiter_leaks_no_slot(here: NodeQuotas):
+async def test_cancelled_waiter_leaks_no_slot(here):
     """This includes a waiter that is cancelled just as it gets a slot."""
     busy = asking(here)
     await busy.ask(QUOTA + 30)
@@ -239,129 +240,100 @@ MIB = 1 << 20
 
 
 class Log:
-    """A fake log with the pending commands by name. The test completes each command."""
+    """A fake log behind `LargeCommands`, with the pending commands by name. The test completes each command."""
 
-    def __init__(self) -> None:
+    def __init__(self, bytes_max: int = 64 * MIB) -> None:
+        self.large = LargeCommands(bytes_max)
         self.under_way: dict[str, asyncio.Future[str]] = {}
+        self.tasks: dict[str, asyncio.Task[str]] = {}
 
-    async def propose(self, name: str) -> str:
-        self.under_way[name] = asyncio.get_running_loop().create_future()
-        try:
-            return await self.under_way[name]
-        finally:
-            del self.under_way[name]
-
-
-async def begun(large: LargeCommands, log: Log, sizes: dict[str, int]) -> dict[str, asyncio.Task[str]]:
-    tasks = {
-        name: asyncio.create_task(large.submit(size, partial(log.propose, name))) for name, size in sizes.items()
-    }
-    await settled()
-    return tasks
-
-
-async def test_large_commands_in_progress_are_limited_in_bytes_and_start_in_order() -> None:
-    large, log = LargeCommands(64 * MIB), Log()
-    tasks = await begun(large, log, {"a": MIB // 2, "b": MIB // 2, "c": MIB // 4, "d": 2 * MIB, "e": MIB // 4})
-    seen = [list(log.under_way)]
-    for name in ("b", "a", "c", "d"):
-        log.under_way[name].set_result(name)
+    async def submit(self, **sizes: int) -> None:
+        for name, size in sizes.items():
+            self.tasks[name] = asyncio.create_task(self.large.submit(size, partial(self._propose, name)))
         await settled()
-        seen.append(list(log.under_way))
 
-    assert [["a", "b"], ["a", "c"], ["c"], ["d"], ["e"]] == seen
-    tasks["e"].cancel()
+    async def complete(self, name: str) -> list[str]:
+        """Completes a command and returns the commands that are then in progress."""
+        self.under_way.pop(name).set_result(name)
+        await settled()
+        return list(self.under_way)
 
-
-async def test_large_command_that_waits_too_long_is_rejected_and_later_ones_proceed(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    large, log = LargeCommands(64 * MIB), Log()
-    await begun(large, log, {"a": MIB})
-    monkeypatch.setattr(flow_control, "WAIT_SECONDS_MAX", 0)
-    late = (await begun(large, log, {"b": MIB}))["b"]
-    with pytest.raises(Overloaded):
-        await late
-    monkeypatch.undo()
-    await begun(large, log, {"c": MIB})
-    log.under_way["a"].set_result("a")
-    await settled()
-
-    assert ["c"] == list(log.under_way)
+    async def _propose(self, name: str) -> str:
+        self.under_way[name] = asyncio.get_running_loop().create_future()
+        return await self.under_way[name]
 
 
-async def test_cancelled_large_command_still_counts_until_it_completes() -> None:
+async def test_large_commands_in_progress_are_limited_in_bytes_and_start_in_order():
+    log = Log()
+    await log.submit(a=MIB // 2, b=MIB // 2, c=MIB // 4, d=2 * MIB, e=MIB // 4)
+
+    assert list(log.under_way) == ["a", "b"]
+    assert [await log.complete(name) for name in "bacde"] == [["a", "c"], ["c"], ["d"], ["e"], []]
+
+
+async def test_large_command_that_waits_too_long_is_rejected_and_later_ones_proceed():
+    log = Log()
+    await log.submit(a=MIB)
+    with patch.object(flow_control, "WAIT_SECONDS_MAX", 0), pytest.raises(Overloaded):
+        await log.submit(b=MIB)
+        await log.tasks["b"]
+    await log.submit(c=MIB)
+
+    assert await log.complete("a") == ["c"]
+
+
+async def test_cancelled_large_command_still_counts_until_it_completes():
     """Otherwise clients that time out and retry would fill the log."""
-    large, log = LargeCommands(64 * MIB), Log()
-    tasks = await begun(large, log, {"a": MIB, "b": MIB})
+    log = Log()
+    await log.submit(a=MIB, b=MIB)
 
-    tasks["a"].cancel()
-    await settled()
-    assert ["a"] == list(log.under_way)
-
-    log.under_way["a"].set_result("a")
-    await settled()
-    assert ["b"] == list(log.under_way)
-
-
-async def test_waiter_that_is_cancelled_as_it_is_woken_wakes_the_next_waiter() -> None:
-    large, log = LargeCommands(64 * MIB), Log()
-    tasks = await begun(large, log, {"a": MIB, "b": MIB, "c": MIB})
-
-    turn = large._waiting[0][0]
-    log.under_way["a"].set_result("a")
-    while not turn.done():  # noqa: ASYNC110 - the test needs the exact iteration
-        await asyncio.sleep(0)
-    tasks["b"].cancel()
+    log.tasks["a"].cancel()
     await settled()
 
-    assert ["c"] == list(log.under_way)
+    assert list(log.under_way) == ["a"]
+    assert await log.complete("a") == ["b"]
 
 
-async def test_all_waiting_large_commands_fail_at_once_without_a_leader() -> None:
-    large, log = LargeCommands(64 * MIB), Log()
-    tasks = await begun(large, log, {"a": MIB, "b": MIB, "c": MIB})
+async def test_waiter_that_is_cancelled_as_it_is_woken_wakes_the_next_waiter():
+    log = Log()
+    await log.submit(a=MIB, b=MIB, c=MIB)
+
+    turn = log.large._waiting[0][0]
+    log.under_way.pop("a").set_result("a")
+    await each_turn_until(turn.done)
+    log.tasks["b"].cancel()
+    await settled()
+
+    assert list(log.under_way) == ["c"]
+
+
+async def test_waiting_large_commands_are_limited_in_bytes_and_all_fail_at_once_without_a_leader():
+    log = Log(bytes_max=3 * MIB)
+    await log.submit(a=MIB, b=MIB, c=MIB, d=MIB)
+    assert [task.done() for task in log.tasks.values()] == [False, False, False, True]
 
     log.under_way["a"].set_exception(NoLeader("nobody leads"))
-    outcomes = await asyncio.gather(*tasks.values(), return_exceptions=True)
+    outcomes = await asyncio.gather(*log.tasks.values(), return_exceptions=True)
 
-    assert [NoLeader] * 3 == [type(each) for each in outcomes]
-
-
-async def test_waiting_large_commands_are_limited_in_bytes() -> None:
-    large, log = LargeCommands(3 * MIB), Log()
-    tasks = await begun(large, log, {"a": MIB, "b": MIB, "c": MIB, "d": MIB})
-
-    assert [False, False, False, True] == [task.done() for task in tasks.values()]
-    assert isinstance(tasks["d"].exception(), Overloaded)
+    assert [type(each) for each in outcomes] == [NoLeader] * 3 + [Overloaded]
 
 
-async def test_small_command_overtakes_waiting_large_commands() -> None:
-    async with Group() as group:
-        leader = await group.leader()
-        sizes = [LARGE_BYTES_MAX] * 5
-        large = [asyncio.create_task(leader.propose(b"x" * size)) for size in sizes]
-        await asyncio.sleep(0)
-        await leader.propose(b"x" * SMALL_BYTES_MAX)
+async def test_small_command_overtakes_only_large_commands_that_must_wait(leader):
+    assert [1, 2] == await asyncio.gather(leader.propose(b"x" * LARGE_BYTES_MAX), leader.propose(b"x"))
 
-        assert not all(task.done() for task in large)
-        assert 6 == max(await asyncio.gather(*large))
+    large = [asyncio.create_task(leader.propose(b"x" * LARGE_BYTES_MAX)) for _ in range(5)]
+    await asyncio.sleep(0)
+    await leader.propose(b"x" * SMALL_BYTES_MAX)
 
-
-async def test_small_command_does_not_overtake_a_large_command_that_need_not_wait() -> None:
-    async with Group() as group:
-        leader = await group.leader()
-
-        assert [1, 2] == await asyncio.gather(leader.propose(b"x" * LARGE_BYTES_MAX), leader.propose(b"x"))
+    assert not all(task.done() for task in large)
+    assert 8 == max(await asyncio.gather(*large))
 
 
-async def test_stopping_node_fails_the_waiting_large_commands() -> None:
-    async with Group() as group:
-        leader = await group.leader()
-        group.network.isolate(leader.id)
-        tasks = [asyncio.create_task(leader.propose(b"x" * LARGE_BYTES_MAX)) for _ in range(3)]
-        await asyncio.sleep(0)
-        await leader.stop(handover_s=0)
-        _, *waited = await asyncio.gather(*tasks, return_exceptions=True)
+async def test_stopping_node_fails_the_waiting_large_commands(group, leader):
+    group.network.isolate(leader.id)
+    tasks = [asyncio.create_task(leader.propose(b"x" * LARGE_BYTES_MAX)) for _ in range(3)]
+    await asyncio.sleep(0)
+    await leader.stop(handover_s=0)
+    _, *waited = await asyncio.gather(*tasks, return_exceptions=True)
 
-        assert [Stopping] * 2 == [type(each) for each in waited]
+    assert [Stopping] * 2 == [type(each) for each in waited]

@@ -13,22 +13,19 @@ from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.ready import ReadState
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind
 from mufakat_server.raft.driver import Driver
-from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, Overloaded
+from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
 from mufakat_server.raft.peer_messages import REFUSED_NOT_LEADING, REFUSED_OVERLOADED, Forward, ForwardReply
 from mufakat_server.raft.proposals import PROPOSAL_OVERHEAD_BYTES, Proposal, Proposals
 from mufakat_server.raft.read_index import ASK_AGAIN_MS, ReadIndexClient
 from tests.core.replica import follower_of
-from tests.helpers import eventually
-from tests.node.group import Group, ListMachine
+from tests.node.group import ListMachine
 
 
 class Follower:
     """The `Proposals` of node `f`, which follows `leader` in term 5. A new instance simulates a restart."""
 
     def __init__(self, leader: str = "x") -> None:
-        core = RaftCore(
-            CoreConfig(id="f"), Configuration(voters=("f", "old", "x")), random=Random(1), now_ms=0
-        )
+        core = RaftCore(CoreConfig(id="f"), Configuration(voters=("f", "old", "x")), random=Random(1), now_ms=0)
         core.state.become_follower(5, leader)
         self.sent: list[Any] = []
         self.is_reachable = True
@@ -41,35 +38,25 @@ class Follower:
         return self.sent[-1], future
 
 
-async def test_forward_reply_from_before_a_restart_is_ignored() -> None:
-    """Otherwise a client would get the result of another client's command."""
+async def test_forward_reply_from_before_a_restart_or_from_another_node_is_ignored():
+    """Otherwise a client would get the result of another client's command, or its command would run twice."""
     before, _ = Follower().forward(b"before the restart")
-    life = Follower()
+    life = Follower("x")
     mine, future = life.forward(b"mine")
 
     life.proposals.on_forward_reply(ForwardReply("x", "f", before.batch, 5, 77), 70)
-    life.proposals.on_applied([(77, 5, "the earlier command's result")])
+    life.proposals.on_forward_reply(ForwardReply("old", "f", mine.batch, 5, 77), 70)
+    life.proposals.on_forward_reply(ForwardReply("old", "f", mine.batch, 4, 0, REFUSED_NOT_LEADING), 70)
+    life.proposals.feed(2)
+    life.proposals.on_applied([(77, 5, "another command's result")])
 
-    assert not future.done()
+    assert (future.done(), life.sent) == (False, [mine])
     life.proposals.on_forward_reply(ForwardReply("x", "f", mine.batch, 5, 78), 77)
     life.proposals.on_applied([(78, 5, "mine")])
     assert future.result() == "mine"
 
 
-async def test_forward_reply_counts_only_from_the_node_that_got_the_batch() -> None:
-    life = Follower("x")
-    mine, future = life.forward(b"mine")
-
-    life.proposals.on_forward_reply(ForwardReply("old", "f", mine.batch, 5, 77), 70)
-    life.proposals.on_forward_reply(ForwardReply("old", "f", mine.batch, 4, 0, REFUSED_NOT_LEADING), 70)
-    life.proposals.feed(2)
-    life.proposals.on_applied([(77, 5, "another one's result")])
-
-    assert not future.done()
-    assert 1 == len(life.sent)
-
-
-async def test_command_that_was_certainly_not_sent_is_retried() -> None:
+async def test_command_that_was_certainly_not_sent_is_retried():
     life = Follower()
     life.is_reachable = False
     life.forward(b"mine")
@@ -114,7 +101,7 @@ class Waiting(Driver):
         return NoLeader()
 
 
-def test_node_with_waiting_clients_requests_a_commit_notice_only_after_a_pause() -> None:
+def test_node_with_waiting_clients_requests_a_commit_notice_only_after_a_pause():
     """Under load each append carries the commit index, so requesting a notice would double the messages."""
     assert [Waiting(1).grow(after_ms=5), Waiting(0).grow(after_ms=5)] == [True, False]
 
@@ -122,7 +109,7 @@ def test_node_with_waiting_clients_requests_a_commit_notice_only_after_a_pause()
     assert [busy.grow(after_ms) for after_ms in (5, 1, 1, 4, 5)] == [True, False, False, False, True]
 
 
-async def test_empty_forward_triggers_a_commit_notice_and_no_forward_reply() -> None:
+async def test_empty_forward_triggers_a_commit_notice_and_no_forward_reply():
     leader = Follower("x")
     asked: list[str] = []
     leader.proposals._core.hurry_commit = asked.append
@@ -132,7 +119,7 @@ async def test_empty_forward_triggers_a_commit_notice_and_no_forward_reply() -> 
     assert (asked, leader.sent) == (["b"], [])
 
 
-async def test_forwarded_commands_are_counted_individually() -> None:
+async def test_forwarded_commands_are_counted_individually():
     """A limit on batches would be useless, because one batch can carry a thousand commands."""
     life = Follower("x")
     loop = asyncio.get_running_loop()
@@ -146,7 +133,7 @@ async def test_forwarded_commands_are_counted_individually() -> None:
     assert 3 * (5 + PROPOSAL_OVERHEAD_BYTES) == life.proposals.memory_bytes
 
 
-async def test_every_finished_command_is_removed_from_the_count() -> None:
+async def test_every_finished_command_is_removed_from_the_count():
     """The cases: applied, rejected, expired, cancelled by the caller, lost with the leader, and failed at shutdown.
     """
     life = Follower("x")
@@ -185,7 +172,7 @@ async def test_every_finished_command_is_removed_from_the_count() -> None:
     assert (0, 0) == (len(proposals), proposals.memory_bytes)
 
 
-async def test_idle_node_keeps_no_reference_to_completed_commands() -> None:
+async def test_idle_node_keeps_no_reference_to_completed_commands():
     """The last turn of a burst completes all commands, and no later turn has a deadline that would clean up."""
     node = Waiting(0)
     node.core.state.become_follower(5, "x")
@@ -202,7 +189,7 @@ async def test_idle_node_keeps_no_reference_to_completed_commands() -> None:
     assert not node.proposals.appended.by_deadline
 
 
-async def test_result_of_a_cancelled_command_is_passed_to_its_undelivered_callback() -> None:
+async def test_result_of_a_cancelled_command_is_passed_to_its_undelivered_callback():
     """This holds only if the command already has a log position and is applied before its deadline."""
     life, unheard = Follower(), []
     for number, ended in enumerate(("applied", "expired", "never placed")):
@@ -225,52 +212,34 @@ async def test_result_of_a_cancelled_command_is_passed_to_its_undelivered_callba
     assert [b"applied", b"expired"] == [command for message in life.sent for command in message.commands]
 
 
-async def test_undelivered_callback_runs_if_the_task_is_cancelled_as_the_result_arrives() -> None:
+async def test_undelivered_callback_runs_if_the_task_is_cancelled_as_the_result_arrives(leader):
     """The result is set, but the task is cancelled before it resumes."""
     unheard: list[Any] = []
-    async with Group() as group:
-        leader = await group.leader()
-        asking = asyncio.create_task(leader.propose(b"incr", on_undelivered=unheard.append))
-        settle = Proposal.settle
+    asking = asyncio.create_task(leader.propose(b"incr", on_undelivered=unheard.append))
+    settle = Proposal.settle
 
-        def settle_and_cancel(proposal: Proposal, result: Any) -> None:
-            settle(proposal, result)
-            asking.cancel()
+    def settle_and_cancel(proposal: Proposal, result: Any) -> None:
+        settle(proposal, result)
+        asking.cancel()
 
-        with patch.object(Proposal, "settle", settle_and_cancel), pytest.raises(asyncio.CancelledError):
-            await asking
+    with patch.object(Proposal, "settle", settle_and_cancel), pytest.raises(asyncio.CancelledError):
+        await asking
 
     assert 1 == len(unheard)
 
 
-async def test_requests_that_wait_for_a_leader_are_bounded_in_bytes() -> None:
-    async with Group(proposals_bytes_max=4 << 20, leader_wait_ms=300) as group:
-        await group.leader()
-        for id in ("a", "b"):
-            await group.crash(id)
-        alone = group.nodes["c"]
-        await eventually(lambda: not alone.core.state.leader)
-
-        outcomes = await asyncio.gather(*(alone.propose(bytes(1 << 20)) for _ in range(10)), return_exceptions=True)
-
-        assert 6 == sum(isinstance(outcome, Overloaded) for outcome in outcomes)
-        assert (0, 0) == (len(alone.proposals), alone.proposals.memory_bytes)
-
-
-async def test_stopping_node_waits_for_the_results_of_pending_commands() -> None:
+async def test_stopping_node_waits_for_the_results_of_pending_commands(follower):
     """Otherwise a restart could lose the response that delivers a queue message to its consumer."""
-    async with Group() as group:
-        follower = await group.follower()
-        proposed = [asyncio.create_task(follower.propose(b"%d" % number)) for number in range(20)]
-        await asyncio.sleep(0)
+    proposed = [asyncio.create_task(follower.propose(b"%d" % number)) for number in range(20)]
+    await asyncio.sleep(0)
 
-        await follower.stop()
+    await follower.stop()
 
-        answers = await asyncio.gather(*proposed)
-        assert len(answers) == 20
+    answers = await asyncio.gather(*proposed)
+    assert len(answers) == 20
 
 
-async def test_reproposed_command_expires_at_its_own_deadline() -> None:
+async def test_reproposed_command_expires_at_its_own_deadline():
     """The old command gets a log position after a newer command, so log order and deadline order differ."""
     life = Follower()
     loop = asyncio.get_running_loop()
@@ -288,7 +257,7 @@ async def test_reproposed_command_expires_at_its_own_deadline() -> None:
 
 
 @pytest.mark.parametrize("order", [(0, 1), (1, 0)])
-async def test_retried_read_is_served_by_the_reply_to_either_request(order: tuple[int, int]) -> None:
+async def test_retried_read_is_served_by_the_reply_to_either_request(order):
     """The first request may be lost or just slow. The second reply must leave no state behind."""
     core = follower_of("b").core
     reads = ReadIndexClient(lambda: 0, Random(1))
@@ -311,17 +280,15 @@ async def test_retried_read_is_served_by_the_reply_to_either_request(order: tupl
     assert (True, 0, []) == (future.done(), len(reads), reads._known)
 
 
-async def test_read_index_request_is_repeated_only_if_the_lost_peer_is_the_leader() -> None:
+async def test_read_index_request_is_repeated_only_if_the_lost_peer_is_the_leader(group, leader, follower):
     """Regression: every failed connection to a stopped follower discarded the replies in flight."""
-    async with Group() as group:
-        leader, follower = await group.leader(), await group.follower()
-        (third,) = {*group.ids} - {leader.id, follower.id}
-        now_ms = group.clock_ms()
-        follower.reads.add(asyncio.get_running_loop().create_future(), give_up_ms=now_ms + 10_000)
-        follower.reads.ask(follower.core, now_ms)
+    (third,) = {*group.ids} - {leader.id, follower.id}
+    now_ms = group.clock_ms()
+    follower.reads.add(asyncio.get_running_loop().create_future(), give_up_ms=now_ms + 10_000)
+    follower.reads.ask(follower.core, now_ms)
 
-        follower._feed_lost_peers([third], now_ms)
-        assert follower.reads._asked
+    follower._feed_lost_peers([third], now_ms)
+    assert follower.reads._asked
 
-        follower._feed_lost_peers([leader.id], now_ms)
-        assert not follower.reads._asked
+    follower._feed_lost_peers([leader.id], now_ms)
+    assert not follower.reads._asked

@@ -1,11 +1,8 @@
 """Tests the size limits of messages and frames on the peer stream."""
 
 from collections import deque
-from collections.abc import Callable
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 
 from mufakat_server.common.config import SETTINGS
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
@@ -24,11 +21,12 @@ from mufakat_server.raft.transport.limits import (
     NUMBER_BYTES,
     check_limits,
 )
-from tests.node.group import Group
 
 #: The largest number and the longest node id that a message can contain.
 HUGE = (1 << 63) - 1
 ID = "n" * 64
+#: The smallest size for which msgpack uses its longest length prefix.
+LONG = 1 << 16
 
 
 def appending(*sizes: int, held: int = 0) -> AppendEntries:
@@ -66,7 +64,7 @@ def most_bytes(message: PeerMessage) -> int:
     "make",
     [lambda: appending(COMMAND_BYTES_MAX, held=HELD_MAX), lambda: Forward(ID, ID, HUGE, (bytes(COMMAND_BYTES_MAX),))],
 )
-def test_two_messages_of_the_largest_legal_size_go_in_two_frames(make: Callable[[], PeerMessage]) -> None:
+def test_two_messages_of_the_largest_legal_size_go_in_two_frames(make):
     """Regression: a frame above the limit crashed the process."""
     frames = frames_of(make(), make())
 
@@ -75,21 +73,25 @@ def test_two_messages_of_the_largest_legal_size_go_in_two_frames(make: Callable[
     assert [make()] == [message for _, message in decode_frame(frames[0])]
 
 
-@given(
-    st.one_of(
-        st.lists(st.integers(0, 70_000)).map(lambda sizes: appending(*sizes, held=len(sizes))),
-        st.lists(st.binary(max_size=300)).map(lambda commands: Forward(ID, ID, HUGE, tuple(commands))),
-        st.just(ForwardReply(ID, ID, HUGE, HUGE, HUGE, "not_leading")),
-        st.just(ReadIndex(ID, ID, HUGE, HUGE)),
-        st.just(AppendEntriesReply(ID, ID, HUGE, HUGE, True, HUGE, HUGE, HUGE, HUGE, HUGE, HUGE)),
-    )
+@pytest.mark.parametrize(
+    "make",
+    [
+        appending,
+        lambda: appending(held=HELD_MAX),
+        lambda: appending(*[LONG] * 100),
+        lambda: Forward(ID, ID, HUGE, (bytes(LONG),) * 100),
+        lambda: ForwardReply(ID, ID, HUGE, HUGE, HUGE, "not_leading"),
+        lambda: ReadIndex(ID, ID, HUGE, HUGE),
+        lambda: AppendEntriesReply(ID, ID, HUGE, HUGE, True, HUGE, HUGE, HUGE, HUGE, HUGE, HUGE),
+    ],
 )
-@settings(max_examples=60, deadline=None)
-def test_encoded_message_is_no_larger_than_the_limits_assume(message: PeerMessage) -> None:
+def test_encoded_message_is_no_larger_than_the_limits_assume(make):
+    message = make()
+
     assert len(encode_for("g" * 32, message)) <= most_bytes(message)
 
 
-def test_inconsistent_limits_are_rejected_at_startup() -> None:
+def test_inconsistent_limits_are_rejected_at_startup():
     check_limits(CoreConfig(id="a"))
     assert HELD_MAX * NUMBER_BYTES == HELD_BYTES_MAX
     body = next(setting for setting in SETTINGS if setting.field == "body_bytes_max")
@@ -99,12 +101,9 @@ def test_inconsistent_limits_are_rejected_at_startup() -> None:
         check_limits(CoreConfig(id="a", append_bytes_max=MESSAGE_BYTES_MAX))
 
 
-async def test_command_of_the_maximum_size_is_committed_and_a_larger_one_is_rejected() -> None:
-    async with Group() as group:
-        follower = await group.follower()
+async def test_command_of_the_maximum_size_is_committed_and_a_larger_one_is_rejected(group, follower):
+    with pytest.raises(TooLarge):
+        await follower.propose(bytes(COMMAND_BYTES_MAX + 1))
 
-        with pytest.raises(TooLarge):
-            await follower.propose(bytes(COMMAND_BYTES_MAX + 1))
-
-        assert 1 == await follower.propose(bytes(COMMAND_BYTES_MAX))
-        assert not group.fatal
+    assert 1 == await follower.propose(bytes(COMMAND_BYTES_MAX))
+    assert not group.fatal

@@ -1,12 +1,9 @@
 """Tests the group identity, which the code calls `life` (raft/group_identity.py, docs/membership.md). A group gets
 its identity once, every disk stores it, and data with different identities is never mixed."""
 
-from dataclasses import replace
 
 import pytest
 
-from mufakat_server.common.wire import unpack
-from mufakat_server.raft.core.messages import InstallSnapshot
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, HardState, SnapshotMeta
 from mufakat_server.raft.group_identity import (
@@ -21,12 +18,17 @@ from mufakat_server.raft.group_identity import (
 from mufakat_server.raft.membership import ADD
 from mufakat_server.raft.peer_messages import MemberChange
 from mufakat_server.raft.storage.incarnation import LIFE_NAME, load_life, save_life
-from mufakat_server.raft.transport.codec import decode, encode
 from tests.helpers import eventually
 from tests.node.joining_group import AdmittingGroup
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage
 
 IDS = ("a", "b", "c")
+
+
+@pytest.fixture
+async def group():
+    async with AdmittingGroup() as group:
+        yield group
 
 
 def restored_disk(life: str, index: int = 100) -> MemoryFiles:
@@ -72,7 +74,7 @@ async def written(group: AdmittingGroup, id: str, life: str) -> None:
         (ANY_LIFE, UNKNOWN_LIFE, True),
     ],
 )
-def test_data_can_belong_to_one_group_only_if_the_identities_are_compatible(one: str, other: str, same: bool) -> None:
+def test_data_can_belong_to_one_group_only_if_the_identities_are_compatible(one, other, same):
     """Restored data always has an identity, so data without one cannot belong to a restored group."""
     lives = {"given": given_life(), "given too": given_life(), "restored": restored_life(7)}
     lives["restored too"] = restored_life(7)
@@ -83,78 +85,60 @@ def test_data_can_belong_to_one_group_only_if_the_identities_are_compatible(one:
     assert may_be_the_same(*reversed(pair)) is same
 
 
-def test_snapshot_message_has_an_extra_field_only_if_the_group_has_an_identity() -> None:
-    """An earlier release reads seven fields. It is never a member of a group that has an identity."""
-    bare = SnapshotMeta(5, 1, 9, Configuration(IDS, (), (("a", "a:1"),), (("a", "a1"),)))
-    alive = replace(bare, configuration=replace(bare.configuration, life=given_life()))
-
-    for meta, fields in ((bare, 7), (alive, 8)):
-        message = InstallSnapshot("a", "b", 1, 2, meta)
-        assert len(unpack(encode(message))[-1]) == fields
-        assert decode(encode(message)) == message
-
-
 # Assigning an identity
 
 
-async def test_new_group_agrees_on_an_identity_and_every_disk_stores_it() -> None:
-    async with AdmittingGroup() as group:
-        for id in IDS:
-            group.run(id)
-        life = await one_life(group)
-        for id in IDS:
-            await written(group, id, life)
-            await group.crash(id)
+async def test_new_group_agrees_on_an_identity_and_every_disk_stores_it(group):
+    await group.found()
+    life = await one_life(group)
+    for id in IDS:
+        await written(group, id, life)
+        await group.crash(id)
 
-        nodes = [group.run(id) for id in IDS]
+    nodes = [group.run(id) for id in IDS]
 
-        assert {node.life for node in nodes} == {life}
-        assert not is_restored(life)
-        await group.leader()
-        assert await one_life(group) == life
+    assert {node.life for node in nodes} == {life}
+    assert not is_restored(life)
+    await group.leader()
+    assert await one_life(group) == life
 
 
-async def test_upgraded_group_gets_an_identity_once_all_members_support_it() -> None:
+async def test_upgraded_group_gets_an_identity_once_all_members_support_it(group):
     """This needs no operator action, and the leader proposes no entry that a member cannot read."""
-    async with AdmittingGroup() as group:
-        group.earlier_version = set(IDS)
-        for id in IDS:
-            group.run(id)
-        leader = await group.leader()
-        await leader.propose(b"x")
-        await eventually(lambda: all(map(leader.core.configuration.incarnation_of, IDS)))
-        before = {node.life for node in group.nodes.values()}
+    group.earlier_version = set(IDS)
+    leader = await group.found()
+    await leader.propose(b"x")
+    before = {node.life for node in group.nodes.values()}
 
-        group.earlier_version = set()
-        life = await one_life(group)
+    group.earlier_version = set()
+    life = await one_life(group)
 
-        assert before == {UNKNOWN_LIFE}
-        assert is_life(life)
-        assert await leader.propose(b"y") == 2
+    assert before == {UNKNOWN_LIFE}
+    assert is_life(life)
+    assert await leader.propose(b"y") == 2
 
 
-async def test_joining_node_adopts_the_group_identity() -> None:
-    async with AdmittingGroup() as group:
-        life = restored_life(7)
-        for id in IDS:
-            group.files[id] = restored_disk(life)
-            group.run(id)
-        leader = await group.leader()
-        newcomer = group.run("d", joins=True)
-        before = newcomer.life
+async def test_joining_node_adopts_the_group_identity(group):
+    life = restored_life(7)
+    for id in IDS:
+        group.files[id] = restored_disk(life)
+        group.run(id)
+    leader = await group.leader()
+    newcomer = group.run("d", joins=True)
+    before = newcomer.life
 
-        await leader.membership.change(MemberChange(ADD, "d", "d:1"))
+    await leader.membership.change(MemberChange(ADD, "d", "d:1"))
 
-        await eventually(lambda: "d" in leader.core.configuration.voters)
-        assert before == ANY_LIFE
-        assert await one_life(group) == life
-        await written(group, "d", life)
+    await eventually(lambda: "d" in leader.core.configuration.voters)
+    assert before == ANY_LIFE
+    assert await one_life(group) == life
+    await written(group, "d", life)
 
 
 # Disks with another identity
 
 
-async def test_identity_file_without_a_log_is_ignored() -> None:
+async def test_identity_file_without_a_log_is_ignored():
     """A directory without a log counts as new, even if it contains other files."""
     files = MemoryFiles()
     files.create(MEMORY_DIRECTORY / LIFE_NAME).write(0, given_life().encode() + b"\n")
@@ -162,14 +146,13 @@ async def test_identity_file_without_a_log_is_ignored() -> None:
     assert load_life(MEMORY_DIRECTORY, fresh=True, files=files) == ""
 
 
-async def test_identity_in_the_log_overrides_the_identity_file() -> None:
+async def test_identity_in_the_log_overrides_the_identity_file(group):
     """The file may have been copied from another directory."""
-    async with AdmittingGroup() as group:
-        life = restored_life(7)
-        group.files["a"] = restored_disk(life)
-        save_life(MEMORY_DIRECTORY, given_life(), files=group.files["a"])
+    life = restored_life(7)
+    group.files["a"] = restored_disk(life)
+    save_life(MEMORY_DIRECTORY, given_life(), files=group.files["a"])
 
-        node = group.run("a")
+    node = group.run("a")
 
-        assert node.life == life
-        await written(group, "a", life)
+    assert node.life == life
+    await written(group, "a", life)

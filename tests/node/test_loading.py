@@ -1,6 +1,7 @@
 """Tests that a starting node takes part in Raft while it loads its state machine, but serves clients only later."""
 
 import asyncio
+import re
 import threading
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -10,9 +11,11 @@ import pytest
 from mufakat_server.raft.errors import StillLoading
 from mufakat_server.raft.node import RaftNode
 from tests.helpers import eventually
-from tests.node.group import Group, ListMachine
+from tests.node.group import Group, ListMachine, each_turn_until
+from tests.node.joining_group import AdmittingGroup
 
 COMMANDS = 30
+PROGRESS = r"this node's snapshot is being restored: \d+%"
 #: Timeout that keeps a failing test from hanging.
 GATE_SECONDS_MAX = 20
 
@@ -38,81 +41,54 @@ class GatedMachine(ListMachine):
 class GatedGroup(Group):
     """A group in which nodes load their snapshots only while `gate` is set."""
 
-    def __init__(self, ids: tuple[str, ...] = ("a", "b", "c"), **config: Any) -> None:
-        super().__init__(ids, **config)
+    def __init__(self, ids: str = "abc", **config: Any) -> None:
         self.gate = threading.Event()
-        self.gate.set()
-
-    def make_machine(self) -> Any:
-        return GatedMachine(self.gate)
+        super().__init__(ids, machine=lambda: GatedMachine(self.gate), snapshot_entries=COMMANDS, **config)
 
     async def __aexit__(self, *error: object) -> None:
         self.gate.set()
         await super().__aexit__(*error)
 
-    async def fill(self) -> None:
-        """Proposes commands until all nodes have taken a snapshot."""
+    async def restart_behind_gate(self, *ids: str) -> None:
+        """Proposes commands until all nodes have taken a snapshot, and then restarts these nodes."""
         leader = await self.leader()
         await asyncio.gather(*(leader.propose(b"%d" % number) for number in range(COMMANDS)))
         await eventually(lambda: all(node.snapshotter.taken for node in self.nodes.values()))
-
-    async def restart_behind_gate(self) -> None:
-        """Fills all nodes, crashes them, and restarts them with `gate` cleared."""
-        await self.fill()
-        for id in self.ids:
-            await self.crash(id)
-        self.gate.clear()
-        for id in self.ids:
+        await self.crash(*ids)
+        for id in ids:
             self.start(id)
 
 
-async def test_leader_is_elected_before_any_state_machine_is_loaded() -> None:
-    async with GatedGroup(snapshot_entries=COMMANDS) as group:
-        await group.restart_behind_gate()
+async def test_loading_nodes_elect_a_leader_and_report_their_progress_until_they_can_serve():
+    async with GatedGroup(leader_wait_ms=100) as group:
+        await group.restart_behind_gate(*group.ids)
 
         leader = await group.leader()
-        reason = leader.status().not_ready_reason
         waits = asyncio.ensure_future(leader.propose(b"new"))
         await eventually(lambda: leader.core.log.commit_index >= leader.core.term_start_index)
-        assert reason.startswith("this node's snapshot is being restored: ") and reason.endswith("%")
+        with pytest.raises(StillLoading, match=PROGRESS):
+            await leader.read_index()
+        assert re.fullmatch(PROGRESS, leader.status().not_ready_reason)
         assert leader.applier.applied_index == 0 and not waits.done()
 
         group.gate.set()
 
         assert await waits == COMMANDS + 1
-        await eventually(lambda: all(node.status().ready for node in group.nodes.values()))
+        await eventually(lambda: all(node.status().ready and node.is_current for node in group.nodes.values()))
         await eventually(lambda: all(len(node.machine.commands) > COMMANDS for node in group.nodes.values()))
         assert not any(node.snapshotter.installed for node in group.nodes.values())
 
 
-async def test_loaded_node_wins_the_election_against_loading_nodes() -> None:
-    async with GatedGroup(snapshot_entries=COMMANDS) as group:
-        await group.fill()
-        await group.crash("b")
-        await group.crash("c")
-        group.gate.clear()
-
-        group.start("b")
-        group.start("c")
+async def test_loaded_node_wins_the_election_against_loading_nodes():
+    async with GatedGroup() as group:
+        await group.restart_behind_gate("b", "c")
 
         assert (await group.leader()).id == "a"
 
 
-async def test_read_at_a_loading_node_times_out_and_reports_the_progress() -> None:
-    async with GatedGroup(snapshot_entries=COMMANDS, leader_wait_ms=300) as group:
-        await group.restart_behind_gate()
-        leader = await group.leader()
-
-        with pytest.raises(StillLoading, match=r"this node's snapshot is being restored: \d+%"):
-            await leader.read_index()
-
-        group.gate.set()
-        await eventually(lambda: leader.is_current)
-
-
-async def test_stopping_node_aborts_loading() -> None:
-    async with GatedGroup(("a",), snapshot_entries=COMMANDS) as group:
-        await group.restart_behind_gate()
+async def test_stopping_node_aborts_loading():
+    async with GatedGroup("a") as group:
+        await group.restart_behind_gate("a")
         node = group.nodes["a"]
         await eventually(lambda: node.machine.chunks_read)
 
@@ -127,40 +103,42 @@ async def test_stopping_node_aborts_loading() -> None:
         await eventually(lambda: len(group.nodes["a"].machine.commands) >= COMMANDS)
 
 
-class SlowGroup(Group):
+class SlowGroup(AdmittingGroup):
     """A group in which each node applies one entry per turn."""
 
     def prepare(self, node: RaftNode) -> None:
         node.turn_work_max = 1
 
 
-async def test_node_is_ready_only_after_applying_all_entries_committed_before_its_start() -> None:
-    """The node's own log does not show the group's commit index, and its lag may be below `READY_LAG_MAX`."""
-    async with SlowGroup() as group:
+async def test_node_is_ready_only_after_applying_all_entries_committed_before_its_start():
+    """The initial configuration makes a late founding member a voter long before it can serve. After a restart it
+    needs no admission, its own log does not show the group's commit index, and its lag is below `READY_LAG_MAX`."""
+    async with SlowGroup(core={"append_entries_max": 10}) as group:
+        for id in ("a", "b"):
+            group.run(id)
         leader = await group.leader()
-        follower = await group.follower()
-        await group.crash(follower.id)
-        await asyncio.gather(*(leader.propose(b"%d" % number) for number in range(300)))
+        await asyncio.gather(*(leader.propose(b"%d" % number) for number in range(200)))
+        late = group.run("c")
+        await each_turn_until(lambda: late.status().ready or len(late.machine.commands) > 50)
+        assert not late.status().ready
+        await group.crash("c")
+        await asyncio.gather(*(leader.propose(b"%d" % number) for number in range(200)))
 
-        node = group.start(follower.id)
-        async with asyncio.timeout(GATE_SECONDS_MAX):
-            while not node.status().ready:  # noqa: ASYNC110 - the test has to see each turn
-                await asyncio.sleep(0)
+        again = group.run("c")
 
-        assert len(node.machine.commands) == 300
+        assert again.admitted
+        await each_turn_until(lambda: again.status().ready)
+        assert again.machine.commands == leader.machine.commands and again.core.is_voter
+        await group.all_bound()
 
 
-async def test_the_replay_of_a_log_shows_its_progress() -> None:
-    async with SlowGroup(("a",)) as group:
-        node = await group.leader()
+async def test_the_replay_of_a_log_shows_its_progress():
+    async with SlowGroup("a") as group:
+        node = await group.found()
         await asyncio.gather(*(node.propose(b"x") for _ in range(110)))
         await group.crash("a")
 
-        node = group.start("a")
-        reasons = set()
-        async with asyncio.timeout(GATE_SECONDS_MAX):
-            while not node.is_current:
-                reasons.add(node.status().not_ready_reason)
-                await asyncio.sleep(0)
+        node, reasons = group.run("a"), set()
+        await each_turn_until(lambda: node.is_current or reasons.add(node.status().not_ready_reason))
 
         assert "the log is being replayed: 50%" in reasons and "" not in reasons

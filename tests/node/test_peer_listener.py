@@ -1,7 +1,6 @@
 """Tests which requests and replies the peer listener accepts (raft/transport/identity.py)."""
 
 import errno
-from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import aiohttp
@@ -20,55 +19,37 @@ from mufakat_server.raft.joining import EMPTY, OTHER_LIFE, WAIT, JoinRequest
 from mufakat_server.raft.leader_queries import LeaderQueries
 from mufakat_server.raft.peer_messages import SnapshotChunk
 from mufakat_server.raft.transport import routes
-from mufakat_server.raft.transport.codec import decode_admission_reply, encode, encode_admission_request, encode_chunk
+from mufakat_server.raft.transport.codec import decode_admission_reply, encode_admission_request, encode_chunk
 from mufakat_server.raft.transport.identity import CLUSTER_HEADER, KNOWN_HEADER, LIVES_HEADER, does_reply_count
 from mufakat_server.raft.transport.peers import peer_url
 from mufakat_server.raft.transport.routes import PeerListener
 from mufakat_server.raft.transport.stream import SILENCE_MS
 from tests.helpers import eventually
-from tests.node.peer_stubs import CONFIGURATION, SECRET, StubNode, encode_frame, headers_of, listening, peers_of
+from tests.node.peer_stubs import CONFIGURATION, SECRET, StubNode, encode_frame, headers_of, listening, peers_of, vote
 
 OURS, THEIRS = restored_life(1), restored_life(1)
 
 
-async def vote_status(client: TestClient, peer: str, incarnation: str, life: str = UNKNOWN_LIFE) -> int:
-    message = RequestVote(peer, "a", 4, 1, 9, 3)
-    headers = headers_of(peer, incarnation, life)
-    response = await client.post("/raft/lock/request_vote", data=encode(message), headers=headers)
-    return response.status
+async def ask_admission(client: TestClient, headers: dict[str, str], asked: str = "d") -> aiohttp.ClientResponse:
+    data = encode_admission_request(JoinRequest(asked, f"{asked}1", f"{asked}:1"))
+    return await client.post("/raft/lock/admission", data=data, headers=headers)
 
 
-async def asked_admission(
-    node: StubNode, headers: dict[str, str], asked: str = "d", incarnation: str = "d1"
-) -> tuple[int, bytes]:
-    """Requests admission for node `asked` with these headers. Returns the status and the body."""
-    data = encode_admission_request(JoinRequest(asked, incarnation, f"{asked}:1"))
-    async with listening(node) as client:
-        response = await client.post("/raft/lock/admission", data=data, headers=headers)
-        return response.status, await response.read()
-
-
-@pytest.mark.parametrize(
-    ("leader", "peer", "incarnation", "status"),
-    [
-        ("c", "b", "b1", 200),
-        ("c", "b", "b2", 403),
-        ("c", "c", "c7", 200),
-        ("c", "d", "d1", 403),
-        (NO_NODE, "d", "d1", 200),
-    ],
-)
-async def test_non_member_or_replaced_disk_is_rejected_while_a_leader_is_known(
-    leader: str, peer: str, incarnation: str, status: int
-) -> None:
+async def test_non_member_or_replaced_disk_is_rejected_while_a_leader_is_known(node, client):
     """Without a leader the sender is accepted, because an outdated log may not list a new member (thesis 4.1)."""
-    async with listening(StubNode(leader=leader)) as client:
-        assert await vote_status(client, peer, incarnation) == status
+    senders = [("b", "b1"), ("b", "b2"), ("c", "c7"), ("d", "d1")]
+    assert [(await vote(client, headers_of(*sender))).status for sender in senders] == [200, 403, 200, 403]
+    with pytest.raises(aiohttp.WSServerHandshakeError, match="403"):
+        await client.ws_connect("/raft/stream", headers=headers_of("d", "d1"))
+
+    node.follow(NO_NODE)
+
+    assert (await vote(client, headers_of("d", "d1"))).status == 200
 
 
-async def test_request_without_the_secret_is_rejected() -> None:
+async def test_request_without_the_secret_is_rejected():
     """The response does not reveal the cluster id."""
-    async with listening(StubNode(), cluster=ClusterId("c-1")) as client:
+    async with listening(peers_of(StubNode(), ClusterId("c-1"))) as client:
         for path in ("request_vote", "members", "inquiry", "admission", "install_snapshot"):
             response = await client.post(f"/raft/lock/{path}", data=b"", headers={"Authorization": "Bearer no"})
             assert (response.status, CLUSTER_HEADER in response.headers) == (401, False)
@@ -84,100 +65,88 @@ async def test_request_without_the_secret_is_rejected() -> None:
         ("/raft/lock/members", "", 401, "unauthenticated"),
     ],
 )
-async def test_error_responses_are_json(path: str, incarnation: str, status: int, reason: str) -> None:
+async def test_error_responses_are_json(client, path, incarnation, status, reason):
     """A client that uses the peer port by mistake gets errors in the usual format."""
     headers = headers_of("b", incarnation) if incarnation else {}
-    async with listening(StubNode()) as client:
-        response = await client.post(path, data=b"", headers=headers)
-        answer = await response.json()
+    response = await client.post(path, data=b"", headers=headers)
+    answer = await response.json()
 
     assert (response.status, answer["ok"], answer["reason"]) == (status, False, reason)
     assert answer["detail"]
 
 
-async def test_peer_listener_rejects_compressed_bodies() -> None:
+async def test_peer_listener_rejects_compressed_bodies(client):
     """This also holds without the secret and for unknown paths."""
-    async with listening(StubNode()) as client:
-        for path in ("/raft/lock/request_vote", "/nowhere"):
-            response = await client.post(path, data=b"x", headers={"Content-Encoding": "gzip"})
-            assert (response.status, (await response.json())["reason"]) == (415, "unsupported_media_type")
+    for path in ("/raft/lock/request_vote", "/nowhere"):
+        response = await client.post(path, data=b"x", headers={"Content-Encoding": "gzip"})
+        assert (response.status, (await response.json())["reason"]) == (415, "unsupported_media_type")
 
 
-async def test_non_member_may_request_admission() -> None:
-    """The request still needs the secret."""
-    node = StubNode(leader=NO_NODE)
+async def test_non_member_may_request_admission_but_not_for_another_node(node, client):
+    """The other node's id would be bound to the wrong disk, and that node could never join."""
+    node.follow(NO_NODE)
     node.core.log.last_index = 0
 
-    _, reply = await asked_admission(node, headers_of("d", "d1"))
+    own = await ask_admission(client, headers_of("d", "d1"))
 
-    assert decode_admission_reply(reply).verdict == EMPTY
+    assert decode_admission_reply(await own.read()).verdict == EMPTY
+    assert (await ask_admission(client, headers_of("b", "b1"))).status == 400
 
 
-async def test_fc3f489_can_decode_the_admission_reply_of_a_node_with_data() -> None:
+async def test_fc3f489_can_decode_the_admission_reply_of_a_node_with_data(client):
     """Otherwise a node of that release with an empty disk would create a second group."""
     headers = headers_of("d", "d1")
     del headers[LIVES_HEADER], headers[KNOWN_HEADER]
 
-    _, reply = await asked_admission(StubNode(leader="c"), headers)
+    response = await ask_admission(client, headers)
 
-    assert unpack(reply) == [WAIT, 3, "c", "h:3", ""]
-
-
-async def test_node_cannot_request_admission_for_another_node() -> None:
-    """The id would be bound to the wrong disk, and the real node could never join."""
-    assert (await asked_admission(StubNode(), headers_of("b", "b1")))[0] == 400
+    assert unpack(await response.read()) == [WAIT, 3, "c", "h:3", ""]
 
 
 @pytest.mark.parametrize(("role", "answer"), [(Role.LEADER, b"what?"), (Role.FOLLOWER, b"")])
-async def test_only_the_leader_answers_a_service_query(role: Role, answer: bytes) -> None:
-    node = StubNode()
+async def test_only_the_leader_answers_a_service_query(node, client, role, answer):
     node.core.state.role = role
     node.leader_queries = LeaderQueries(node, None)
     node.leader_queries.answer = lambda question: question + b"?"
-    async with listening(node) as client:
-        response = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("b", "b1"))
-        stranger = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("d", "d1"))
+    response = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("b", "b1"))
+    stranger = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("d", "d1"))
 
-        assert (response.status, await response.read()) == (200, answer)
-        assert stranger.status == 403
+    assert (response.status, await response.read()) == (200, answer)
+    assert stranger.status == 403
 
 
-async def test_node_that_is_not_admitted_rejects_vote_requests() -> None:
-    node = StubNode(leader=NO_NODE)
+async def test_node_that_is_not_admitted_rejects_vote_requests(node, client):
+    node.follow(NO_NODE)
     node.admitted = False
-    async with listening(node) as client:
-        assert await vote_status(client, "b", "b1") == 503
+    assert (await vote(client, headers_of("b", "b1"))).status == 503
 
 
 @pytest.mark.parametrize("data", [b"", b"\xc1", b"\x93\x01\x02\x03", b"\x93\xa1d\xa1x\x00"])
-async def test_malformed_body_gets_400(data: bytes) -> None:
-    async with listening(StubNode()) as client:
-        for path in ("request_vote", "members", "admission", "install_snapshot"):
-            response = await client.post(f"/raft/lock/{path}", data=data, headers=headers_of("b", "b1"))
-            assert response.status == 400
+async def test_malformed_body_gets_400(client, data):
+    for path in ("request_vote", "members", "admission", "install_snapshot"):
+        response = await client.post(f"/raft/lock/{path}", data=data, headers=headers_of("b", "b1"))
+        assert response.status == 400
 
 
-async def test_acknowledgements_on_a_stream_count_only_from_the_known_disk() -> None:
+async def test_acknowledgements_on_a_stream_count_only_from_the_known_disk(node, client):
     """Without a leader, requests from an unknown disk are accepted, but replies are not."""
-    node = StubNode(leader=NO_NODE)
+    node.follow(NO_NODE)
     acknowledgement = AppendEntriesReply("b", "a", 3, 1, True, 9)
     question = RequestVote("b", "a", 4, 1, 9, 3)
     frame = encode_frame([("lock", acknowledgement), ("lock", question)])
-    async with listening(node) as client:
-        for incarnation, heard in (("b2", 1), ("b1", 3)):
-            async with client.ws_connect("/raft/stream", headers=headers_of("b", incarnation)) as stream:
-                await stream.send_bytes(frame)
-                await eventually(lambda heard=heard: len(node.received) >= heard)
+    for incarnation, heard in (("b2", 1), ("b1", 3)):
+        async with client.ws_connect("/raft/stream", headers=headers_of("b", incarnation)) as stream:
+            await stream.send_bytes(frame)
+            await eventually(lambda heard=heard: len(node.received) >= heard)
 
     assert node.received == [question, acknowledgement, question]
 
 
-async def test_logging_of_unreadable_frames_is_rate_limited(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_logging_of_unreadable_frames_is_rate_limited(node, client, monkeypatch):
     """A peer of another release can send an unreadable frame with every heartbeat."""
     monkeypatch.setattr(routes, "sparse_log", SparseLog(routes.logger))
-    node, headers = StubNode(leader=NO_NODE), headers_of("b", "b1")
     with capture_logs() as lines:
-        async with listening(node) as client, client.ws_connect("/raft/stream", headers=headers) as stream:
+        async with client.ws_connect("/raft/stream", headers=headers_of("b", "b1")) as stream:
             for _ in range(50):
                 await stream.send_bytes(b"\xc1")
             await stream.send_bytes(encode_frame([("lock", RequestVote("b", "a", 4, 1, 9, 3))]))
@@ -186,46 +155,37 @@ async def test_logging_of_unreadable_frames_is_rate_limited(monkeypatch: pytest.
     assert [line["peer"] for line in lines if line["event"] == "unreadable frame"] == ["b"]
 
 
-async def test_stream_of_a_non_member_is_rejected_while_a_leader_is_known() -> None:
-    async with listening(StubNode(leader="c")) as client:
-        with pytest.raises(aiohttp.WSServerHandshakeError) as refusal:
-            await client.ws_connect("/raft/stream", headers=headers_of("d", "d1"))
-
-    assert refusal.value.status == 403
-
-
-async def test_peer_with_another_group_identity_is_always_rejected() -> None:
+@pytest.mark.parametrize(
+    ("life", "is_accepted"), [(OURS, True), (ANY_LIFE, True), (THEIRS, False), (UNKNOWN_LIFE, False)],
+    ids=["same", "empty log", "other", "unknown"],
+)  # fmt: skip
+async def test_requests_and_replies_with_another_group_identity_are_always_rejected(node, client, life, is_accepted):
     """This holds even for a known member while there is no leader."""
-    node = StubNode(leader=NO_NODE)
     node.life = OURS
-    async with listening(node) as client:
-        found = [await vote_status(client, "b", "b1", life) for life in (OURS, ANY_LIFE, THEIRS, UNKNOWN_LIFE)]
+    assert does_reply_count(node, "b", "b1", life) is is_accepted
 
-    assert found == [200, 200, 403, 403]
+    node.follow(NO_NODE)
+
+    assert (await vote(client, headers_of("b", "b1", life))).status == (200 if is_accepted else 403)
 
 
-async def test_earlier_release_is_accepted_unless_the_group_was_restored() -> None:
+async def test_earlier_release_is_accepted_unless_the_group_was_restored(node, client):
     """An earlier release sends no group identity, and restored data always has one."""
-    node = StubNode(leader=NO_NODE)
+    node.follow(NO_NODE)
     headers = headers_of("b", "b1")
     del headers[LIVES_HEADER]
-    data = encode(RequestVote("b", "a", 4, 1, 9, 3))
-    async with listening(node) as client:
-        found = []
-        for node.life in (UNKNOWN_LIFE, given_life(), OURS):
-            response = await client.post("/raft/lock/request_vote", data=data, headers=headers)
-            found.append(response.status)
 
-    assert found == [200, 200, 403]
+    for node.life, status in ((UNKNOWN_LIFE, 200), (given_life(), 200), (OURS, 403)):
+        assert (await vote(client, headers)).status == status
 
 
-async def test_stream_can_update_the_group_identity_of_its_sender() -> None:
+async def test_stream_can_update_the_group_identity_of_its_sender(node, client):
     """A node may learn its group identity while the stream is open."""
-    node = StubNode(leader=NO_NODE)
+    node.follow(NO_NODE)
     node.life = OURS
     questions = [RequestVote("b", "a", 4, sequence, 9, 3) for sequence in (1, 2)]
     headers = headers_of("b", "b1", ANY_LIFE)
-    async with listening(node) as client, client.ws_connect("/raft/stream", headers=headers) as stream:
+    async with client.ws_connect("/raft/stream", headers=headers) as stream:
         for said, question in zip((THEIRS, OURS), questions, strict=True):
             await stream.send_str(f"lock={said}")
             await stream.send_bytes(encode_frame([("lock", question)]))
@@ -234,72 +194,54 @@ async def test_stream_can_update_the_group_identity_of_its_sender() -> None:
     assert node.received == questions[1:]
 
 
-async def test_reply_carries_the_current_incarnation_and_group_identity() -> None:
+async def test_reply_carries_the_current_incarnation_and_group_identity(node, client):
     """The receiver can then ignore replies from a replaced disk or from another group identity."""
-    node = StubNode()
-    async with listening(node) as client:
-        said = []
-        for node.life in (ANY_LIFE, OURS):
-            data = encode(RequestVote("b", "a", 4, 1, 9, 3))
-            response = await client.post("/raft/lock/request_vote", data=data, headers=headers_of("b", "b1", OURS))
-            said.append((response.headers["X-Mufakat-Incarnations"], response.headers[LIVES_HEADER]))
+    for node.life in (ANY_LIFE, OURS):
+        said = (await vote(client, headers_of("b", "b1", OURS))).headers
 
-    assert said == [("lock=a1", f"lock={ANY_LIFE}"), ("lock=a1", f"lock={OURS}")]
+        assert (said["X-Mufakat-Incarnations"], said[LIVES_HEADER]) == ("lock=a1", f"lock={node.life}")
 
 
-def test_reply_with_another_group_identity_is_ignored() -> None:
-    node: Any = StubNode()
+async def test_admission_request_with_another_group_identity_reports_the_mismatch(node, client):
+    node.follow(NO_NODE)
     node.life = OURS
 
-    counts = [does_reply_count(node, "b", "b1", life) for life in (OURS, ANY_LIFE, THEIRS, UNKNOWN_LIFE)]
+    response = await ask_admission(client, headers_of("b", "b1", THEIRS), "b")
 
-    assert counts == [True, True, False, False]
-
-
-async def test_admission_request_with_another_group_identity_reports_the_mismatch() -> None:
-    node = StubNode(leader=NO_NODE)
-    node.life = OURS
-
-    _, answer = await asked_admission(node, headers_of("b", "b1", THEIRS), "b", "b1")
-
-    reply = decode_admission_reply(answer)
+    reply = decode_admission_reply(await response.read())
     assert reply.verdict == OTHER_LIFE
     assert "stop b, move its folder of the group lock away and restart it" in reply.reason
 
 
-async def test_a_stream_is_not_compressed() -> None:
-    """Decompressing a frame could block the event loop, so the listener declines compression."""
-    async with (
-        listening(StubNode()) as client,
-        client.ws_connect("/raft/stream", headers=headers_of("b", "b1"), compress=15) as stream,
-    ):
-        assert stream.compress == 0
+async def test_accepted_stream_is_not_compressed_and_is_watched_for_silence(client, monkeypatch):
+    """Decompressing a frame could block the event loop. On a dead stream, the node would wait forever for replies."""
+    watched = []
+    monkeypatch.setattr(routes, "break_on_silence", lambda connection, silence_ms: watched.append(silence_ms))
+
+    async with client.ws_connect("/raft/stream", headers=headers_of("b", "b1"), compress=15) as stream:
+        await eventually(lambda: watched)
+
+    assert (stream.compress, watched) == (0, [SILENCE_MS])
 
 
-async def test_snapshot_chunk_gets_503_if_the_disk_fails() -> None:
+async def test_snapshot_chunk_gets_503_if_the_disk_fails(node, client):
     """The disk failure stops the node and is reported elsewhere, so the chunk gets the response of a stopping node.
     """
-    node: Any = StubNode()
     node.snapshotter = Mock(receive=AsyncMock(side_effect=OSError(errno.EIO, "the disk")))
     message = InstallSnapshot("b", "a", 4, 1, SnapshotMeta(9, 3, 0, CONFIGURATION))
-    chunk = SnapshotChunk(message, "1-1-1-00000000", 1, 0, b"", 0)
-    async with listening(node) as client:
-        response = await client.post(
-            "/raft/lock/install_snapshot", data=encode_chunk(chunk), headers=headers_of("b", "b1")
-        )
-        refusal = await response.json()
+    data = encode_chunk(SnapshotChunk(message, "1-1-1-00000000", 1, 0, b"", 0))
+    response = await client.post("/raft/lock/install_snapshot", data=data, headers=headers_of("b", "b1"))
+    refusal = await response.json()
 
     assert (response.status, refusal["reason"]) == (503, "not_ready")
 
 
-async def test_peer_that_disconnects_during_the_stream_handshake_causes_no_error() -> None:
+async def test_peer_that_disconnects_during_the_stream_handshake_causes_no_error(peers):
     """aiohttp calls the handler even though the connection is already closed."""
     asked = {hdrs.UPGRADE: "websocket", hdrs.CONNECTION: "Upgrade", hdrs.SEC_WEBSOCKET_VERSION: "13"}
     headers = {**headers_of("b", "b1"), **asked, hdrs.SEC_WEBSOCKET_KEY: "MTIzNDU2Nzg5MDEyMzQ1Ng=="}
     request = make_mocked_request("GET", "/raft/stream", headers)
     request.protocol.transport = None
-    node = StubNode()
-    peers = peers_of(node)
 
     answer = await routes._refuse_in_json(request, PeerListener(peers.nodes, peers, SECRET).stream)
 
@@ -307,7 +249,7 @@ async def test_peer_that_disconnects_during_the_stream_handshake_causes_no_error
     assert peers.known_by("lock", "b") is None
 
 
-async def test_peer_that_disconnects_during_a_request_causes_no_error() -> None:
+async def test_peer_that_disconnects_during_a_request_causes_no_error():
     """The connection is reset while a snapshot chunk is being read."""
     handler = AsyncMock(side_effect=ConnectionResetError)
 
@@ -316,21 +258,6 @@ async def test_peer_that_disconnects_during_a_request_causes_no_error() -> None:
     assert answer.status == 200
 
 
-@pytest.mark.parametrize(
-    ("address", "url"), [("h:8000", "http://h:18000"), ("[::1]:8001", "http://[::1]:18001")]
-)
-def test_the_peer_port_follows_from_the_address(address: str, url: str) -> None:
+@pytest.mark.parametrize(("address", "url"), [("h:8000", "http://h:18000"), ("[::1]:8001", "http://[::1]:18001")])
+def test_the_peer_port_follows_from_the_address(address, url):
     assert peer_url(address) == url
-
-
-async def test_receiving_end_of_a_stream_also_detects_silence(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Otherwise the node would wait forever for replies on a dead stream."""
-    watched = []
-    monkeypatch.setattr(routes, "break_on_silence", lambda connection, silence_ms: watched.append(silence_ms))
-    async with (
-        listening(StubNode(leader="b")) as client,
-        client.ws_connect("/raft/stream", headers=headers_of("b", "b1")),
-    ):
-        await eventually(lambda: watched)
-
-    assert [SILENCE_MS] == watched

@@ -36,7 +36,7 @@ def listener() -> PeerListener:
     return PeerListener(peers.nodes, peers, SECRET)
 
 
-def test_reconnect_tries_tls_first(authority: Authority) -> None:
+def test_reconnect_tries_tls_first(authority):
     """While TLS is optional, both schemes work. Otherwise half of the nodes would continue without TLS."""
     way = Endpoint("a", "http://a:1", PeerTls(tls_of(authority, "a"), is_optional=True))
 
@@ -45,7 +45,7 @@ def test_reconnect_tries_tls_first(authority: Authority) -> None:
     assert [("https://a:1", True), ("http://a:1", False)] * 2 == tries
 
 
-async def test_node_is_accepted_only_under_the_name_in_its_certificate(authority: Authority) -> None:
+async def test_node_is_accepted_only_under_the_name_in_its_certificate(authority):
     """All nodes share the secret, but a compromised node must not be able to vote for the other nodes."""
     b, served = tls_of(authority, "b"), serving_tls(listener().application(), tls_of(authority, "a"))
     async with served as port, aiohttp.ClientSession() as session:
@@ -62,9 +62,7 @@ async def test_node_is_accepted_only_under_the_name_in_its_certificate(authority
 
 
 @pytest.mark.parametrize("wrong", ["another node's", "over", "of another authority", "none"])
-async def test_secret_is_never_sent_to_a_server_with_a_wrong_certificate(
-    wrong: str, authority: Authority, tmp_path: Path
-) -> None:
+async def test_secret_is_never_sent_to_a_server_with_a_wrong_certificate(wrong, authority, tmp_path):
     """With the secret, the server could act as a node."""
     heard: list[str] = []
 
@@ -88,14 +86,14 @@ async def test_secret_is_never_sent_to_a_server_with_a_wrong_certificate(
     assert heard == []
 
 
-async def test_a_node_without_a_certificate_is_not_served(authority: Authority) -> None:
+async def test_a_node_without_a_certificate_is_not_served(authority):
     served = serving_tls(listener().application(), tls_of(authority, "a"))
     async with served as port, linked(port) as link:
         with pytest.raises(ConnectionError, match="answered 400"):
             await link.inquire("lock", b"")
 
 
-async def test_nodes_connect_with_or_without_tls_during_a_migration(authority: Authority) -> None:
+async def test_nodes_connect_with_or_without_tls_during_a_migration(authority):
     """The nodes restart with TLS one at a time, while the cluster stays available."""
     asked, b = listener(), tls_of(authority, "b")
     async with serving(asked.application()) as old, linked(old.port, tls=PeerTls(b, is_optional=True)) as link:

@@ -39,7 +39,7 @@ class Sharing(Follower):
         self.proposals.on_forward_reply(ForwardReply("x", "f", self.sent[-1].batch, 5, index), index - 1)
 
 
-async def test_adjacent_commands_share_an_entry_and_keep_their_order() -> None:
+async def test_adjacent_commands_share_an_entry_and_keep_their_order():
     node = Sharing()
 
     node.send(b"a", b"b", b"ALONE", b"c", b"ALONE TOO", b"d", b"e")
@@ -47,7 +47,7 @@ async def test_adjacent_commands_share_an_entry_and_keep_their_order() -> None:
     assert node.entries == (b"a+b", b"ALONE", b"c", b"ALONE TOO", b"d+e")
 
 
-async def test_shared_entry_is_limited_in_commands_and_bytes() -> None:
+async def test_shared_entry_is_limited_in_commands_and_bytes():
     node = Sharing()
     node.send(*[b"a"] * (2 * SHARING_MAX + 1))
     assert [entry.count(b"a") for entry in node.entries] == [SHARING_MAX, SHARING_MAX, 1]
@@ -57,7 +57,7 @@ async def test_shared_entry_is_limited_in_commands_and_bytes() -> None:
     assert [len(entry.split(b"+")) for entry in node.entries] == [2, 1, 1, 1, 2]
 
 
-async def test_each_command_gets_its_own_result() -> None:
+async def test_each_command_gets_its_own_result():
     """The result of a cancelled command goes to its callback for undelivered results."""
     node = Sharing()
     first, gone, last, alone = node.send(b"a", b"b", b"c", b"ALONE")
@@ -70,7 +70,7 @@ async def test_each_command_gets_its_own_result() -> None:
     assert (node.undelivered, len(node.proposals)) == (["of b"], 0)
 
 
-async def test_command_whose_entry_was_replaced_can_share_a_new_entry() -> None:
+async def test_command_whose_entry_was_replaced_can_share_a_new_entry():
     node = Sharing()
     first, second = node.send(b"a", b"b")
     node.place(7)
@@ -93,18 +93,10 @@ class EchoMachine(ListMachine):
         return answers if len(answers) > 1 else answers[0]
 
 
-class EchoGroup(Group):
-    """A group in which commands can share entries."""
-
-    def make_machine(self) -> Any:
-        return EchoMachine()
-
-    def prepare(self, node: Any) -> None:
-        node.proposals.join = join
-
-
-async def test_results_match_their_commands_across_a_leader_crash() -> None:
-    async with EchoGroup() as group:
+async def test_results_match_their_commands_across_a_leader_crash():
+    async with Group(machine=EchoMachine) as group:
+        for node in group.nodes.values():
+            node.proposals.join = join
         leader = await group.leader()
         heard, enough = 0, asyncio.Event()
 

@@ -50,7 +50,7 @@ async def beat(link: PeerLink) -> None:
         await asyncio.sleep(0.02)
 
 
-async def test_stream_is_closed_if_pings_get_no_reply(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stream_is_closed_if_pings_get_no_reply(monkeypatch):
     """Pings detect a silent peer on every operating system."""
     monkeypatch.setattr(stream_module, "PING_SECONDS", 0.2)
     watched = set()
@@ -67,7 +67,7 @@ async def test_stream_is_closed_if_pings_get_no_reply(monkeypatch: pytest.Monkey
     assert watched == {("probe_when_quiet", SILENCE_MS), ("break_on_silence", SILENCE_MS)}
 
 
-async def test_ping_that_is_still_in_the_send_buffer_does_not_time_out(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_ping_that_is_still_in_the_send_buffer_does_not_time_out(monkeypatch):
     """On a slow network, the kernel's buffer may take longer to drain than the ping interval."""
     wire, in_kernel = Wire(), [0]
     monkeypatch.setattr(stream_module, "unacknowledged_bytes", lambda connection: in_kernel[0])
@@ -89,7 +89,7 @@ async def test_ping_that_is_still_in_the_send_buffer_does_not_time_out(monkeypat
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports unacknowledged bytes")
-def test_kernel_reports_the_unacknowledged_bytes() -> None:
+def test_kernel_reports_the_unacknowledged_bytes():
     with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(
         listener.getsockname()
     ) as connection:
@@ -106,7 +106,7 @@ def test_kernel_reports_the_unacknowledged_bytes() -> None:
 
 
 @pytest.mark.skipif(not hasattr(socket, "TCP_USER_TIMEOUT"), reason="the kernel has no TCP_USER_TIMEOUT")
-async def test_break_on_silence_sets_the_tcp_timeout_and_keepalive_options() -> None:
+async def test_break_on_silence_sets_the_tcp_timeout_and_keepalive_options():
     with socket.socket() as connection:
         break_on_silence(connection, 1_500)
 

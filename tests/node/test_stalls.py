@@ -2,58 +2,37 @@
 
 from typing import Any
 
-import pytest
-
 from mufakat_server.raft.core.messages import AppendEntriesReply
 from mufakat_server.raft.core.types import Role
-from mufakat_server.raft.node import RaftNode
 from tests.helpers import eventually
-from tests.node.group import Group
 
 
-class ClockGroup(Group):
-    """A group in which a test can advance the clock of one node, as after SIGSTOP, a suspend or CPU starvation."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.ahead_ms = dict.fromkeys(self.ids, 0)
-
-    def start(self, id: str, **options: Any) -> RaftNode:
-        return super().start(id, clock_ms=lambda: self.clock_ms() + self.ahead_ms[id], **options)
-
-
-async def test_core_is_notified_of_a_stall_before_it_gets_buffered_messages(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_core_is_notified_of_a_stall_before_it_gets_buffered_messages(group, leader, follower, monkeypatch):
     """Acknowledgements in the sockets of a frozen leader may be as old as the freeze (cowsql#99)."""
-    async with ClockGroup() as group:
-        leader, follower = await group.leader(), await group.follower()
-        core = leader.core
-        await eventually(lambda: core.log.commit_index == core.log.last_index)
-        receive, stalls = core.receive, []
+    core = leader.core
+    await eventually(lambda: core.log.commit_index == core.log.last_index)
+    receive, stalls = core.receive, []
 
-        def received(*arguments: Any) -> None:
-            stalls.append(leader.stalls)
-            receive(*arguments)
+    def received(*arguments: Any) -> None:
+        stalls.append(leader.stalls)
+        receive(*arguments)
 
-        monkeypatch.setattr(core, "receive", received)
-        group.ahead_ms[leader.id] += 300
-        last = core.log.last_index
-        leader.receive(
-            AppendEntriesReply(follower.id, leader.id, core.state.term, core.last_sequence, True, last)
-        )
-        await eventually(lambda: stalls)
+    monkeypatch.setattr(core, "receive", received)
+    group.ahead_ms[leader.id] += 300
+    last = core.log.last_index
+    leader.receive(AppendEntriesReply(follower.id, leader.id, core.state.term, core.last_sequence, True, last))
+    await eventually(lambda: stalls)
 
-        assert stalls[0] == 1
-        assert core.state.role is not Role.LEADER
+    assert stalls[0] == 1
+    assert core.state.role is not Role.LEADER
 
 
-async def test_short_delay_is_not_a_stall() -> None:
+async def test_short_delay_is_not_a_stall(group, leader):
     """Up to half an election timeout is tolerated, so that a busy host causes no needless leader change."""
-    async with ClockGroup() as group:
-        leader = await group.leader()
-        before = leader.stalls
+    before = leader.stalls
 
-        group.ahead_ms[leader.id] += 60
-        await leader.propose(b"x")
+    group.ahead_ms[leader.id] += 60
+    await leader.propose(b"x")
 
-        assert leader.stalls == before
-        assert leader.core.state.role is Role.LEADER
+    assert leader.stalls == before
+    assert leader.core.state.role is Role.LEADER

@@ -45,7 +45,7 @@ def told() -> Any:
         yield LoggedNode(lines)
 
 
-def test_missing_leader_is_logged_once_and_only_after_a_long_election(told: LoggedNode) -> None:
+def test_missing_leader_is_logged_once_and_only_after_a_long_election(told):
     timeout_ms = CoreConfig(id="a").election_timeout_max_ms
     told.lead("a", 1)
     told.lines_after(0)
@@ -61,7 +61,7 @@ def test_missing_leader_is_logged_once_and_only_after_a_long_election(told: Logg
     ]
 
 
-def test_frequent_leader_changes_are_rate_limited_and_the_last_is_logged(told: LoggedNode) -> None:
+def test_frequent_leader_changes_are_rate_limited_and_the_last_is_logged(told):
     """A flapping network must not fill the log."""
     for term in range(1, 50):
         told.lead("ab"[term % 2], term)
@@ -73,13 +73,13 @@ def test_frequent_leader_changes_are_rate_limited_and_the_last_is_logged(told: L
     assert told.lines_after(10 * LEADER_PAUSE_MS) == []
 
 
-def test_removed_node_does_not_log_a_missing_leader(told: LoggedNode) -> None:
+def test_removed_node_does_not_log_a_missing_leader(told):
     told.node.is_member = False
 
     assert told.lines_after(0) + told.lines_after(100_000) == []
 
 
-def test_logging_of_a_repeatedly_full_disk_is_rate_limited(told: LoggedNode) -> None:
+def test_logging_of_a_repeatedly_full_disk_is_rate_limited(told):
     """Other programs may fill the free space again and again."""
     told.lead("b", 1)
     told.lines_after(0)

@@ -24,7 +24,7 @@ from mufakat_server.raft.transport.peers import JoinClient
 from mufakat_server.raft.transport.send_queue import FORWARDED_BYTES_MAX, LANE_BYTES_MAX
 from mufakat_server.raft.transport.stream import BINARY, FINAL, PING, PONG, TEXT, Stream
 from tests.helpers import eventually, patch_dns, serving
-from tests.node.peer_stubs import SECRET, Receiver, StubNode, linked, listening
+from tests.node.peer_stubs import SECRET, Receiver, linked, listening, peers_of
 
 #: Payload sizes at the boundaries between WebSocket's three length encodings.
 SIZES = (0, 1, 125, 126, (1 << 16) - 1, 1 << 16, 300_000)
@@ -103,7 +103,7 @@ async def echoing() -> AsyncIterator[Any]:
         yield client
 
 
-async def test_server_end_interoperates_with_an_aiohttp_client() -> None:
+async def test_server_end_interoperates_with_an_aiohttp_client():
     async with echoing() as client, client.ws_connect("/ours") as socket:
         for size in SIZES:
             data = bytes(range(256)) * (size // 256) + bytes(size % 256)
@@ -114,7 +114,7 @@ async def test_server_end_interoperates_with_an_aiohttp_client() -> None:
         assert "é" == await socket.receive_str(timeout=5)
 
 
-async def test_client_end_interoperates_with_an_aiohttp_server() -> None:
+async def test_client_end_interoperates_with_an_aiohttp_server():
     heard = ReceivedFrames()
     sent = [(BINARY, bytes(range(256)) * (size // 256) + bytes(size % 256)) for size in SIZES] + [(TEXT, b"lock=")]
     async with echoing() as client, ClientSession(ws_response_class=client_module._Opened) as session:
@@ -130,7 +130,7 @@ async def test_client_end_interoperates_with_an_aiohttp_server() -> None:
     assert heard == sent
 
 
-async def test_frames_are_parsed_however_the_bytes_are_split() -> None:
+async def test_frames_are_parsed_however_the_bytes_are_split():
     written, heard = Wire(), ReceivedFrames()
     writer = Stream(written, heard.hear, is_initiator=True)
     sent = [(BINARY, b"a"), (BINARY, b"b" * 200), (TEXT, b""), (BINARY, b"c" * 70_000)]
@@ -156,7 +156,7 @@ async def test_frames_are_parsed_however_the_bytes_are_split() -> None:
     ],
     ids=["fragmented", "an unknown opcode", "compressed", "too large"],
 )
-async def test_unsupported_frame_closes_the_stream_and_later_frames_are_ignored(data: bytes) -> None:
+async def test_unsupported_frame_closes_the_stream_and_later_frames_are_ignored(data):
     wire, heard = Wire(), ReceivedFrames()
     stream = Stream(wire, heard.hear)
 
@@ -169,7 +169,13 @@ async def test_unsupported_frame_closes_the_stream_and_later_frames_are_ignored(
 # PeerLink on a stream
 
 
-def link_on(wire: Wire) -> PeerLink:
+@pytest.fixture
+def wire() -> Wire:
+    return Wire()
+
+
+@pytest.fixture
+async def link(wire: Wire) -> PeerLink:
     groups = {"lock": Receiver(), "queue": Receiver()}
     link = PeerLink(peer="b", url="", headers={}, receivers=groups, is_trusted=lambda *_: True)
     link._stream = Stream(wire, ReceivedFrames().hear, on_writable=link.flush)
@@ -183,9 +189,7 @@ def frames_in(written: bytes) -> list[list[Any]]:
     return [decode_frame(data) for kind, data in heard if kind == BINARY]
 
 
-async def test_all_messages_of_a_turn_are_sent_in_one_frame_on_flush() -> None:
-    wire = Wire()
-    link = link_on(wire)
+async def test_all_messages_of_a_turn_are_sent_in_one_frame_on_flush(wire, link):
     messages = [AppendEntriesReply("a", "b", 1, number, True) for number in range(3)]
 
     for message in messages:
@@ -197,11 +201,9 @@ async def test_all_messages_of_a_turn_are_sent_in_one_frame_on_flush() -> None:
     assert frames_in(wire.written) == [[("lock", message) for message in messages]]
 
 
-async def test_heartbeats_bypass_a_congested_stream_by_post(monkeypatch) -> None:
+async def test_heartbeats_bypass_a_congested_stream_by_post(wire, link, monkeypatch):
     """A probe about entries in flight must not overtake them. The peer would reject the probe, and the leader would
     resend all those entries."""
-    wire = Wire()
-    link = link_on(wire)
     heartbeat, probe = (AppendEntries("a", "b", 1, 1, index, 1, 0) for index in (7, 8))
     posted = []
     monkeypatch.setattr(link, "_start_post", lambda group, op, message: (posted.append(message), True)[1])
@@ -215,8 +217,7 @@ async def test_heartbeats_bypass_a_congested_stream_by_post(monkeypatch) -> None
     assert len(link.waiting) == 2
 
 
-async def test_concurrent_heartbeat_posts_are_limited_per_group_and_do_not_block_votes(monkeypatch) -> None:
-    link = link_on(Wire())
+async def test_concurrent_heartbeat_posts_are_limited_per_group_and_do_not_block_votes(link, monkeypatch):
     link._session = object()
     link._stream = None
     answered = asyncio.Event()
@@ -232,9 +233,7 @@ async def test_concurrent_heartbeat_posts_are_limited_per_group_and_do_not_block
     assert others == (True, True)
 
 
-async def test_send_queue_of_a_stream_is_limited_in_bytes() -> None:
-    wire = Wire()
-    link = link_on(wire)
+async def test_send_queue_of_a_stream_is_limited_in_bytes(wire, link):
     size = LANE_BYTES_MAX // 8
     entry = Entry(1, 1, 0, EntryKind.COMMAND, bytes(size))
     wire.protocol.pause_writing()
@@ -248,9 +247,7 @@ async def test_send_queue_of_a_stream_is_limited_in_bytes() -> None:
     assert link.send("lock", AppendEntries("a", "b", 1, 11, 0, 0, 0, (entry,)))
 
 
-async def test_message_of_one_group_does_not_wait_behind_the_backlog_of_another() -> None:
-    wire = Wire()
-    link = link_on(wire)
+async def test_message_of_one_group_does_not_wait_behind_the_backlog_of_another(wire, link):
     large = Entry(1, 1, 0, EntryKind.COMMAND, bytes(300_000))
     entries = [AppendEntries("a", "b", 1, number, 0, 0, 0, (large,)) for number in range(3)]
     reply = AppendEntriesReply("a", "b", 1, 1, True)
@@ -261,19 +258,13 @@ async def test_message_of_one_group_does_not_wait_behind_the_backlog_of_another(
     link.send("lock", reply)
     wire.protocol.resume_writing()
 
-    assert frames_in(wire.written) == [
-        [("queue", entries[0])],
-        [("lock", reply)],
-        [("queue", entries[1])],
-        [("queue", entries[2])],
-    ]
+    first, *rest = ([("queue", message)] for message in entries)
+    assert frames_in(wire.written) == [first, [("lock", reply)], *rest]
 
 
-async def test_forwarded_commands_in_the_send_queue_are_limited_so_that_replies_get_through() -> None:
+async def test_forwarded_commands_in_the_send_queue_are_limited_so_that_replies_get_through(wire, link):
     """A leader that gets no replies assumes that the follower is dead. Also, a command that was not sent can still
     be rejected, while a command in the send queue has an unknown outcome."""
-    wire = Wire()
-    link = link_on(wire)
     link.on_peer_streams(1)
     forwards = [Forward("a", "b", number, (bytes(FORWARDED_BYTES_MAX),)) for number in range(2)]
     reply = AppendEntriesReply("a", "b", 1, 1, True)
@@ -287,10 +278,9 @@ async def test_forwarded_commands_in_the_send_queue_are_limited_so_that_replies_
     assert link.send("lock", forwards[1])
 
 
-async def test_link_sends_its_group_identity_first_and_whenever_it_changes() -> None:
+async def test_link_sends_its_group_identity_first_and_whenever_it_changes(wire, link):
     """A node may learn its group identity while the stream is open."""
-    wire, heard, life = Wire(), ReceivedFrames(), given_life()
-    link = link_on(wire)
+    heard, life = ReceivedFrames(), given_life()
     reply = AppendEntriesReply("a", "b", 1, 1, True)
 
     for said in (ANY_LIFE, ANY_LIFE, life, life):
@@ -304,8 +294,7 @@ async def test_link_sends_its_group_identity_first_and_whenever_it_changes() -> 
     ]  # fmt: skip
 
 
-async def test_pongs_are_not_buffered_for_a_peer_that_does_not_read() -> None:
-    wire = Wire()
+async def test_pongs_are_not_buffered_for_a_peer_that_does_not_read(wire):
     stream = Stream(wire, ReceivedFrames().hear)
     ping, pong = bytes((FINAL | PING, 1)) + b"?", bytes((FINAL | PONG, 1)) + b"?"
 
@@ -318,14 +307,13 @@ async def test_pongs_are_not_buffered_for_a_peer_that_does_not_read() -> None:
     assert (while_full, wire.written) == (b"", pong)
 
 
-async def test_peer_that_has_moved_is_reached_at_its_new_address() -> None:
+async def test_peer_that_has_moved_is_reached_at_its_new_address(node):
     """The host name resolves to a new address, as for a restarted pod. The old address must not be cached."""
-    node = StubNode()
     node.leader_queries = LeaderQueries(node, None)
     with socket.socket() as left:
         left.bind(("127.0.0.1", 0))
         patch_dns(left.getsockname()[1])
-        async with listening(node) as there, linked(1, host="a") as link:
+        async with listening(peers_of(node)) as there, linked(1, host="a") as link:
             asker = JoinClient(Identity("b", "b:1", SECRET, {"lock": "b1"}))
             request = "lock", "a", "a:1", JoinRequest("b", "b1", "b:1")
             with pytest.raises(ConnectionError):

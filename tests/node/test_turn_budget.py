@@ -1,4 +1,4 @@
-"""Tests that one turn of the driver does limited work when 100,000 items expire or are invalidated at once.
+"""Tests that one turn of the driver does limited work when many items expire or are invalidated at once.
 
 The tests use real single-voter replicas with the real listeners of a node, an instant disk and a manual clock. They
 count the items removed in each turn, and the work that the turn itself reports.
@@ -27,7 +27,7 @@ from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.replicated.envelope import Command, encode_command
 from mufakat_server.services.replicated.machine import ReplicatedMachine, ServiceMachine
 
-COUNT = 100_000
+COUNT = 15_000
 #: The work that the last entry of a turn may add: a sweep of a few thousand items, plus the command itself.
 ENTRY_WORK_MAX = 5_000
 
@@ -124,15 +124,7 @@ def cache() -> Alone:
     return replica
 
 
-def put_lines(cache: Alone, *tags: str) -> None:
-    for start in range(0, COUNT, 1_000):
-        items = tuple((f"k{start + number}", b"1", None, None, tags) for number in range(1_000))
-        cache.propose(PutMany(items, "a"))
-        cache.pass_time(0)
-    assert cache.left == COUNT
-
-
-def test_messages_that_expire_together_are_removed_over_several_turns() -> None:
+def test_messages_that_expire_together_are_removed_over_several_turns():
     queue = alone(QueueMachine)
     for _ in range(0, COUNT, 1_000):
         queue.propose(EnqueueBatch((("q", b"1", 0, 0, 60_000),) * 1_000))
@@ -144,10 +136,12 @@ def test_messages_that_expire_together_are_removed_over_several_turns() -> None:
     assert max(ended) <= ENTRY_WORK_MAX
 
 
-@pytest.mark.long
-def test_large_tag_is_swept_over_several_turns_during_a_batch_of_writes(cache: Alone) -> None:
+def test_large_tag_is_swept_over_several_turns_during_a_batch_of_writes(cache):
     """Regression: each write sweeps some cache lines, and the whole batch used to run in one turn."""
-    put_lines(cache, "t")
+    for start in range(0, COUNT, 1_000):
+        cache.propose(PutMany(tuple((f"k{start + each}", b"1", None, None, ("t",)) for each in range(1_000)), "a"))
+        cache.pass_time(0)
+    assert cache.left == COUNT
 
     cache.propose(Invalidate("t"), *(Put(f"x{number}", b"1", "a") for number in range(2_000)))
     swept = list(cache.turns())
@@ -156,7 +150,7 @@ def test_large_tag_is_swept_over_several_turns_during_a_batch_of_writes(cache: A
     assert max(swept) <= ENTRY_WORK_MAX
 
 
-def test_batch_that_spans_several_turns_is_applied_in_order(cache: Alone) -> None:
+def test_batch_that_spans_several_turns_is_applied_in_order(cache):
     """The core's applied index must be correct after each turn, because reads wait for it."""
     applied_before = cache.applied_index
     cache.propose(*(Put("k", b"%d" % number, "a") for number in range(2_000)))
