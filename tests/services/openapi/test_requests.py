@@ -57,7 +57,7 @@ def test_responses_match_the_openapi_document(port):
     assert done.returncode == 0, done.stdout
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_responses_to_request_sequences_match_the_openapi_document(port):
     """The sequences create state: for example, they acknowledge a delivered message."""
     done = run(port, "--phases", "stateful", "--generation-deterministic", "--max-examples", "10")

@@ -179,18 +179,28 @@ async def test_receive_with_the_same_attempt_id_gets_the_same_messages(sqs: Sqs)
             await sqs.received(url, ReceiveRequestAttemptId=invalid)
 
 
+async def test_zero_delay_does_not_overtake_the_message_group(sqs: Sqs) -> None:
+    """Some programs send 0 to mean the queue's default delay."""
+    url = await sqs.queue("jobs.fifo", FifoQueue="true", DelaySeconds="900")
+    for body, delay in (("1", {}), ("2", {"DelaySeconds": 0})):
+        await sqs.send_message(
+            QueueUrl=url, MessageBody=body, MessageGroupId="a", MessageDeduplicationId=body, **delay
+        )
+    assert await sqs.received(url) == []
+
+
 @pytest.mark.parametrize(("old_s", "new_s"), [(900, 0), (900, 60), (60, 900)])
 async def test_a_new_delay_applies_to_the_messages_in_a_fifo_queue(
     sqs: Sqs, monkeypatch: pytest.MonkeyPatch, old_s: int, new_s: int
 ) -> None:
-    """Amazon SQS does the same. A message with a delay of 0 gets the queue's delay, so its group keeps its order."""
+    """Amazon SQS behaves the same way. The message group keeps its order."""
     monkeypatch.setattr(delays, "DUE_ALONE_MAX", 1)
     url = await sqs.queue("jobs.fifo", FifoQueue="true", ContentBasedDeduplication="true", DelaySeconds=str(old_s))
     for body in "12":
         await sqs.send_message(QueueUrl=url, MessageBody=body, MessageGroupId="a")
 
     await sqs.set_queue_attributes(QueueUrl=url, Attributes={"DelaySeconds": str(new_s)})
-    await sqs.send_message(QueueUrl=url, MessageBody="3", MessageGroupId="a", DelaySeconds=0)
+    await sqs.send_message(QueueUrl=url, MessageBody="3", MessageGroupId="a")
 
     if new_s:
         sqs.node.log.advance(new_s * 1_000 - 1_000)
