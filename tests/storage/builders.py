@@ -5,6 +5,8 @@ from pathlib import Path
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState, SnapshotMeta
 from mufakat_server.raft.storage import Recovered, Storage, open_storage
+from mufakat_server.raft.storage.files import Files
+from tests.storage.memory import MEMORY_DIRECTORY
 
 SEGMENT_BYTES = 4096
 
@@ -38,8 +40,18 @@ def meta(index: int, term: int = 1) -> SnapshotMeta:
     return SnapshotMeta(index, term, 1000 + index, Configuration(("node1", "node2", "node3"), ("node4",)))
 
 
-def reopen(directory: Path, segment_bytes: int = SEGMENT_BYTES) -> tuple[Storage, Recovered]:
-    return open_storage(directory, segment_bytes=segment_bytes)
+def reopen(directory: Path) -> tuple[Storage, Recovered]:
+    return open_storage(directory, segment_bytes=SEGMENT_BYTES)
+
+
+def opened(files: Files) -> tuple[Storage, Recovered]:
+    """Opens the storage on a simulated filesystem."""
+    return open_storage(MEMORY_DIRECTORY, segment_bytes=SEGMENT_BYTES, files=files)
+
+
+def take_snapshot(storage: Storage, place: SnapshotMeta, *chunks: bytes) -> None:
+    storage.save_snapshot(place, chunks)
+    storage.mark_snapshot(place)
 
 
 def recover(directory: Path) -> Recovered:

@@ -38,12 +38,14 @@ def test_backup_round_trips_with_its_origin(path: Path) -> None:
 def test_truncated_or_modified_backup_is_rejected(path: Path) -> None:
     """Known bug 59. An interrupted download must not be accepted as a backup."""
     whole = path.read_bytes()
-    for offset in range(len(whole)):
-        changed = whole[:offset] + bytes((whole[offset] ^ 0x55,)) + whole[offset + 1 :]
-        for spoilt in (whole[:offset], changed, whole + b"x"):
-            path.write_bytes(spoilt)
-            with pytest.raises((CorruptSnapshot, UnknownFormat)):
-                verify_backup(path)
+    truncated = [whole[:at] for at in range(len(whole))]
+    changed = [whole[:at] + bytes((whole[at] ^ 0x55,)) + whole[at + 1 :] for at in range(len(whole))]
+    for spoilt in (*truncated, *changed, whole + b"x"):
+        # A new file is faster, because ext4 flushes a file that is truncated and written again.
+        path.unlink()
+        path.write_bytes(spoilt)
+        with pytest.raises((CorruptSnapshot, UnknownFormat)):
+            verify_backup(path)
 
 
 def test_backup_of_a_newer_format_is_reported_as_such(path: Path) -> None:

@@ -2,23 +2,23 @@
 
 from pathlib import Path
 
+import pytest
+
 from mufakat_server.raft.core.types import HardState
 from mufakat_server.raft.storage import CorruptLog, CorruptSnapshot
 from mufakat_server.raft.storage.dump import Found, data_directories, dump, verify
 from mufakat_server.raft.storage.record import FORMAT_VERSION
 from mufakat_server.raft.storage.side_directories import DAMAGED_SUFFIX, put_aside
-from tests.storage.builders import meta, reopen, segments, write_of
+from tests.storage.builders import meta, reopen, segments, take_snapshot, write_of
 
 
 def filled(directory: Path) -> None:
     """Writes a log with two snapshots, several segments and a replaced suffix."""
     storage, _ = reopen(directory)
     storage.write([write_of(1, 6, size=700, hard_state=HardState(1, "node1"))])
-    storage.save_snapshot(meta(3), [b"three"])
-    storage.mark_snapshot(meta(3))
+    take_snapshot(storage, meta(3), b"three")
     storage.write([write_of(6, 9, term=2, size=700, hard_state=HardState(2))])
-    storage.save_snapshot(meta(7, 2), [b"seven", b"more"])
-    storage.mark_snapshot(meta(7, 2))
+    take_snapshot(storage, meta(7, 2), b"seven", b"more")
     storage.write([write_of(10, 10, term=2)])
     storage.close()
 
@@ -102,16 +102,16 @@ def test_damaged_snapshot_is_an_error_only_if_no_older_snapshot_can_replace_it(t
     assert isinstance(without.problem, CorruptSnapshot)
 
 
-def test_snapshot_of_a_newer_format_is_reported(tmp_path: Path) -> None:
+@pytest.mark.parametrize("pattern", ["*.snapshot", "*.wal"])
+def test_file_of_a_newer_format_is_reported(tmp_path: Path, pattern: str) -> None:
     filled(tmp_path)
-    newest = max(tmp_path.glob("*.snapshot"))
+    newest = max(tmp_path.glob(pattern))
     content = bytearray(newest.read_bytes())
     content[8] = FORMAT_VERSION + 1
     newest.write_bytes(content)
 
-    verification = verify(tmp_path)
-
-    assert f"has format {FORMAT_VERSION + 1}" in str(verification.problem)
+    assert f"has format {FORMAT_VERSION + 1}" in str(verify(tmp_path).problem)
+    assert f"has format {FORMAT_VERSION + 1}" in "".join(dump(tmp_path))
 
 
 def test_data_directories_finds_the_directory_of_each_group(tmp_path: Path) -> None:

@@ -16,10 +16,9 @@ from mufakat_server.raft.storage.dump import dump, verify
 from mufakat_server.raft.storage.record import FILE_HEADER_BYTES, MARK, read_record
 from mufakat_server.raft.storage.recovery import segment_name
 from mufakat_server.raft.storage.snapshots import snapshot_name
-from tests.storage.builders import SEGMENT_BYTES, meta, write_of
+from tests.storage.builders import SEGMENT_BYTES, indexes, meta, take_snapshot, write_of
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage
 
-SEEDS = range(150)
 #: This limit only detects hangs. Opening a file of a few kB takes less than a millisecond.
 OPEN_SECONDS_MAX = 5.0
 
@@ -29,8 +28,7 @@ def sound() -> MemoryFiles:
     files = MemoryFiles()
     storage, _ = open_memory_storage(files, segment_bytes=SEGMENT_BYTES)
     storage.write([write_of(1, 5, size=500, hard_state=HardState(1, "node1"))])
-    storage.save_snapshot(meta(4), [b"first chunk", b"second" * 50])
-    storage.mark_snapshot(meta(4))
+    take_snapshot(storage, meta(4), b"first chunk", b"second" * 50)
     storage.write([write_of(6, 9, size=500)])
     storage.write([write_of(8, 9, term=2, hard_state=HardState(2))])
     storage.seal()
@@ -55,8 +53,8 @@ def mutations(content: bytes, chance: random.Random) -> Iterator[bytes]:
     yield chance.randbytes(chance.randrange(2000))
 
 
-def resealed(content: bytes, chance: random.Random) -> bytes:
-    """Returns a copy with corrupted records and valid checksums, as a software bug could write it."""
+def resealed(content: bytes, chance: random.Random) -> Iterator[bytes]:
+    """Yields a copy with corrupted records and valid checksums, as a software bug could write it."""
     seed = struct.unpack_from("<I", content, FILE_HEADER_BYTES - 4)[0]
     spoilt = bytearray(content)
     end = FILE_HEADER_BYTES
@@ -70,7 +68,7 @@ def resealed(content: bytes, chance: random.Random) -> bytes:
             checksum_at = record.end - 4
             checksum = crc32(spoilt[record.offset : checksum_at], seed + record.offset & 0xFFFFFFFF)
             struct.pack_into("<I", spoilt, checksum_at, checksum)
-    return bytes(spoilt)
+    yield bytes(spoilt)
 
 
 def open_or_refuse(files: MemoryFiles) -> Recovered | None:
@@ -86,36 +84,28 @@ def open_or_refuse(files: MemoryFiles) -> Recovered | None:
     finally:
         assert time.process_time() - began < OPEN_SECONDS_MAX
     assert sound_by_looks
-    check_consistent(recovered)
+    first = recovered.snapshot.index + 1 if recovered.snapshot is not None else 1
+    assert indexes(recovered) == list(range(first, first + len(recovered.entries)))
     storage.close()
     return recovered
 
 
-def check_consistent(recovered: Recovered) -> None:
-    base = recovered.snapshot.index if recovered.snapshot is not None else 0
-    indexes = [entry.index for entry in recovered.entries]
-    assert indexes == list(range(base + 1, base + 1 + len(indexes)))
-
-
 @pytest.mark.parametrize("name", [segment_name(1), segment_name(2), snapshot_name(meta(4))])
-@pytest.mark.parametrize("spoil", [mutations, resealed], ids=lambda spoil: spoil.__name__)
-def test_corrupted_file_is_recovered_or_rejected(name: str, spoil: Callable) -> None:
+@pytest.mark.parametrize(
+    ("spoil", "seeds"),
+    [(mutations, range(15)), (resealed, range(150)), pytest.param(mutations, range(300), marks=pytest.mark.nightly)],
+)
+def test_corrupted_file_is_recovered_or_rejected(name: str, spoil: Callable, seeds: range) -> None:
     original = sound().contents
-    content = bytes(original[MEMORY_DIRECTORY / name])
-    opened = refused = 0
-    for seed in SEEDS:
-        made = spoil(content, random.Random(seed))
-        for spoilt in [made] if isinstance(made, bytes) else made:
+    refused = 0
+
+    for seed in seeds:
+        for spoilt in spoil(bytes(original[MEMORY_DIRECTORY / name]), random.Random(seed)):
             files = MemoryFiles()
             files.contents = {path: bytearray(old) for path, old in original.items()}
             files.contents[MEMORY_DIRECTORY / name] = bytearray(spoilt)
+            refused += open_or_refuse(files) is None
 
-            if open_or_refuse(files) is None:
-                refused += 1
-            else:
-                opened += 1
-
-    assert opened + refused >= len(SEEDS)
     assert refused > 0
 
 

@@ -1,22 +1,26 @@
 """Injects an error at every filesystem operation. Writing must stop, and no acknowledged data may be lost."""
 
 import errno
+from collections.abc import Iterator
+from itertools import count
 from zlib import crc32
 
 import pytest
 
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import HardState
-from mufakat_server.raft.storage import DiskFull, Recovered, Storage, open_storage, snapshot_file
+from mufakat_server.raft.storage import DiskFull
 from mufakat_server.raft.storage.recovery import LogContents
 from mufakat_server.raft.storage.segment import SegmentWriter
 from mufakat_server.raft.storage.wal import Wal
-from tests.storage.builders import SEGMENT_BYTES, indexes, meta, write_of
+from tests.storage.builders import SEGMENT_BYTES, indexes, meta, opened, write_of
 from tests.storage.memory import MEMORY_DIRECTORY
 from tests.storage.oracle import Oracle, check_recovered
 from tests.storage.power_loss import PowerLossFiles
 from tests.storage.workloads import EVERY_WORK, Work, append
 from tests.storage.workloads import snapshot_file as snapshot_of
+
+pytestmark = pytest.mark.usefixtures("small_blocks")
 
 #: The operations that can fail with ENOSPC.
 NEED_SPACE = ("create", "write", "preallocate")
@@ -45,51 +49,38 @@ class Fault:
                 raise OSError(self.code, operation)
 
 
-def opened(files: PowerLossFiles) -> tuple[Storage, Recovered]:
-    return open_storage(MEMORY_DIRECTORY, segment_bytes=SEGMENT_BYTES, files=files)
-
-
-@pytest.fixture(autouse=True)
-def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Makes even small snapshots take several writes, with a sync between them."""
-    monkeypatch.setattr(snapshot_file, "BLOCK_BYTES", 1024)
-    monkeypatch.setattr(snapshot_file, "SYNC_BYTES", 1500)
+def interrupted(work: Work, code: int, kinds: tuple[str, ...] = ("",), *, lasts: bool = False) -> Iterator[tuple]:
+    """Runs the workload once for each of its operations, with a fault at that operation. Yields each finished run."""
+    for number in count():
+        files, fault = PowerLossFiles(), Fault(number, code, kinds, lasts=lasts)
+        oracle = Oracle(opened(files)[0])
+        files.before = fault
+        try:
+            work(oracle)
+        except OSError as error:
+            assert error.errno == code == errno.EIO
+        except AssertionError:
+            assert lasts and oracle.full_count == 100
+        if not fault.struck:
+            assert number >= 3
+            return
+        yield files, oracle, fault
 
 
 @pytest.mark.parametrize("work", EVERY_WORK, ids=lambda work: work.__name__)
 def test_an_error_at_any_operation_stops_all_writing_and_a_restart_recovers(work: Work) -> None:
     """Known bugs 54 and 55: after a failed sync, pages are readable but not on the disk. The data that a restart
     reads must survive a later power loss."""
-    number = struck = 0
-    while True:
-        files, fault = PowerLossFiles(), Fault(number, errno.EIO)
-        storage, _ = opened(files)
-        oracle = Oracle(storage)
-        files.before = fault
-        try:
-            work(oracle)
-        except OSError as error:
-            assert error.errno == errno.EIO
-        if not fault.struck:
-            break
-        struck += 1
-        storage.close(seal=False)
+    for files, oracle, fault in interrupted(work, errno.EIO):
+        oracle.storage.close(seal=False)
         assert fault.after == []
         files.restart()
-
-        reopened, recovered = opened(files)
-        state = check_recovered(reopened, recovered, oracle.allowed)
-
+        state = check_recovered(*opened(files), oracle.allowed)
         for image in files.freeze().images():
-            again, found = opened(PowerLossFiles.from_image(image))
-            check_recovered(again, found, [state])
-        number += 1
-    assert struck > 3
+            check_recovered(*opened(PowerLossFiles.from_image(image)), [state])
 
 
-def test_recovery_that_does_not_rewrite_the_last_batch_is_detected(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_recovery_that_does_not_rewrite_the_last_batch_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     """Plants known bug 55, to show that the test above detects it."""
 
     def trusting(self: Wal, contents: LogContents) -> None:
@@ -129,51 +120,26 @@ def test_all_writes_are_rejected_after_a_failed_write(operation: str) -> None:
 @pytest.mark.parametrize("work", EVERY_WORK, ids=lambda work: work.__name__)
 def test_full_disk_at_any_operation_loses_nothing_once_there_is_space(work: Work) -> None:
     """Known bug 61: a retry of the call succeeds, and the recovered state is the same as without the error."""
-    number = struck = 0
-    while True:
-        files, fault = PowerLossFiles(), Fault(number, errno.ENOSPC, NEED_SPACE)
-        storage, _ = opened(files)
-        oracle = Oracle(storage)
-        files.before = fault
-        work(oracle)
-        if not fault.struck:
-            break
-        struck += oracle.full_count
-        storage.close(seal=False)
+    reported = 0
+    for files, oracle, _ in interrupted(work, errno.ENOSPC, NEED_SPACE):
+        reported += oracle.full_count
+        oracle.storage.close(seal=False)
         files.restart()
-
         check_recovered(*opened(files), [oracle.state])
 
-        number += 1
-    assert struck > 0
+    assert reported > 0
 
 
 @pytest.mark.parametrize("work", EVERY_WORK, ids=lambda work: work.__name__)
 def test_disk_that_stays_full_keeps_all_acknowledged_data(work: Work) -> None:
     """The disk fills permanently at some operation. Then the process is killed or the power fails."""
-    number = 0
-    while True:
-        files = PowerLossFiles()
-        storage, _ = opened(files)
-        oracle = Oracle(storage)
-        files.before = full = Fault(number, errno.ENOSPC, NEED_SPACE, lasts=True)
-        try:
-            work(oracle)
-        except AssertionError:
-            assert oracle.full_count == 100
-        if not full.struck:
-            break
+    for files, oracle, _ in interrupted(work, errno.ENOSPC, NEED_SPACE, lasts=True):
         files.before = lambda operation: None
-        storage.close()
+        oracle.storage.close()
         images = list(files.freeze().images())
         files.restart()
-
-        check_recovered(*opened(files), oracle.allowed)
-        for image in images:
-            check_recovered(*opened(PowerLossFiles.from_image(image)), oracle.allowed)
-
-        number += 1
-    assert number >= 3
+        for disk in (files, *map(PowerLossFiles.from_image, images)):
+            check_recovered(*opened(disk), oracle.allowed)
 
 
 def test_partly_written_batch_leaves_nothing_behind_after_a_full_disk() -> None:

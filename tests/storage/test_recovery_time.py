@@ -15,7 +15,7 @@ ENTRIES = 200_000
 RECOVERY_SECONDS_MAX = 3.0
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_200_000_entries_recover_within_3_seconds(tmp_path: Path) -> None:
     """This is twice the largest number of entries between two snapshots."""
     storage, _ = open_storage(tmp_path)

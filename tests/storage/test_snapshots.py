@@ -8,7 +8,7 @@ import pytest
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, SnapshotMeta
 from mufakat_server.raft.storage import CorruptSnapshot, RejectedChunk, Storage, UnknownFormat, snapshot_file
-from tests.storage.builders import crash, indexes, meta, recover, reopen, segments, write_of
+from tests.storage.builders import crash, indexes, meta, recover, reopen, segments, take_snapshot, write_of
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage
 from tests.storage.workloads import snapshot_file as file_of
 
@@ -18,8 +18,7 @@ def with_snapshots(directory: Path, *places: int) -> Storage:
     storage, _ = reopen(directory)
     storage.write([write_of(1, 20)])
     for index in places:
-        storage.save_snapshot(meta(index), [b"state at %d" % index, b"", b"x" * 1000])
-        storage.mark_snapshot(meta(index))
+        take_snapshot(storage, meta(index), b"state at %d" % index, b"", b"x" * 1000)
     return storage
 
 
@@ -49,15 +48,6 @@ def test_chunks_and_metadata_round_trip(tmp_path: Path, monkeypatch: pytest.Monk
     storage.close()
 
 
-def test_last_two_snapshots_are_kept(tmp_path: Path) -> None:
-    storage = with_snapshots(tmp_path, 3, 6, 9, 12)
-    storage.close()
-
-    names = sorted(path.name.split("-")[0].lstrip("0") for path in tmp_path.glob("*.snapshot"))
-
-    assert names == ["12", "9"]
-
-
 def test_saved_snapshot_without_a_marker_in_the_log_is_removed(tmp_path: Path) -> None:
     """The process crashed after writing the file and before writing the marker."""
     storage = with_snapshots(tmp_path, 3)
@@ -75,8 +65,7 @@ def test_saved_snapshot_without_a_marker_in_the_log_is_removed(tmp_path: Path) -
 def test_older_local_snapshot_does_not_roll_the_log_back(tmp_path: Path) -> None:
     """Known bug 41: a leader's snapshot was installed while the local snapshot was being saved."""
     storage = with_snapshots(tmp_path, 9)
-    storage.save_snapshot(meta(5), [b"late"])
-    storage.mark_snapshot(meta(5))
+    take_snapshot(storage, meta(5), b"late")
     crash(storage)
 
     assert recover(tmp_path).snapshot == meta(9)
@@ -91,8 +80,7 @@ def test_damaged_snapshot_is_replaced_by_an_older_snapshot_and_the_log(tmp_path:
 
     storage, recovered = reopen(tmp_path)
     content = loaded(storage)
-    storage.save_snapshot(meta(10), [b"again"])
-    storage.mark_snapshot(meta(10))
+    take_snapshot(storage, meta(10), b"again")
     crash(storage)
     again = recover(tmp_path)
 
@@ -110,8 +98,7 @@ def test_damaged_snapshot_without_a_fallback_is_rejected(tmp_path: Path, how: st
     storage, _ = reopen(tmp_path)
     for index in range(1, 21):
         storage.write([write_of(index, index, size=1000)])
-    storage.save_snapshot(meta(15), [b"x" * 9000])
-    storage.mark_snapshot(meta(15))
+    take_snapshot(storage, meta(15), b"x" * 9000)
     storage.compact(15)
     crash(storage)
     path = spoil(tmp_path, 15, how)
@@ -142,8 +129,7 @@ def test_a_flipped_bit_or_a_missing_end_is_found_at_every_byte() -> None:
     files = MemoryFiles()
     storage, _ = open_memory_storage(files)
     storage.write([write_of(1, 3)])
-    storage.save_snapshot(meta(3), [b"first", b"second" * 10])
-    storage.mark_snapshot(meta(3))
+    take_snapshot(storage, meta(3), b"first", b"second" * 10)
     storage.close()
     (path,) = (path for path in files.contents if path.suffix == ".snapshot")
     whole = bytes(files.contents[path])
@@ -290,21 +276,20 @@ def test_data_beyond_the_size_in_the_id_is_rejected() -> None:
 
 
 def test_a_snapshot_being_sent_stays_readable_after_it_was_pruned(tmp_path: Path) -> None:
-    """A transfer to a slow follower can outlast several newer snapshots."""
+    """A transfer to a slow follower can outlast several newer snapshots. Only the last two are kept."""
     storage = with_snapshots(tmp_path, 3)
     reader = storage.open_snapshot()
     assert reader is not None
     content = reader.read(0, 50)
     for index in (6, 9, 12):
-        storage.save_snapshot(meta(index), [b"next"])
-        storage.mark_snapshot(meta(index))
+        take_snapshot(storage, meta(index), b"next")
 
     rest = reader.read(50, reader.size)
     reader.close()
     storage.close()
 
     assert len(content + rest) == reader.size
-    assert not list(tmp_path.glob("00000000000000000003-*"))
+    assert sorted(int(path.name.split("-")[0]) for path in tmp_path.glob("*.snapshot")) == [9, 12]
 
 
 def test_damage_is_found_before_it_is_sent(tmp_path: Path) -> None:

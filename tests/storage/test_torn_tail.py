@@ -67,18 +67,14 @@ def test_tail_torn_at_any_byte_of_the_last_two_records_is_truncated(rest: str) -
     two_before = log.ends[1]
     for cut in range(two_before, len(whole) + 1):
         missing = len(whole) - cut
-        content = (
-            whole[:cut]
-            + {
-                "missing": b"",
-                "blank": bytes(missing),
-                "garbage": garbage(whole[cut:]),
-                "blank and preallocated": bytes(missing + 8192),
-                "other log": whole[:missing],
-            }[rest]
-        )
-
-        files = log.copy(content)
+        tails = {
+            "missing": b"",
+            "blank": bytes(missing),
+            "garbage": garbage(whole[cut:]),
+            "blank and preallocated": bytes(missing + 8192),
+            "other log": whole[:missing],
+        }
+        files = log.copy(whole[:cut] + tails[rest])
         storage, recovered = open_memory_storage(files, segment_bytes=64 * 1024)
         last = indexes(recovered)[-1]
         storage.write([write_of(last + 1, last + 2, term=2)])

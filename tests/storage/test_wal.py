@@ -11,7 +11,18 @@ import pytest
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Entry, EntryKind, HardState
 from mufakat_server.raft.storage import CorruptLog, DataDirectoryInUse, open_storage
-from tests.storage.builders import crash, entries, entry, indexes, meta, recover, reopen, segments, write_of
+from tests.storage.builders import (
+    crash,
+    entries,
+    entry,
+    indexes,
+    meta,
+    recover,
+    reopen,
+    segments,
+    take_snapshot,
+    write_of,
+)
 
 
 def test_a_new_directory_is_fresh_and_empty(tmp_path: Path) -> None:
@@ -20,12 +31,8 @@ def test_a_new_directory_is_fresh_and_empty(tmp_path: Path) -> None:
     storage.close()
     again = recover(tmp_path / "deep" / "data")
 
-    assert (True, HardState(), None, []) == (
-        recovered.fresh,
-        recovered.hard_state,
-        recovered.snapshot,
-        recovered.entries,
-    )
+    assert (recovered.fresh, recovered.hard_state, recovered.snapshot) == (True, HardState(), None)
+    assert recovered.entries == []
     assert not again.fresh
 
 
@@ -53,8 +60,7 @@ def test_replaced_entries_do_not_prevent_the_removal_of_their_segment(tmp_path: 
     storage.write([write_of(1, 40, size=200)])
     storage.write([write_of(10, 12, term=2, size=1000)])
     storage.write([write_of(13, 14, term=2, size=1000)])
-    storage.save_snapshot(meta(12, 2), [b"state"])
-    storage.mark_snapshot(meta(12, 2))
+    take_snapshot(storage, meta(12, 2), b"state")
     storage.compact(9)
     crash(storage)
 
@@ -122,8 +128,7 @@ def test_missing_first_or_middle_segment_is_rejected(tmp_path: Path) -> None:
 def test_snapshots_without_a_log_are_rejected(tmp_path: Path) -> None:
     storage, _ = reopen(tmp_path)
     storage.write([write_of(1, 3)])
-    storage.save_snapshot(meta(3), [b"state"])
-    storage.mark_snapshot(meta(3))
+    take_snapshot(storage, meta(3), b"state")
     storage.close()
     for path in segments(tmp_path):
         path.unlink()
