@@ -42,10 +42,30 @@ def test_a_joining_node_need_not_be_in_the_cluster_setting():
     assert later.client_port == 8003
 
 
-def test_join_as_rejects_a_conflicting_address_and_an_empty_cluster():
-    for cluster, wrong in ((THREE, "MUFAKAT_JOIN_AS"), ("", "MUFAKAT_CLUSTER")):
-        with pytest.raises(SettingsError, match=wrong):
-            load_settings({"MUFAKAT_CLUSTER": cluster, "MUFAKAT_JOIN_AS": "host9:8000"})
+@pytest.mark.parametrize(
+    ("given", "error"),
+    [
+        ({"CLUSTER": THREE, "JOIN_AS": "host9:8000"}, "JOIN_AS:"),
+        ({"JOIN_AS": "host9:8000"}, "CLUSTER:"),
+        # A forgotten variable must not leave the peer port unauthenticated.
+        ({"CLUSTER": THREE}, "CLUSTER_SECRET:"),
+        # One late heartbeat would cause an election.
+        ({"HEARTBEAT_MS": "300"}, "ELECTION_TIMEOUT_MIN_MS:"),
+        # An operator could believe that unencrypted traffic is encrypted.
+        ({"TLS_CERT": "/a"}, "TLS_KEY:"),
+        ({"TLS_KEY": "/a"}, "TLS_CERT:"),
+        ({"PEER_TLS_CERT": "/a"}, "PEER_TLS_KEY:"),
+        ({"PEER_TLS_CA": "/a"}, "PEER_TLS_CERT:"),
+        # A settings file that was copied from another host must not start a second node with the same id.
+        (
+            {"CLUSTER": THREE, "CLUSTER_SECRET": SECRET, "LISTEN_HOST": "host2", "CLIENT_PORT": "8001"},
+            "NODE_ID: is node1, but .* host2:8001, the address of node2",
+        ),
+    ],
+)
+def test_settings_that_do_not_fit_together_name_the_variable_to_change(given, error):
+    with pytest.raises(SettingsError, match=f"^MUFAKAT_{error}"):
+        load_settings({f"MUFAKAT_{name}": text for name, text in given.items()})
 
 
 def test_overrides_win_over_variables():
@@ -55,11 +75,6 @@ def test_overrides_win_over_variables():
     settings = load_settings(environ, {"heartbeat_ms": 70, "log_level": "debug", "groups": None})
 
     assert (settings.heartbeat_ms, settings.log_level, settings.groups) == (70, "debug", ("lock",))
-
-
-def test_an_empty_variable_counts_as_unset():
-    """Compose files pass unset variables as empty strings."""
-    assert load_settings({"MUFAKAT_HEARTBEAT_MS": ""}).heartbeat_ms == 50
 
 
 def test_the_repr_of_the_settings_hides_secrets():
@@ -92,6 +107,7 @@ def test_the_repr_of_the_settings_hides_secrets():
         ("MUFAKAT_REDIS_PORT", "8000"),
         ("MUFAKAT_REDIS_PORT", "18000"),
         ("MUFAKAT_REDIS_SITE", "127.0.0.1:6380"),
+        *(("MUFAKAT_SITE", text) for text in ("queue", "queue=8100", "quque=127.0.0.1:8100", "queue=a:1;queue=b:2")),
         ("MUFAKAT_HEARTBEAT_MS", "fifty"),
         ("MUFAKAT_HEARTBEAT_MS", "0"),
         ("MUFAKAT_HEARTBEAT_MS", "1.5"),
@@ -141,45 +157,11 @@ def test_a_misspelt_setting_is_rejected_with_a_suggestion(written, meant):
         load_settings({written: "admin:change-this-too"})
 
 
-def test_unrelated_variables_are_not_treated_as_typos():
-    load_settings(dict.fromkeys(("RAFT_ELECTION_TIMEOUT_MAX_MS", "mufakat_version", "NODE_ID"), "1"))
+def test_empty_unrelated_and_command_line_variables_are_ignored():
+    """Compose files pass unset variables as empty strings. `mufakat up` passes its own variables to its nodes."""
+    others = ("RAFT_ELECTION_TIMEOUT_MAX_MS", "mufakat_version", "NODE_ID", "MUFAKAT_PORT_NODE1", *COMMAND_VARIABLES)
 
-
-def test_listening_on_another_nodes_address_is_rejected():
-    """A settings file that was copied from another host must not start a second node with the same id."""
-    environ = {"MUFAKAT_CLUSTER": THREE, "MUFAKAT_CLUSTER_SECRET": SECRET, "MUFAKAT_LISTEN_HOST": "host2"}
-
-    with pytest.raises(SettingsError, match=r"MUFAKAT_NODE_ID: is node1, but .* host2:8001, the address of node2"):
-        load_settings({**environ, "MUFAKAT_CLIENT_PORT": "8001"})
-
-
-def test_several_nodes_need_a_secret():
-    """A forgotten variable must not leave the peer port unauthenticated."""
-    with pytest.raises(SettingsError, match="MUFAKAT_CLUSTER_SECRET"):
-        load_settings({"MUFAKAT_CLUSTER": THREE})
-
-
-def test_the_election_timeout_must_allow_for_a_late_heartbeat():
-    """Otherwise a healthy cluster would hold needless elections."""
-    with pytest.raises(SettingsError, match="MUFAKAT_ELECTION_TIMEOUT_MIN_MS"):
-        load_settings({"MUFAKAT_HEARTBEAT_MS": "300"})
-
-
-@pytest.mark.parametrize(
-    ("given", "missing"),
-    [
-        ("TLS_CERT", "TLS_KEY"),
-        ("TLS_KEY", "TLS_CERT"),
-        ("PEER_TLS_CERT", "PEER_TLS_KEY"),
-        ("PEER_TLS_CA", "PEER_TLS_CERT"),
-    ],
-)
-def test_incomplete_tls_settings_name_the_missing_variable(given, missing):
-    """Otherwise an operator could believe that unencrypted traffic is encrypted."""
-    with pytest.raises(SettingsError) as caught:
-        load_settings({f"MUFAKAT_{given}": "/a"})
-
-    assert f"MUFAKAT_{missing}" == caught.value.variable
+    assert load_settings({"MUFAKAT_HEARTBEAT_MS": "", **dict.fromkeys(others, "x")}) == load_settings({})
 
 
 def test_certificate_paths_expand_the_node_placeholder():
@@ -199,12 +181,6 @@ def test_errors_about_tokens_do_not_include_the_token():
     assert "hush" not in str(caught.value)
 
 
-def test_variables_of_the_command_line_tool_are_ignored():
-    """A node that `mufakat up` starts inherits these variables."""
-    variables = [*COMMAND_VARIABLES, "MUFAKAT_PORT_NODE1"]
-    assert load_settings(dict.fromkeys(variables, "x")).node_id == "node1"
-
-
 def test_the_settings_table_documents_every_field():
     """The docs and the command line flags are generated from this table."""
     assert list(Settings.__dataclass_fields__) == [setting.field for setting in SETTINGS]
@@ -217,12 +193,6 @@ def test_the_site_setting_maps_groups_to_addresses():
     settings = load_settings({"MUFAKAT_SITE": "queue=127.0.0.1:8100, queue2:8101; cache=[::1]:8200;"})
 
     assert settings.site == {"queue": ("127.0.0.1:8100", "queue2:8101"), "cache": ("[::1]:8200",)}
-
-
-@pytest.mark.parametrize("text", ["queue", "queue=8100", "quque=127.0.0.1:8100", "queue=a:1;queue=b:2"])
-def test_a_malformed_site_is_rejected(text):
-    with pytest.raises(SettingsError, match="MUFAKAT_SITE"):
-        load_settings({"MUFAKAT_SITE": text})
 
 
 def test_a_node_without_the_cache_opens_no_redis_port():

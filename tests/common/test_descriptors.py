@@ -17,13 +17,9 @@ def test_all_quotas_fit_into_the_limit(limit: int) -> None:
     assert min(parts) >= 1
 
 
-def test_clients_get_the_configured_quota_if_the_limit_allows_it() -> None:
-    assert divide_limit(20_000, 10_000).clients == 10_000
-    assert divide_limit(1_024, 10_000).clients == 624
-
-
-def test_a_very_low_limit_still_allows_one_client() -> None:
-    assert divide_limit(32, 10_000).clients == 1
+@pytest.mark.parametrize(("limit", "clients"), [(20_000, 10_000), (1_024, 624), (32, 1)])
+def test_clients_get_as_much_of_their_quota_as_fits_and_at_least_one(limit: int, clients: int) -> None:
+    assert divide_limit(limit, 10_000).clients == clients
 
 
 def test_the_process_raises_its_soft_limit() -> None:

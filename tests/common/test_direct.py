@@ -6,6 +6,7 @@ Ordering, timeouts and shutdown must work the same as for requests that the appl
 
 import asyncio
 import socket
+import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from itertools import pairwise
@@ -53,7 +54,7 @@ class Served:
             raise asyncio.CancelledError
         if message.path.endswith("/fails"):
             raise RuntimeError("for this test")
-        size = 32 << 20 if message.path.endswith("/large") else 0
+        size = 16 << 20 if message.path.endswith("/large") else 0
         said = f"{message.path} directly {body.decode()};".encode() + bytes(size)
         await connection.send(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%b" % (len(said), said))
 
@@ -148,6 +149,7 @@ async def test_a_repeated_request_head_is_not_parsed_again(monkeypatch: pytest.M
     assert parsed == [post(b"/direct/again", b"first")]
 
 
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="aiohttp starts its task at once, so no request is early")
 async def test_heads_are_still_cached_if_the_first_request_arrives_early(monkeypatch: pytest.MonkeyPatch) -> None:
     """On a busy node, a new client's request can arrive before aiohttp starts to wait for it."""
     parsed = []
@@ -169,9 +171,7 @@ async def test_heads_are_still_cached_if_the_first_request_arrives_early(monkeyp
     assert [each for each in parsed if each] == [early, post(b"/direct/early", b"1")]
 
 
-async def test_a_partial_head_after_an_early_request_is_not_lost(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_partial_head_after_an_early_request_is_not_lost(monkeypatch: pytest.MonkeyPatch) -> None:
     """The early request is followed by an incomplete header line. The next bytes look like a cached request, but
     they must be parsed as the rest of that header."""
     inner = post(b"/direct/inner")
@@ -244,7 +244,7 @@ async def test_all_pipelined_requests_get_a_response_after_a_late_body() -> None
 
 
 async def test_an_incomplete_body_falls_back_to_aiohttp_and_times_out() -> None:
-    async with connected(body_timeout_s=0.2) as (_, reader, writer):
+    async with connected(body_timeout_s=0.1) as (_, reader, writer):
         writer.write(post(b"/direct", b"half").removesuffix(b"lf"))
 
         (said,) = await answers(reader, 1)
@@ -345,7 +345,7 @@ async def test_shutdown_finishes_the_pending_request_and_then_closes() -> None:
 @pytest.mark.long
 async def test_the_idle_timeout_starts_after_the_response() -> None:
     """A request that waits longer than the idle timeout must still get its response."""
-    async with connected(idle_timeout_s=0.05) as (served, reader, writer):
+    async with connected(idle_timeout_s=0.05, header_timeout_s=1.0) as (served, reader, writer):
         writer.write(post(b"/direct/wait"))
         await eventually(lambda: served.waiting)
         connection = next(iter(served.connections()))
@@ -374,5 +374,5 @@ async def test_an_unread_response_delays_the_next_request(goes: bool) -> None:
                 reader, writer = await asyncio.open_connection(sock=raw)
                 large, then = await answers(reader, 2)
                 writer.close()
-                assert (len(large) > 32 << 20, then) == (True, "/direct/2 directly ;")
+                assert (len(large) > 16 << 20, then) == (True, "/direct/2 directly ;")
         await eventually(lambda: not server.connections)

@@ -2,6 +2,8 @@
 
 import asyncio
 import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
@@ -9,38 +11,15 @@ from mufakat_server.common.disk_space import DiskSpace, watch_disk
 from tests.helpers import eventually
 
 
-class Watched:
-    """Runs `watch_disk` and records its callbacks."""
-
-    def __init__(self, *directories: Path, **options: Any) -> None:
-        self.told: list[DiskSpace | None] = []
-        self.missing: list[OSError] = []
-        self.task = asyncio.create_task(
-            watch_disk(
-                directories,
-                report=self.told.append,
-                on_missing=self.missing.append,
-                interval_seconds=0.001,
-                **options,
-            )
-        )
-
-    async def __aenter__(self) -> "Watched":
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
-        self.task.cancel()
-        await asyncio.gather(self.task, return_exceptions=True)
-
-
-async def test_disk_space_is_reported_periodically(tmp_path: Path) -> None:
-    async with Watched(tmp_path) as watched:
-        await eventually(lambda: len(watched.told) >= 3)
-
-    space = watched.told[0]
-    assert space is not None
-    assert 0 <= space.free_bytes <= space.total_bytes
-    assert watched.missing == []
+@asynccontextmanager
+async def watching(*directories: Path, **options: Any) -> AsyncIterator[tuple[list, list]]:
+    """Runs `watch_disk`, and yields the lists of its reports and of its errors about missing directories."""
+    told, missing = [], []
+    watch = watch_disk(directories, report=told.append, on_missing=missing.append, interval_seconds=0.001, **options)
+    task = asyncio.create_task(watch)
+    yield told, missing
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
 
 
 async def test_a_hanging_disk_blocks_only_one_thread(tmp_path: Path) -> None:
@@ -52,16 +31,16 @@ async def test_a_hanging_disk_blocks_only_one_thread(tmp_path: Path) -> None:
         answers.wait()
         return DiskSpace(1, 2)
 
-    async with Watched(tmp_path, look=hang) as watched:
+    async with watching(tmp_path, look=hang) as (told, _):
         await eventually(lambda: asked)
         for _ in range(50):
             await asyncio.sleep(0.001)
-        asked_meanwhile, told_meanwhile = len(asked), list(watched.told)
+        asked_meanwhile, told_meanwhile = len(asked), list(told)
         answers.set()
-        await eventually(lambda: watched.told)
+        await eventually(lambda: told)
 
     assert (asked_meanwhile, told_meanwhile) == (1, [])
-    assert watched.told[0] == DiskSpace(1, 2)
+    assert told[0] == DiskSpace(1, 2)
     assert all(thread.daemon for thread in asked)
 
 
@@ -69,20 +48,23 @@ async def test_a_file_system_error_is_reported_as_unknown_space(tmp_path: Path) 
     def fail(directories: object) -> DiskSpace:
         raise OSError(5, "Input/output error")
 
-    async with Watched(tmp_path, look=fail) as watched:
-        await eventually(lambda: watched.told)
+    async with watching(tmp_path, look=fail) as (told, missing):
+        await eventually(lambda: told)
 
-    assert watched.told[0] is None
-    assert watched.missing == []
+    assert told[0] is None
+    assert missing == []
 
 
-async def test_a_removed_directory_is_reported_with_its_path(tmp_path: Path) -> None:
+async def test_disk_space_is_reported_periodically_and_a_removed_directory_with_its_path(tmp_path: Path) -> None:
     """Open files in a removed directory can still be written, but they are missing at the next start."""
     folder = tmp_path / "lock"
     folder.mkdir()
-    async with Watched(tmp_path, folder) as watched:
-        await eventually(lambda: watched.told)
-        folder.rmdir()
-        await eventually(lambda: watched.missing)
 
-    assert watched.missing[0].filename == str(folder)
+    async with watching(tmp_path, folder) as (told, missing):
+        await eventually(lambda: len(told) >= 3)
+        assert missing == []
+        folder.rmdir()
+        await eventually(lambda: missing)
+
+    assert 0 <= told[0].free_bytes <= told[0].total_bytes
+    assert missing[0].filename == str(folder)

@@ -1,5 +1,7 @@
 """Tests the in-memory time series of common/history.py, which have one sample per interval."""
 
+from itertools import count
+
 import pytest
 
 from mufakat_server.common.history import INTERVAL_SECONDS, SAMPLES_MAX, Durations, History, Rates
@@ -8,53 +10,36 @@ from mufakat_server.common.metric_families import Histogram
 INTERVAL_MS = INTERVAL_SECONDS * 1000
 
 
-def counting(history: History) -> None:
-    """Adds a column whose value is the number of measurements."""
-    numbers = iter(range(1, 10_000))
+def sampled_at(*times_ms: int) -> History:
+    """Returns a history with one column, whose value is the number of measurements."""
+    history, numbers = History(0), count(1)
     history.watch(("count",), lambda seconds: [next(numbers)])
+    for time_ms in times_ms:
+        history.take_sample(time_ms)
+    return history
 
 
 def test_each_interval_adds_a_sample_and_the_oldest_are_dropped() -> None:
-    history = History(0)
-    counting(history)
-
-    for number in range(1, SAMPLES_MAX + 6):
-        # The loop wakes slightly late each time, but the delays must not accumulate.
-        history.take_sample(number * INTERVAL_MS + number % 90)
+    # The loop wakes slightly late each time, but the delays must not accumulate.
+    history = sampled_at(*(number * INTERVAL_MS + number % 90 for number in range(1, SAMPLES_MAX + 6)))
 
     assert history.columns() == {"count": list(range(6, SAMPLES_MAX + 6))}
     assert history.columns(2) == {"count": [SAMPLES_MAX + 4, SAMPLES_MAX + 5]}
     assert history.ended_ms == (SAMPLES_MAX + 5) * INTERVAL_MS
 
 
-def test_a_stall_leaves_a_gap() -> None:
-    """The values during the stall are unknown, and the time axis of a chart must stay correct."""
-    history = History(0)
-    counting(history)
-    history.take_sample(INTERVAL_MS)
-
-    history.take_sample(4 * INTERVAL_MS + 10)
-    history.take_sample(5 * INTERVAL_MS)
-
-    assert history.columns() == {"count": [1, None, None, None, 3]}
-
-
-def test_a_very_long_gap_is_limited_to_the_history_size() -> None:
-    history = History(0)
-    counting(history)
-
-    history.take_sample(10**10 * INTERVAL_MS)
-
-    assert history.columns() == {"count": [None] * SAMPLES_MAX}
-
-
-def test_no_sample_is_taken_before_the_interval_ends() -> None:
-    history = History(0)
-    counting(history)
-
-    history.take_sample(INTERVAL_MS // 3)
-
-    assert history.columns() == {"count": []}
+@pytest.mark.parametrize(
+    ("times_ms", "values"),
+    [
+        ([INTERVAL_MS // 3], []),
+        ([INTERVAL_MS, 4 * INTERVAL_MS + 10, 5 * INTERVAL_MS], [1, None, None, None, 3]),
+        ([10**10 * INTERVAL_MS], [None] * SAMPLES_MAX),
+    ],
+    ids=["too early", "a stall", "a very long stall"],
+)
+def test_each_ended_interval_has_one_sample_or_a_gap(times_ms, values) -> None:
+    """The values during a stall are unknown, and the time axis of a chart must stay correct."""
+    assert sampled_at(*times_ms).columns() == {"count": values}
 
 
 def test_rates_are_per_second_since_the_last_sample() -> None:

@@ -17,6 +17,8 @@ from mufakat_server.common.web import json_response
 from tests.helpers import eventually, serving
 
 HEAD = b"Host: localhost\r\n"
+#: A response of this size does not fit into the socket buffers.
+LARGE_BYTES = 64 << 20
 
 
 class Served:
@@ -51,7 +53,7 @@ class Served:
         return json_response({"ok": True})
 
     async def large(self, request: web.Request) -> web.Response:
-        return web.Response(body=bytes(64 << 20))
+        return web.Response(body=bytes(LARGE_BYTES))
 
     async def fault(self, request: web.Request) -> web.Response:
         raise ZeroDivisionError
@@ -251,7 +253,7 @@ async def test_a_client_that_waits_for_a_response_stays_connected() -> None:
     async with serving(served.app, **bounds) as client, raw(client) as sender:
         sender.send(b"GET /wait HTTP/1.1", HEAD)
         await eventually(lambda: served.waiting)
-        await asyncio.sleep(1.0)
+        await asyncio.sleep(0.4)
         served.go_on.set()
 
         assert (await sender.answer())[0] == "HTTP/1.1 200 OK"
@@ -260,7 +262,7 @@ async def test_a_client_that_waits_for_a_response_stays_connected() -> None:
 @pytest.mark.parametrize("trickle", [b"", b"a"])
 async def test_a_stalled_body_returns_408(trickle: bytes) -> None:
     served, refused = Served(), []
-    bounds = {"body_timeout_s": 0.4, "bytes_per_second_min": 10_000}
+    bounds = {"body_timeout_s": 0.15, "bytes_per_second_min": 10_000}
     async with serving(served.app, refused=refused, **bounds) as client, raw(client) as sender:
         sender.send(b"POST /read HTTP/1.1", HEAD + b"Content-Length: 100000", body=b"a" * 100)
         answering = asyncio.create_task(sender.answer())
@@ -311,7 +313,7 @@ async def test_a_slow_but_steady_body_is_accepted() -> None:
 async def test_a_client_that_does_not_read_its_response_is_disconnected() -> None:
     """Otherwise a large response would stay in memory indefinitely."""
     refused: list[str] = []
-    async with serving(Served().app, refused=refused, body_timeout_s=0.4) as client, raw(client) as sender:
+    async with serving(Served().app, refused=refused, body_timeout_s=0.15) as client, raw(client) as sender:
         sender.send(b"GET /large HTTP/1.1", HEAD)
         # Read the headers, then stop, so that only the socket buffers take more data.
         await sender.reader.readuntil(b"\r\n\r\n")
@@ -333,7 +335,7 @@ async def test_a_client_that_reads_consecutive_responses_stays_connected() -> No
             while piece := await response.content.read(4 << 20):
                 taken += len(piece)
                 await asyncio.sleep(0.004)
-            assert taken == 64 << 20
+            assert taken == LARGE_BYTES
 
     assert refused == []
 

@@ -31,15 +31,19 @@ def root_logger_as_before() -> Iterator[None]:
 
 
 def test_logs_are_json_lines_unless_the_stream_is_a_terminal():
+    """Libraries log in the same format. An exception and its traceback are one line."""
     stream = io.StringIO()
     configure_logs(stream=stream, node="node1")
 
     get_logger("raft.node").info("elected", term=7)
+    logging.getLogger("aiohttp.server").warning("odd %s", "request")
+    get_logger("x").error("failed", exc_info=ZeroDivisionError("by zero"))
 
-    line = json.loads(stream.getvalue())
-    expected = {"node": "node1", "event": "elected", "term": 7, "level": "info", "logger": "raft.node"}
-    assert expected.items() <= line.items()
-    assert line["timestamp"].endswith("Z")
+    own, library, failure = map(json.loads, stream.getvalue().splitlines())
+    assert own.items() >= {"node": "node1", "event": "elected", "term": 7, "level": "info"}.items()
+    assert (own["logger"], own["timestamp"][-1]) == ("raft.node", "Z")
+    assert library.items() >= {"node": "node1", "event": "odd request", "logger": "aiohttp.server"}.items()
+    assert "ZeroDivisionError: by zero" in failure["exception"]
 
 
 def test_an_existing_logger_follows_a_later_configuration():
@@ -52,26 +56,6 @@ def test_an_existing_logger_follows_a_later_configuration():
     early.warning("heard")
 
     assert [json.loads(line)["event"] for line in stream.getvalue().splitlines()] == ["heard"]
-
-
-def test_libraries_log_in_the_same_format():
-    stream = io.StringIO()
-    configure_logs(stream=stream, node="node1")
-
-    logging.getLogger("aiohttp.server").warning("odd %s", "request")
-
-    line = json.loads(stream.getvalue())
-    assert {"node": "node1", "event": "odd request", "logger": "aiohttp.server"}.items() <= line.items()
-
-
-def test_an_exception_and_its_traceback_are_one_log_line():
-    stream = io.StringIO()
-    configure_logs(stream=stream)
-
-    get_logger("x").error("failed", exc_info=ZeroDivisionError("by zero"))
-
-    line = json.loads(stream.getvalue())
-    assert "ZeroDivisionError: by zero" in line["exception"]
 
 
 def test_the_text_format_overrides_terminal_detection():
@@ -174,28 +158,21 @@ def test_stdout_and_stderr_follow_the_log_through_rotation(tmp_path: Path, share
         assert len(output.read_text().splitlines()) == 400
 
 
-def test_a_renamed_log_file_is_reopened(tmp_path: Path) -> None:
+def test_a_renamed_log_file_is_reopened_as_soon_as_that_is_possible(tmp_path: Path) -> None:
     """`logrotate` renames the file and may then compress it."""
     path, renamed = tmp_path / "node.log", tmp_path / "node.log-1"
     configure_logs(file=str(path))
     get_logger("x").info("before")
     path.rename(renamed)
 
+    path.mkdir()
+    reopen_log_file()
+    path.rmdir()
     reopen_log_file()
     get_logger("x").info("after")
 
-    assert (events(renamed), events(path)) == (["before"], ["log file reopened", "after"])
-
-
-def test_a_failed_reopen_is_logged_to_the_old_file(tmp_path: Path) -> None:
-    path, renamed = tmp_path / "node.log", tmp_path / "node.log-1"
-    configure_logs(file=str(path))
-    path.rename(renamed)
-    path.mkdir()
-
-    reopen_log_file()
-
-    assert events(renamed) == ["cannot reopen the log file; logging continues in the old file"]
+    assert events(renamed) == ["before", "cannot reopen the log file; logging continues in the old file"]
+    assert events(path) == ["log file reopened", "after"]
 
 
 class Disk:
@@ -258,16 +235,11 @@ def test_a_file_that_cannot_be_rotated_keeps_growing(tmp_path: Path, monkeypatch
 def test_a_broken_stream_is_ignored(capfd: pytest.CaptureFixture[str]) -> None:
     """This happens when the terminal is closed or the reader of a pipe exits."""
 
-    class Gone:
+    class Gone(io.StringIO):
         def write(self, text: str) -> None:
             raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE))
 
-        def flush(self) -> None: ...
-
-        def isatty(self) -> bool:
-            return False
-
-    configure_logs(stream=Gone())  # type: ignore[arg-type]
+    configure_logs(stream=Gone())
 
     get_logger("x").info("unheard")
 

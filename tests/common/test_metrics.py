@@ -4,7 +4,7 @@ import pytest
 from prometheus_client import generate_latest
 from prometheus_client.parser import text_string_to_metric_families
 
-from mufakat_server.common.metric_families import SECONDS_BOUNDS, Histogram
+from mufakat_server.common.metric_families import SECONDS_BOUNDS
 from mufakat_server.common.metrics import Metrics
 
 
@@ -27,28 +27,16 @@ def test_all_rpc_latency_series_exist_before_the_first_rpc():
     assert counts == {("request_vote",): 0.0, ("append_entries",): 0.0, ("install_snapshot",): 0.0}
 
 
-def test_a_value_equal_to_a_bucket_bound_counts_in_that_bucket():
-    """In Prometheus, `le` means less than or equal."""
-    histogram = Histogram()
-
-    for value in (SECONDS_BOUNDS[0], SECONDS_BOUNDS[1], SECONDS_BOUNDS[-1] * 2):
-        histogram.observe(value)
-
-    buckets = dict(histogram.buckets())
-    assert [buckets["0.0001"], buckets["0.0002"], buckets["10.0"]] == [1.0, 2.0, 2.0]
-    assert buckets["+Inf"] == 3.0
-
-
 def test_histograms_are_rendered_in_the_prometheus_format():
+    """In Prometheus, `le` means less than or equal."""
     metrics = Metrics()
-    child = metrics.rpc_latency_seconds.labels("append_entries")
+    for value in (SECONDS_BOUNDS[0], SECONDS_BOUNDS[1], SECONDS_BOUNDS[-1] * 2):
+        metrics.rpc_latency_seconds.labels("append_entries").observe(value)
 
-    child.observe(0.003)
-    child.observe(0.3)
-
-    assert samples(metrics, "rpc_latency_seconds_count")["append_entries",] == 2.0
-    assert pytest.approx(0.303) == samples(metrics, "rpc_latency_seconds_sum")["append_entries",]
-    assert 'rpc_latency_seconds_bucket{le="0.005",op="append_entries"} 1.0\n' in text(metrics)
+    assert samples(metrics, "rpc_latency_seconds_count")["append_entries",] == 3.0
+    assert samples(metrics, "rpc_latency_seconds_sum")["append_entries",] == pytest.approx(20.0003)
+    for bound, count in (("0.0001", 1.0), ("0.0002", 2.0), ("10.0", 2.0), ("+Inf", 3.0)):
+        assert f'rpc_latency_seconds_bucket{{le="{bound}",op="append_entries"}} {count}\n' in text(metrics)
 
 
 def test_watched_values_are_read_at_each_scrape():

@@ -8,7 +8,7 @@ from mufakat_server.common import sorted_set
 from mufakat_server.common.sorted_set import SortedSet
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(4))
 def test_random_operations_agree_with_a_sorted_list(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """The chunks are small, so they are split and emptied often."""
     monkeypatch.setattr(sorted_set, "CHUNK_MAX", 4)

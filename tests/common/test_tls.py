@@ -52,20 +52,15 @@ def test_an_unusable_certificate_or_key_file_gives_a_clear_error(authority: Auth
         assert problem in str(caught.value).lower()
 
 
-def test_a_node_does_not_start_with_another_nodes_certificate(authority: Authority, tmp_path: Path) -> None:
-    """Its peers would reject the node, and the cause would be hard to find."""
+def test_a_node_does_not_start_with_a_certificate_that_its_peers_reject(authority: Authority, tmp_path: Path) -> None:
+    """The node would be isolated, and the cause would be hard to find. Peers accept only exact names."""
     mine, foreign = authority.issue("node1"), Authority(tmp_path / "foreign")
 
     Tls(mine, mutual_name="node1")
-
     with pytest.raises(TlsError, match="not valid for 'node2'"):
         Tls(mine, mutual_name="node2")
     with pytest.raises(TlsError, match="failed verification"):
         Tls(TlsFiles(mine.cert, mine.key, foreign.ca), mutual_name="node1")
-
-
-def test_a_node_does_not_start_with_a_wildcard_certificate(authority: Authority) -> None:
-    """Peers identify a node by the exact names in its certificate, so the node would be isolated."""
     with pytest.raises(TlsError, match=r"must contain the exact name a\.example\.org"):
         Tls(authority.issue("*.example.org"), mutual_name="a.example.org")
 
@@ -98,6 +93,7 @@ def test_a_new_certificate_is_loaded_once_both_files_are_complete(authority: Aut
     assert taken == [(False, True), (False, True), (True, False)]
 
 
+@pytest.mark.long
 def test_an_expired_or_future_certificate_is_not_reloaded(authority: Authority) -> None:
     """An old file or a fast clock can cause this. With such a certificate, every new connection would fail."""
     now, some = datetime.now(UTC), timedelta(seconds=2)

@@ -147,6 +147,12 @@ JSON = {"Content-Type": "application/json"}
         (b'{"key": }', "a name or a value is missing before it."),
         (b"\x1f\x8b\x08\x00", "it is compressed"),
         ('{"key": "a"}'.encode("utf-16-be"), "UTF-16"),
+        ('{"key": "a"}'.encode("utf-16"), "not valid UTF-8"),
+        (b'{"key": "\xff"}', "not valid UTF-8"),
+        # The node does not decode a raw value, but later returns it as JSON.
+        (b'{"key": "a", "value": "\xff"}', "not valid UTF-8"),
+        (b'{"key": "a", "value": {"\xc3(": 1}}', "not valid UTF-8"),
+        (b'{"key": "a", "value": "\xed\xa0\x80"}', "not valid UTF-8"),
         (b" \n", "it is blank"),
         (b'\xef\xbb\xbf{"key": "a",}', "trailing comma in object at byte 12"),
         (b"\xef\xbb\xbf", "The body is empty; send a JSON object."),
@@ -201,21 +207,6 @@ async def test_the_nesting_limit_is_the_same_on_every_python_version(client, out
     response = await client.post("/thing", data=f'{{"key": "a", "value": {value}}}', headers=JSON)
 
     assert response.status == status
-
-
-@pytest.mark.parametrize(
-    "body",
-    [b'{"key": "\xff"}', b'{"key": "a", "value": "\xff"}', b'{"key": "a", "value": {"\xc3(": 1}}',
-     b'{"key": "a", "value": "\xed\xa0\x80"}', '{"key": "a"}'.encode("utf-16")],
-    ids=["text", "raw", "name in raw", "surrogate in raw", "UTF-16"],
-)  # fmt: skip
-async def test_invalid_utf_8_is_rejected(client, body):
-    """This includes raw values, which the node does not decode but later returns as JSON."""
-    response = await client.post("/thing", data=body, headers=JSON)
-
-    answer = await response.json()
-    assert (response.status, answer["reason"]) == (400, "bad_request")
-    assert "not valid UTF-8" in answer["detail"]
 
 
 @pytest.mark.parametrize(
@@ -426,19 +417,13 @@ async def test_a_post_with_a_query_parameter_is_rejected(client):
     assert (response.status, "`state` is in the URL" in (await response.json())["detail"]) == (400, True)
 
 
-async def raw_exchange(client, data: bytes) -> bytes:
-    reader, writer = await asyncio.open_connection(client.host, client.port)
-    writer.write(data)
-    answer = await asyncio.wait_for(reader.read(), 5)
-    writer.close()
-    return answer
-
-
 async def test_invalid_utf_8_in_a_query_is_rejected(client):
     """The bytes must not become a key with replacement characters."""
-    answer = await raw_exchange(client, b"GET /thing/read?key=\xff HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
+    reader, writer = await asyncio.open_connection(client.host, client.port)
+    writer.write(b"GET /thing/read?key=\xff HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n")
 
-    assert b" 400 " in answer.partition(b"\r\n")[0]
+    assert b" 400 " in await reader.readline()
+    writer.close()
 
 
 @pytest.mark.parametrize("name", ["a", "x" * 256, "é" * 128, "a b", "user:42", "日本", "a\u200bb", "😀"])
@@ -502,20 +487,13 @@ async def test_a_disconnected_client_is_counted_with_status_499():
         await asyncio.Event().wait()
 
     app.router.add_get("/wait", wait_for_ever)
-    runner = web.AppRunner(app, handler_cancellation=True)
-    await runner.setup()
-    site = web.TCPSite(runner, "127.0.0.1", 0)
-    await site.start()
-    try:
-        _, writer = await asyncio.open_connection(*runner.addresses[0][:2])
+    async with serving(app) as client:
+        _, writer = await asyncio.open_connection(client.host, client.port)
         writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
-        await asyncio.wait_for(started.wait(), 5)
-
+        await eventually(started.is_set)
         writer.close()
 
         await eventually(lambda: ("/wait", "GET", "499") in labels_counted(metrics))
-    finally:
-        await runner.cleanup()
 
 
 @pytest.mark.parametrize("hangs_up", [True, False])
