@@ -34,6 +34,9 @@ def main() -> int:
         if not arguments.check:
             release(plan)
     except (ReleaseError, OSError) as error:
+        # If the cleanup after a failure failed too, the first error is the more important one.
+        if isinstance(error.__context__, ReleaseError):
+            print(error.__context__, file=sys.stderr)
         print(f"{error}\nNo release was made.", file=sys.stderr)
         return 1
     except KeyboardInterrupt:

@@ -27,7 +27,8 @@ def tag_of(version: str) -> str:
 def last_release(source: Path, tags: Iterable[str]) -> str:
     """Returns the highest released version. The tags count too, because this branch may lack the last release."""
     tagged = [tag.removeprefix("v") for tag in tags if re.fullmatch(tag_of(_VERSION), tag)]
-    return max(_RELEASE.findall((source / VERSION_FILE).read_text("utf-8")) + tagged, key=_numbers)
+    stated: list[str] = _RELEASE.findall((source / VERSION_FILE).read_text("utf-8"))
+    return max(stated + tagged, key=_numbers)
 
 
 def check_version(version: str, last: str) -> None:

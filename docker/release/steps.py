@@ -1,6 +1,5 @@
 """Runs the steps of a release in a temporary folder. The test suites come last, because they take longest."""
 
-import os
 import secrets
 import sys
 from pathlib import Path
@@ -15,8 +14,6 @@ from docker.release.repository import Plan, commit_release, deliver
 
 SUITES = ((".ci/run",), ("make", "test-nightly"))
 DEPENDENCIES = "DEPENDENCIES.txt"
-#: The `mufakat` command of the clone on PYTHONPATH. An installed command has no compose files.
-COMMAND_OF_CLONE = (sys.executable, "-c", "from mufakat_server.services.cli.entry import main; main()")
 
 CLUSTER_CHECKS = "3 nodes: version, /openapi.json, web page, lock, queue, cache"
 CLIENT_CHECKS = "version; lock, queue and cache calls"
@@ -49,13 +46,9 @@ def make_artifacts(plan: Plan, source: Path, base: str, artifacts: Path) -> dict
     with step(f"Building the image on {base}"):
         saved = image.build(plan, source, base, artifacts)
     with step(f"Checking a cluster from {saved.name}"), image.loaded(plan, saved) as name:
-        environ = {
-            "MUFAKAT_IMAGE": name,
-            "COMPOSE_PROJECT_NAME": f"mufakat-release-{secrets.token_hex(4)}",
-            "PYTHONPATH": os.pathsep.join((str(source), str(source / packages.LIBRARY.folder))),
-        }
+        environ = {"MUFAKAT_IMAGE": name, "COMPOSE_PROJECT_NAME": f"mufakat-release-{secrets.token_hex(4)}"}
         (work / "containers").mkdir()
-        with running_cluster(COMMAND_OF_CLONE, work / "containers", "docker", **environ) as cluster:
+        with running_cluster(_command_of(source), work / "containers", "docker", **environ) as cluster:
             check_nodes(cluster, source, plan.version)
             for library in libraries:
                 check_client(cluster, _environment(work, library), plan.version)
@@ -92,6 +85,14 @@ def make_packages(
             for client in (server, library):
                 check_client(cluster, _environment(work, client), version)
     return servers, libraries
+
+
+def _command_of(source: Path) -> tuple[str, ...]:
+    """Returns the `mufakat` command of a clone. An installed command has no compose files."""
+    # PYTHONPATH would also reach docker-compose, and our folder `docker` would hide its package of that name.
+    path = [str(source), str(source / packages.LIBRARY.folder)]
+    program = f"import sys; sys.path[:0] = {path!r}; from mufakat_server.services.cli.entry import main; main()"
+    return sys.executable, "-c", program
 
 
 def _environment(work: Path, package: Path) -> Path:
