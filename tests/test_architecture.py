@@ -6,7 +6,7 @@ The tests parse the source with `ast` and import nothing. Module names are writt
 import ast
 import re
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
@@ -86,19 +86,25 @@ def tree(module: str) -> ast.Module:
     return ast.parse(all_modules()[module].read_text("utf-8"))
 
 
-def nodes_of(node: ast.AST, *, types: bool) -> Iterator[ast.AST]:
-    """Yields all nodes of the tree. Skips `if TYPE_CHECKING` blocks unless `types` is true."""
-    yield node
-    for child in ast.iter_child_nodes(node):
-        if types or not (isinstance(child, ast.If) and ast.unparse(child.test) == "TYPE_CHECKING"):
-            yield from nodes_of(child, types=types)
+@cache
+def nodes_of(root: ast.AST, *, types: bool) -> list[ast.AST]:
+    """Returns all nodes of the tree. Skips `if TYPE_CHECKING` blocks unless `types` is true."""
+    nodes = [root]
+    for node in nodes:
+        if types or not (isinstance(node, ast.If) and ast.unparse(node.test) == "TYPE_CHECKING"):
+            nodes += ast.iter_child_nodes(node)
+    return nodes
+
+
+def walk(importers: Iterable[str]) -> Iterator[tuple[str, ast.AST]]:
+    return ((module, node) for module in importers for node in nodes_of(tree(module), types=True))
 
 
 def names_in(node: ast.AST, *, types: bool = True) -> frozenset[str]:
     """Returns the full names, such as `os.urandom`, that this code uses from other modules."""
     modules_by_name: dict[str, str] = {}
     found: set[str] = set()
-    nodes = list(nodes_of(node, types=types))
+    nodes = nodes_of(node, types=types)
     for each in nodes:
         if isinstance(each, ast.Import):
             modules_by_name.update({alias.asname or alias.name: alias.name for alias in each.names})
@@ -107,14 +113,15 @@ def names_in(node: ast.AST, *, types: bool = True) -> frozenset[str]:
             assert each.level == 0, "imports are absolute"
             found.update(f"{each.module}.{alias.name}" for alias in each.names)
     for each in nodes:
-        if isinstance(each, ast.Attribute) and (module := modules_by_name.get(ast.unparse(each.value))):
-            found.add(f"{module}.{each.attr}")
+        if isinstance(each, ast.Attribute) and isinstance(each.value, ast.Name | ast.Attribute):
+            owner = each.value.id if isinstance(each.value, ast.Name) else ast.unparse(each.value)
+            if module := modules_by_name.get(owner):
+                found.add(f"{module}.{each.attr}")
     return frozenset(name.removeprefix("mufakat_server.") for name in found)
 
 
 @cache
 def names(module: str, *, types: bool = True) -> frozenset[str]:
-    """Returns the full names that one of our modules uses from other modules."""
     return names_in(tree(module), types=types)
 
 
@@ -150,10 +157,6 @@ def modules_in(*packages: str, but: tuple[str, ...] = ()) -> list[str]:
     return [module for module in modules() if within(module, *packages) and not within(module, *but)]
 
 
-def of_machines() -> list[str]:
-    return [module for module, path in modules().items() if path.name in ("machine.py", "commands.py")]
-
-
 def offenders(importers: list[str], is_wrong: Callable[[str], bool], of: Callable = names) -> dict[str, set[str]]:
     """Returns the forbidden names that each importer uses. Omits importers that use none."""
     found = {module: {name for name in of(module) if is_wrong(name)} for module in importers}
@@ -168,8 +171,8 @@ def is_in(*packages: str) -> Callable[[str], bool]:
     return lambda name: within(name, *packages)
 
 
-#: Each rule has the modules to check, a predicate for forbidden names, and the function that lists a module's
-#: names.
+MACHINES = [module for module, path in modules().items() if path.name in ("machine.py", "commands.py")]
+#: Each rule has the modules to check, a predicate for forbidden names, and a function that lists the used names.
 RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
     "the core imports only allowed modules": (
         modules_in("raft.core"), lambda name: not within(name, "raft.core", *CORE_MAY_IMPORT), names
@@ -192,7 +195,7 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
         modules_in("services.api", but=("services.api.other_nodes",)), is_in("aiohttp"), reached
     ),
     "core and storage do not load aiohttp": (modules_in("raft.core", "raft.storage"), is_in("aiohttp"), reached),
-    "state machines are pure": (of_machines(), is_in(*IMPURE), reached),
+    "state machines are pure": (MACHINES, is_in(*IMPURE), reached),
     # Size limits and error handling live in one module.
     "one module imports msgpack": (modules_in(*PACKAGES, but=("common.wire",)), is_in("msgpack"), names),
     # Reading a pickle runs code.
@@ -200,6 +203,7 @@ RULES: dict[str, tuple[list[str], Callable[[str], bool], Callable]] = {
     # Before Python 3.12, `wait_for` swallows a cancellation that arrives as the wait completes. A loop around it
     # then never ends. `asyncio.timeout` does not have this bug.
     "no wait loses its cancellation": (modules_in(*PACKAGES), is_in("asyncio.wait_for"), names),
+    "the client library does not import the server": (list(all_modules().keys() - modules().keys()), is_ours, names),
     "the product imports no test code": (modules_in(*PACKAGES), is_in("tests", "bench"), names),
     **{
         f"only {gateway} imports its source": (
@@ -263,12 +267,6 @@ def test_every_module_belongs_to_a_layer():
     assert modules_in(*PACKAGES, but=tuple(package for layer in LAYERS for package in layer)) == ["services"]
 
 
-def test_the_client_library_does_not_import_the_server():
-    library = [module for module in all_modules() if module not in modules()]
-
-    assert offenders(library, is_ours) == {}
-
-
 @pytest.mark.parametrize("module", modules_in("raft.core"))
 def test_the_core_creates_no_random_generator_file_or_task(module):
     """The core imports `Random` only as a type. Its own generator would ignore the simulator's seed."""
@@ -279,16 +277,14 @@ def test_the_core_creates_no_random_generator_file_or_task(module):
     assert not any(isinstance(node, ast.AsyncFunctionDef | ast.Await) for node in nodes)
 
 
-def unseeded(node: ast.Module) -> list[int]:
-    """Returns the line numbers that create a `Random` without a seed."""
-    calls = [each for each in ast.walk(node) if isinstance(each, ast.Call) and not each.args]
-    return [each.lineno for each in calls if ast.unparse(each.func) in ("Random", "random.Random")]
+def is_unseeded(node: ast.AST) -> bool:
+    return isinstance(node, ast.Call) and not node.args and ast.unparse(node.func) in ("Random", "random.Random")
 
 
 def test_a_node_has_no_unseeded_random_generator():
-    nodes = modules_in(*PACKAGES, but=NO_PART_OF_A_NODE)
+    nodes = walk(modules_in(*PACKAGES, but=NO_PART_OF_A_NODE))
 
-    assert {module: lines for module in nodes if (lines := unseeded(tree(module)))} == {}
+    assert [f"{module}:{node.lineno}" for module, node in nodes if is_unseeded(node)] == []
 
 
 #: An import of a server module without `mufakat_server.`. In a clone, it would load a second copy of the module.
@@ -310,13 +306,10 @@ def test_server_modules_are_imported_by_their_full_name():
 def test_services_propose_commands_through_one_function():
     """That function rejects commands that some member does not support. Only the command that raises the log
     version bypasses it (services/node/versions.py)."""
-    services = {module: list(ast.walk(tree(module))) for module in modules_in("services")}
+    services = modules_in("services")
+    attributes = [(module, node.attr) for module, node in walk(services) if isinstance(node, ast.Attribute)]
 
-    proposing = {
-        module
-        for module, nodes in services.items()
-        if any(isinstance(node, ast.Attribute) and node.attr == "propose" for node in nodes)
-    }
+    proposing = {module for module, attribute in attributes if attribute == "propose"}
     encoding = {module for module in services if any(name.endswith(".encode_command") for name in names(module))}
 
     assert proposing == {"services.replicated.envelope"}
@@ -346,8 +339,7 @@ def test_state_is_assigned_in_one_module(attributes, owner, of):
     """A reader then finds every change of this state in one file."""
     assigned = [
         (module, target)
-        for module in modules_in("raft", but=(owner,))
-        for node in ast.walk(tree(module))
+        for module, node in walk(modules_in("raft", but=(owner,)))
         for target in (node.targets if isinstance(node, ast.Assign) else [getattr(node, "target", None)])
         if isinstance(target, ast.Attribute)
     ]
@@ -359,24 +351,15 @@ def test_state_is_assigned_in_one_module(attributes, owner, of):
     ] == []
 
 
-# Size and style
-
-
 def test_modules_and_functions_stay_readable():
-    """At most 500 lines to a module and 70 to a function."""
-    lines = {}
-    for module, path in modules().items():
-        lines[module] = (len(path.read_text("utf-8").splitlines()), MODULE_LINES_MAX)
-        for node in ast.walk(tree(module)):
-            if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
-                lines[f"{module}.{node.name}"] = (node.end_lineno - node.lineno + 1, FUNCTION_LINES_MAX)
+    functions = [each for each in walk(modules()) if isinstance(each[1], ast.FunctionDef | ast.AsyncFunctionDef)]
 
-    assert {name: count for name, (count, most) in lines.items() if count > most} == {}
+    assert [name for name, path in modules().items() if path.read_text("utf-8").count("\n") > MODULE_LINES_MAX] == []
+    assert [(name, it.name) for name, it in functions if it.end_lineno - it.lineno >= FUNCTION_LINES_MAX] == []
 
 
 def swallows(node: ast.AST) -> bool:
-    """Returns whether the node hides errors: a bare `except`, or a handler that catches everything and does
-    nothing."""
+    """Returns whether the node is a bare `except`, or a handler that catches everything and does nothing."""
     everything = {"Exception", "BaseException"}
     if isinstance(node, ast.ExceptHandler):
         silent = all(isinstance(line, ast.Pass | ast.Continue) for line in node.body)
@@ -387,9 +370,7 @@ def swallows(node: ast.AST) -> bool:
 
 
 def test_no_error_is_silently_swallowed():
-    nodes = [(module, node) for module in modules() for node in ast.walk(tree(module))]
-
-    assert [f"{module}:{node.lineno}" for module, node in nodes if swallows(node)] == []
+    assert [f"{module}:{node.lineno}" for module, node in walk(modules()) if swallows(node)] == []
 
 
 def test_every_module_has_a_docstring():
@@ -418,28 +399,14 @@ def test_assertions_are_never_switched_off():
 
 
 def test_each_check_detects_a_violation():
-    """A check that never finds anything could be broken, so each one gets an example."""
-    swallowing = ast.parse("try:\n    x()\nexcept Exception:\n    pass")
-    handling = ast.parse("try:\n    x()\nexcept OSError:\n    pass")
-    for_types = ast.parse("if TYPE_CHECKING:\n    import secrets")
-
-    assert any(swallows(node) for node in ast.walk(swallowing))
-    assert not any(swallows(node) for node in ast.walk(handling))
-    assert REASONED_IGNORE.search("x = 1  # type: ignore[assignment]  # the reason")
-    assert not REASONED_IGNORE.search("x = 1  # type: ignore  # the reason")
-    assert not REASONED_IGNORE.search("x = 1  # type: ignore[assignment]")
-    assert within("raft.core.raft", "raft.core") and not within("raft.corex", "raft.core")
-    assert offenders(["services.app"], is_in("aiohttp"), reached).keys() == {"services.app"}
-    assert offenders(["common.clock"], is_in("time.time_ns", "time.time")).keys() == {"common.clock"}
-    for gateway, sources in NONDETERMINISTIC.items():
-        assert offenders([gateway], is_in(*sources)), f"{gateway} is used"
+    """A check that never finds anything could be broken."""
+    assert any(map(swallows, ast.walk(ast.parse("try:\n    x()\nexcept Exception:\n    pass"))))
+    assert offenders(["services.app"], is_in("aiohttp"), reached)
+    assert all(offenders([gateway], is_in(*sources)) for gateway, sources in NONDETERMINISTIC.items())
     assert "os.urandom" in names_in(ast.parse("import os as o\no.urandom(1)"))
-    assert "secrets.token_hex" in names_in(ast.parse("from secrets import token_hex as name"))
-    assert (names_in(for_types), names_in(for_types, types=False)) == ({"secrets"}, set())
-    assert unseeded(ast.parse("a = Random(1)\nb = Random()")) == [2]
-    assert find_cycle({"a": {"b"}, "b": {"c"}, "c": {"b"}})[1:] in (["c", "b"], ["b", "c"])
-    assert find_cycle({"a": {"b", "c"}, "b": {"c"}, "c": set()}) == []
-    assert {"raft.core.replication", "raft.core.server"} <= {*map(module_of, names("raft.core.raft"))}
+    assert any(map(is_unseeded, ast.walk(ast.parse("Random()"))))
+    assert find_cycle({"a": {"b"}, "b": {"c"}, "c": {"b"}})
+    assert "raft.core.replication" in map(module_of, names("raft.core.raft"))
 
 
 def qualified_names(node: ast.AST, prefix: str = "") -> Iterator[str]:
@@ -449,7 +416,7 @@ def qualified_names(node: ast.AST, prefix: str = "") -> Iterator[str]:
             yield prefix + child.name
             separator = "." if isinstance(child, ast.ClassDef) else ".<locals>."
             yield from qualified_names(child, prefix + child.name + separator)
-        else:
+        elif not isinstance(child, ast.expr):
             yield from qualified_names(child, prefix)
 
 

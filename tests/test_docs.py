@@ -24,17 +24,12 @@ ROOT = Path(__file__).parent.parent
 REFERENCE = (ROOT / "docs" / "http-api.md").read_text()
 
 
-@pytest.mark.parametrize("page", tables.PAGES)
-def test_generated_tables_are_up_to_date(page):
-    """If this test fails, run `make docs`."""
-    assert tables.page(page) == (ROOT / "docs" / page).read_text()
-
-
-def test_every_page_with_a_generated_table_is_registered():
-    """`make docs` updates only the registered pages."""
+def test_generated_tables_are_up_to_date():
+    """If this test fails, run `make docs`. It updates only the pages in `tables.PAGES`."""
     marked = {path.name for path in (ROOT / "docs").glob("*.md") if "<!-- end -->" in path.read_text()}
 
     assert marked == set(tables.PAGES)
+    assert [page for page in tables.PAGES if tables.page(page) != (ROOT / "docs" / page).read_text()] == []
 
 
 def test_every_family_of_operations_has_a_table():

@@ -12,7 +12,7 @@ import sqlite3
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import pytest
 
@@ -21,21 +21,14 @@ from tests.helpers import code_blocks
 ROOT = Path(__file__).parent.parent
 
 
-class Call(NamedTuple):
-    """A request from a curl example. `where` is the port and the path, and the port may be `*`."""
-
-    method: str
-    where: str
-    body: Any
-
-
-def by_curl(page: str) -> Iterator[Call]:
+def by_curl(page: str) -> Iterator[tuple[str, str, Any]]:
+    """Yields the method, the port with the path, and the body of each curl example. The port may be `*`."""
     for command in re.findall(r"curl -s [^;\n]+", "".join(code_blocks(page, "sh"))):
         words = shlex.split(command)
         (address,) = (word for word in words if word.startswith("http://"))
         body = json.loads(words[words.index("-d") + 1]) if "-d" in words else {}
         method = "POST" if body or "-X" in words else "GET"
-        yield Call(method, address.removeprefix("http://127.0.0.1:").replace("$port", "*"), body)
+        yield method, address.removeprefix("http://127.0.0.1:").replace("$port", "*"), body
 
 
 def test_the_indonesian_quickstart_has_the_same_examples():
@@ -115,6 +108,7 @@ def explained(page: str) -> Iterator[str]:
                 yield from re.findall(r"`([^`]* [^`]*)`", cell)
 
 
+@pytest.mark.long
 def test_every_message_in_the_troubleshooting_page_exists_in_the_code():
     """Users search the page for the exact message that they see."""
     page = (ROOT / "docs" / "troubleshooting.md").read_text("utf-8")

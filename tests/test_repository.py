@@ -13,7 +13,7 @@ from tests.simulation.planted import load_planted
 
 ROOT = Path(__file__).parent.parent
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
-PAGES = [path.relative_to(ROOT).as_posix() for path in (*ROOT.glob("*.md"), *(ROOT / "docs").glob("*.md"))]
+PAGES = [*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")]
 
 #: The help text of each make target.
 HELP = dict(re.findall(r"^([a-z-]+):.*?## (.+)$", MAKEFILE, re.MULTILINE))
@@ -28,11 +28,10 @@ def test_every_target_has_help_and_is_phony():
     assert sorted(targets) == sorted(phony)
 
 
-@pytest.mark.parametrize("page", sorted(PAGES))
-def test_make_targets_in_the_docs_exist(page):
-    text = (ROOT / page).read_text("utf-8")
+def test_make_targets_in_the_docs_and_the_workflows_exist():
+    text = "\n".join(path.read_text("utf-8") for path in (*PAGES, *ROOT.glob(".github/workflows/*")))
 
-    named = set(re.findall(r"(?:^ *|[`(\"]|&& )make ([a-z][a-z-]+)", text, re.MULTILINE))
+    named = set(re.findall(r"(?:^ *|[`(\"]|&& |-rfEs )make ([a-z][a-z-]+)", text, re.MULTILINE))
 
     assert named <= set(HELP)
 
@@ -61,13 +60,11 @@ def test_readme_links_resolve(page):
     assert [(target.name, anchor) for target, anchor in targets if anchor and anchor not in anchors_of(target)] == []
 
 
-@pytest.mark.parametrize("page", sorted(page for page in PAGES if "/" not in page))
+@pytest.mark.parametrize("page", sorted(path.name for path in ROOT.glob("*.md")))
 def test_paths_in_top_level_pages_exist(page):
     text = (ROOT / page).read_text("utf-8")
-    # build/ contains generated files, which may not exist yet.
-    folders = "|".join(
-        path.name for path in ROOT.iterdir() if path.is_dir() and not path.name.startswith((".", "build"))
-    )
+    # build/ and dist/ contain generated files, which may not exist yet.
+    folders = "|".join(path.name for path in ROOT.glob("[!.]*/") if path.name not in ("build", "dist"))
 
     named = re.findall(rf"(?<![\w/.])(?:{folders})/[\w./-]*\w", text)
     modules = [name.replace(".", "/") for name in re.findall(r"-m ((?:tests|bench)[\w.]*)", text)]

@@ -16,27 +16,17 @@ ROOT = Path(__file__).parent.parent
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, str]:
-    """Builds the site with the Makefile's options. Returns its folder and the build's stderr."""
+def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Builds the site with the Makefile's options. Warnings report broken links and pages without a sidebar entry."""
     folder = tmp_path_factory.mktemp("site")
-    makefile = (ROOT / "Makefile").read_text("utf-8")
-    (options,) = re.findall(r"^SITE := \$\(BIN\)/sphinx-build (.*)$", makefile, re.MULTILINE)
+    (options,) = re.findall(r"^SITE := \$\(BIN\)/sphinx-build (.*)$", (ROOT / "Makefile").read_text(), re.MULTILINE)
     options = options.replace("build/doctrees", str(folder / "doctrees"))
     command = [Path(sys.executable).with_name("sphinx-build"), *options.split(), ".", folder / "html"]
-    return folder / "html", subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stderr
+    assert "" == subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stderr
+    return folder / "html"
 
 
-@pytest.fixture
-def site(made: tuple[Path, str]) -> Path:
-    return made[0]
-
-
-def test_the_site_builds_without_warnings(made):
-    """Warnings report broken links and anchors, and pages that are missing from the front page and the sidebar."""
-    assert "" == made[1]
-
-
-def test_the_index_redirects_to_the_front_page(site):
+def test_the_site_builds_without_warnings_and_its_index_leads_to_the_front_page(site):
     (front,) = re.findall(r'url=([\w/.]+)"', (site / "index.html").read_text("utf-8"))
 
     assert "<h1>Mufakat" in (site / front).read_text("utf-8")
