@@ -12,6 +12,7 @@ from tests.helpers import code_blocks
 
 #: The frameworks' executables are in the same directory as the Python interpreter.
 BIN = Path(sys.executable).parent
+MUFAKAT = str(BIN / "mufakat")
 
 
 def addresses_of(running: Cluster) -> str:

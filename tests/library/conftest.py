@@ -1,20 +1,20 @@
 """Shared fixtures: a real node, a proxy to it that blocks WebSockets, and a three-node cluster."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
-from typing import Any
+from socket import socket
 
 import pytest
 import pytest_asyncio
 from aiohttp import ClientSession, hdrs, web
+from click.testing import CliRunner, Result
 
 import mufakat
 from mufakat import _breaker
+from mufakat_cli.commands import DATA
 from tests.cluster.tools import Cluster, free_node_port, is_ready, running_cluster, wait_raised, wait_until
 from tests.helpers import serving
 from tests.library.adapters import addresses_of
@@ -58,6 +58,30 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 def nodes(running: Cluster) -> str:
     """The addresses of the `running` cluster."""
     return addresses_of(running)
+
+
+@pytest.fixture(scope="session")
+def nowhere() -> Iterator[str]:
+    """An address that refuses connections. The fixture reserves the port, so that no server can listen there."""
+    with socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield f"http://127.0.0.1:{reserved.getsockname()[1]}"
+
+
+@pytest.fixture
+def node_in_environment(node: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes `mufakat` commands in child processes use `node`."""
+    monkeypatch.setenv("MUFAKAT_NODES", node)
+
+
+@pytest.fixture
+def cli(node: str) -> Callable[..., Result]:
+    """Runs a `mufakat` command in this process, optionally with text on standard input."""
+
+    def run(*arguments: str, stdin: str | bytes | None = None) -> Result:
+        return CliRunner(env={"MUFAKAT_NODES": node}).invoke(DATA, arguments, input=stdin, prog_name="mufakat")
+
+    return run
 
 
 @pytest_asyncio.fixture
@@ -113,9 +137,3 @@ async def other(node: str, long_breaker_timeouts: None) -> AsyncIterator[mufakat
 def key(request: pytest.FixtureRequest) -> str:
     """A name that no other test uses."""
     return str(request.node.name)
-
-
-async def is_free(client: mufakat.Client, key: str) -> bool:
-    """Returns True if the lock has no holders and no waiters."""
-    status: dict[str, Any] = await client.ask("lock.status", {"key": key}, changes=False)
-    return not status["held"] and not status["queue_length"]

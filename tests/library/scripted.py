@@ -1,7 +1,5 @@
 """A scripted fake node. Tests control its responses and their timing, to reproduce rare situations."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager

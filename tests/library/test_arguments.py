@@ -1,7 +1,5 @@
 """Tests that the asyncio and sync clients reject invalid arguments before they send a request."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -14,12 +12,9 @@ import pytest
 import mufakat
 import mufakat.sync
 
-#: No server listens here, so a call that passes validation fails with a different error.
-NOWHERE = "http://localhost:9"
-
 #: Calls that take a duration, each with the name of that argument.
 TIMES: list[tuple[str, Callable[[Any, Any], Any]]] = [
-    ("timeout", lambda mk, time: type(mk)(NOWHERE, timeout=time)),
+    ("timeout", lambda mk, time: type(mk)("a", timeout=time)),
     ("ttl", lambda mk, time: mk.lock("a", ttl=time)),
     ("wait", lambda mk, time: mk.lock("a", wait=time)),
     ("visibility", lambda mk, time: mk.queue("q", visibility=time)),
@@ -58,6 +53,12 @@ WRONG: list[tuple[type[Exception], str, Callable[[Any], Any]]] = [
     (TypeError, "`headers` .* must be a mapping", lambda mk: mk.queue("q").send(1, headers=["a"])),
     (TypeError, "`headers` is 1, but must be a string", lambda mk: mk.queue("q").send_many([1], headers={1: "a"})),
     (ValueError, "requires an exclusive lock", lambda mk: mk.lock("a", slots=3).lead()),
+    (ValueError, "requires at least one key", lambda mk: mk.locks()),
+    (ValueError, "`slots`", lambda mk: mk.lock("a", take=2)),
+    (ValueError, "`slots`", lambda mk: mk.lock("a", slots=0)),
+    (ValueError, "`slots`", lambda mk: mk.lock("a", slots=2, take=3)),
+    (ValueError, "`slots`", lambda mk: mk.lock("a", slots=2, take=0)),
+    (ValueError, "`slots`", lambda mk: mk.lock("a", slots=2, shared=True)),
     (TypeError, "`ids` is .* must be a string", lambda mk: mk.queue("q").cancel(["12"])),
     # A string must not be treated as a list of characters. Regression: `tags="users"` set the tags `u`, `s`, `e`
     # and so on, so invalidating `users` left a stale value.
@@ -98,8 +99,8 @@ WRONG: list[tuple[type[Exception], str, Callable[[Any], Any]]] = [
 
 @pytest.mark.parametrize("library", [mufakat, mufakat.sync], ids=["asyncio", "sync"])
 @pytest.mark.parametrize(("error", "pattern", "call"), WRONG, ids=[pattern for _, pattern, _ in WRONG])
-async def test_invalid_argument_raises_a_helpful_error(library, error, pattern, call):
-    mk = library.connect(NOWHERE, timeout=0.1)
+async def test_invalid_argument_raises_a_helpful_error(library, error, pattern, call, nowhere):
+    mk = library.connect(nowhere, timeout=0.1)
     with pytest.raises(error, match=pattern):
         made = call(mk)
         if isawaitable(made):
@@ -109,8 +110,8 @@ async def test_invalid_argument_raises_a_helpful_error(library, error, pattern, 
         await closing
 
 
-def test_key_template_supports_format_specs_and_conversions():
-    mufakat.connect(NOWHERE).cache().cached(key="{number:03}-{short!r}-{{}}")(load)
+def test_key_template_supports_format_specs_and_conversions(nowhere):
+    mufakat.connect(nowhere).cache().cached(key="{number:03}-{short!r}-{{}}")(load)
 
 
 @pytest.mark.parametrize(
@@ -133,13 +134,13 @@ def test_addresses_are_accepted_in_several_formats():
         mufakat.connect(address)
 
 
-def test_invalid_ca_file_is_rejected_immediately(tmp_path, monkeypatch):
+def test_invalid_ca_file_is_rejected_immediately(tmp_path, monkeypatch, nowhere):
     """Otherwise the first call would misleadingly report that no node is reachable."""
     empty = tmp_path / "empty.pem"
     empty.touch()
 
     with pytest.raises(ValueError, match=r"`ca` names .*empty.pem, .*no certificate found"):
-        mufakat.connect(NOWHERE, ca=empty)
+        mufakat.connect(nowhere, ca=empty)
     monkeypatch.setenv("MUFAKAT_TLS_CA", "/no/such")
     with pytest.raises(ValueError, match=r"MUFAKAT_TLS_CA names /no/such, .*No such file"):
-        mufakat.sync.connect(NOWHERE)
+        mufakat.sync.connect(nowhere)

@@ -1,7 +1,5 @@
 """Tests node selection, retries and the mapping of responses to exceptions."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 from collections.abc import Awaitable, Callable
@@ -38,7 +36,15 @@ ERRORS = {
 }
 
 #: The error response of a node that does not host the group.
-NOWHERE = {"reason": "no_such_route", "detail": "Ask a node of `queue`.", "group": "queue"}
+NOT_HOSTED = {"reason": "no_such_route", "detail": "Ask a node of `queue`.", "group": "queue"}
+
+
+@pytest.fixture
+async def loop_errors() -> list[dict[str, Any]]:
+    """Collects the errors that the event loop would log."""
+    found: list[dict[str, Any]] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: found.append(context))
+    return found
 
 
 # Responses
@@ -61,16 +67,14 @@ def test_client_and_server_agree_on_the_get_operations():
     assert {each.name for each in OPERATIONS if each.at.method == GET and each.name in named} == GET_OPERATIONS
 
 
-async def test_unencodable_body_leaves_no_pending_request():
-    told: list[dict[str, Any]] = []
-    asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
+async def test_unencodable_body_leaves_no_pending_request(loop_errors):
     async with scripted() as (client, _):
         await client.queue("q").send(1)
 
         with pytest.raises(TypeError):
             await client.queue("q").send(object())
 
-    assert not told
+    assert not loop_errors
 
 
 # Node selection
@@ -80,7 +84,7 @@ async def test_client_discovers_the_nodes_of_another_group():
     """The address of any node is enough to reach every group."""
     async with (
         scripted() as (_, queue),
-        scripted(queue_push=lambda _: (404, {**NOWHERE, "addresses": [place]})) as (client, lock),
+        scripted(queue_push=lambda _: (404, {**NOT_HOSTED, "addresses": [place]})) as (client, lock),
     ):
         place = queue.address.removeprefix("http://")
         lock.groups = ["lock"]
@@ -91,25 +95,21 @@ async def test_client_discovers_the_nodes_of_another_group():
         assert (len(lock.asked), len(queue.asked)) == (1, 2)
 
 
-@pytest.mark.parametrize(
-    ("more", "error", "told"),
-    [
-        # The node of the other group keeps naming the same unreachable node.
-        ({"addresses": ["127.0.0.1:9"]}, mufakat.Unavailable, r"No node of `queue` can be reached \(127\.0\.0\.1:9"),
-        ({}, mufakat.Refused, "Ask a node of `queue`"),
-    ],
-)
-async def test_group_with_unreachable_or_unknown_nodes_raises_a_clear_error(more, error, told):
-    async with scripted(timeout=0.3, queue_push=(404, NOWHERE | more)) as (client, lock):
+async def test_group_with_unreachable_or_unknown_nodes_raises_a_clear_error(nowhere):
+    """At first, the node of the other group knows no address. Then it keeps naming the same unreachable node."""
+    async with scripted(timeout=0.3, queue_push=(404, NOT_HOSTED)) as (client, lock):
         lock.groups = ["lock"]
-        with pytest.raises(error, match=told):
+        with pytest.raises(mufakat.Refused, match="Ask a node of `queue`"):
+            await client.queue("q").send(1)
+
+        place = nowhere.removeprefix("http://")
+        lock.script["queue_push"] = (404, {**NOT_HOSTED, "addresses": [place]})
+        with pytest.raises(mufakat.Unavailable, match=rf"No node of `queue` can be reached \({place}"):
             await client.queue("q").send(1)
 
 
-async def test_node_search_without_callers_fails_silently():
+async def test_node_search_without_callers_fails_silently(loop_errors):
     """Regression: asyncio logged "exception was never retrieved"."""
-    told: list[dict[str, Any]] = []
-    asyncio.get_running_loop().set_exception_handler(lambda _, context: told.append(context))
 
     async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read(1)
@@ -131,7 +131,7 @@ async def test_node_search_without_callers_fails_silently():
             await eventually(lambda: not any("finds" in task.get_name() for task in asyncio.all_tasks()))
             del reading
             gc.collect()
-            assert not told
+            assert not loop_errors
 
 
 async def test_concurrent_calls_to_different_groups_share_one_connection():
@@ -144,6 +144,7 @@ async def test_concurrent_calls_to_different_groups_share_one_connection():
         assert 1 == node.streams
 
 
+@pytest.mark.long
 def test_waiting_calls_leave_a_partitioned_node():
     """Regression: a consumer, a watch and a lock waiter got no response until the partition ended."""
     told: dict[str, float] = {}
@@ -279,11 +280,9 @@ async def test_server_that_cannot_serve_clients_is_reported_as_unavailable(handl
             await client.cache().get("a")
 
 
-async def test_long_polls_end_on_cancellation_and_on_close(monkeypatch):
+async def test_long_polls_end_on_cancellation_and_on_close(monkeypatch, loop_errors):
     """Regressions: a consumer waited forever, and a cancelled request logged an exception in a callback."""
     monkeypatch.setattr(_http, "UNDO_WAIT_SECONDS", 0.01)
-    logged: list[dict[str, Any]] = []
-    asyncio.get_running_loop().set_exception_handler(lambda _, context: logged.append(context))
     asked = asyncio.Semaphore(0)
 
     async def wait(_: web.Request) -> web.Response:
@@ -304,7 +303,7 @@ async def test_long_polls_end_on_cancellation_and_on_close(monkeypatch):
         async with asyncio.timeout(5):
             with pytest.raises(mufakat.Unavailable):
                 await coming
-    assert not logged
+    assert not loop_errors
 
 
 async def test_refused_connection_raises_unavailable():
@@ -318,24 +317,24 @@ async def test_refused_connection_raises_unavailable():
             await client.queue("q").send(2)
 
 
-@pytest.mark.parametrize("way", ["stream", "http"])
-async def test_client_respects_the_retry_delay_of_an_overloaded_node(way):
-    times: list[float] = []
-    busy = {"ok": False, "reason": "overloaded", "detail": "Later."}
-
-    def push(_: object) -> ScriptedResponse:
-        times.append(monotonic())
-        return (429, {**busy, "retry_after_s": 2}) if len(times) == 1 else {"msg_id": "1"}
+@pytest.mark.long
+async def test_client_respects_the_retry_delay_of_an_overloaded_node():
+    """The delay is longer than the default of one second. The WebSocket and plain HTTP report it differently."""
+    busy, sent = {"ok": False, "reason": "overloaded", "detail": "Later."}, {"ok": True, "msg_id": "1"}
+    by_stream = iter([(429, {**busy, "retry_after_s": 2}), sent])
+    by_http = iter([closing_response(busy, status=429, headers={"Retry-After": "2"}), closing_response(sent)])
 
     async def push_by_http(_: web.Request) -> web.Response:
-        times.append(monotonic())
-        if len(times) == 1:
-            return closing_response(busy, status=429, headers={"Retry-After": "2"})
-        return closing_response({"ok": True, "msg_id": "1"})
+        return next(by_http)
 
-    async with http_node(queue_push=push_by_http) as server, scripted(queue_push=push) as (_, node):
-        address = node.address if way == "stream" else str(server.make_url("/"))
+    async def seconds_to_send(address: str) -> float:
         async with mufakat.connect(address) as client:
+            began_s = monotonic()
             await client.queue("q").send(1)
+            return monotonic() - began_s
 
-    assert times[1] - times[0] >= 2
+    async with (
+        http_node(queue_push=push_by_http) as server,
+        scripted(queue_push=lambda _: next(by_stream)) as (_, node),
+    ):
+        assert min(await asyncio.gather(*map(seconds_to_send, (node.address, str(server.make_url("/")))))) >= 2

@@ -16,7 +16,7 @@ from mufakat import sync
 from tests.cluster.tools import is_ready, wait_until
 from tests.library.adapters import BIN, Process, program, run
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.cluster
 
 #: A task that records its process id, and finishes when the test creates the file `NAME.go`.
 HOLD = """
@@ -90,10 +90,12 @@ def wait_begun(folder: Path, name: str) -> int:
     return int(process)
 
 
+@pytest.mark.nightly
 def test_celery_example_in_the_docs_works(shared):
     assert "3\n" == run(shared, "tasks.py")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("end", "visibility"),
     [
@@ -117,6 +119,7 @@ def test_task_of_a_killed_worker_is_completed_by_another_worker(app, nodes, tmp_
             assert other == result.get(timeout=10)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo"])
 def test_stopping_worker_finishes_its_task_and_requeues_the_rest(app, nodes, tmp_path, pool):
     """The worker may start one more task just as the signal arrives."""
@@ -136,6 +139,7 @@ def test_stopping_worker_finishes_its_task_and_requeues_the_rest(app, nodes, tmp
         assert (6, 0) == (stats["ready"] + stats["acknowledged_total"], stats["in_flight"])
 
 
+@pytest.mark.nightly
 def test_worker_survives_a_killed_idle_process_and_exits_on_group_sigterm(app, nodes, tmp_path):
     """Regression: the worker hung in both cases, because Celery's other pool has a lock that a dead process keeps."""
     write_tasks(tmp_path, nodes, 30)
@@ -150,6 +154,7 @@ def test_worker_survives_a_killed_idle_process_and_exits_on_group_sigterm(app, n
         one.wait(20)
 
 
+@pytest.mark.nightly
 def test_revoked_task_does_not_run(shared_app, shared):
     """The task waits in the cluster, and the worker remembers the revocation until the task is due."""
     wait_until(lambda: shared_app.control.ping(timeout=0.5))
@@ -162,6 +167,7 @@ def test_revoked_task_does_not_run(shared_app, shared):
     assert not began(shared, "revoked")
 
 
+@pytest.mark.nightly
 def test_results_and_control_replies_leave_no_queue_behind(shared_app, shared, nodes):
     """Regression: each process left a queue for a day, until the cluster reached its queue limit."""
     (shared / "a.go").touch()
@@ -178,6 +184,7 @@ def test_results_and_control_replies_leave_no_queue_behind(shared_app, shared, n
     assert not [name for name in names if re.match(r"[0-9a-f]{8}-", name)]
 
 
+@pytest.mark.long
 def test_worker_continues_during_a_rolling_restart(running, shared_app, shared):
     (shared / "a.go").touch()
     process = shared_app.send_task("tasks.hold", ("a",)).get(timeout=20)

@@ -1,7 +1,5 @@
 """Tests the lifecycle of a client: several event loops, threads, forks and shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import gc
 import subprocess
@@ -17,7 +15,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import _threads
+from mufakat import _client_base, _threads
 from tests.helpers import eventually
 from tests.library.scripted import ScriptedNode, given, granted, scripted
 
@@ -60,6 +58,7 @@ for each in (work, work, work_and_close, work):
 """
 
 
+@pytest.mark.long
 async def test_client_reconnects_in_each_event_loop_and_closes_with_it():
     """Regression: a second `asyncio.run` reused the connection of the first, closed loop."""
     async with scripted(queue_deq=given()) as (_, node):
@@ -233,9 +232,10 @@ async def test_payload_iterator_runs_in_the_calling_thread():
     assert makers[0] is makers[1]
 
 
-def test_error_is_the_last_output_of_a_failing_program():
+@pytest.mark.long
+def test_error_is_the_last_output_of_a_failing_program(nowhere):
     """Regression: a misleading "Unclosed client session" followed the error."""
-    program = "import mufakat.sync; mufakat.sync.connect('http://127.0.0.1:9', timeout=0.1).queue('q').send(1)"
+    program = f"import mufakat.sync; mufakat.sync.connect({nowhere!r}, timeout=0.1).queue('q').send(1)"
 
     ended = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=20)
 
@@ -300,8 +300,9 @@ async def test_close_releases_held_locks(caplog):
         assert not caplog.records
 
 
-async def test_closed_client_does_not_reconnect():
+async def test_closed_client_does_not_reconnect(monkeypatch):
     """Regression: an unreleased lock was renewed forever, over a new connection that was never closed."""
+    monkeypatch.setattr(_client_base, "CLOSE_SECONDS", 0.1)
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         async with scripted(lock_acquire=granted(0.3), lock_release=None) as (client, node):

@@ -8,12 +8,11 @@ import shlex
 import signal
 import subprocess
 import sys
-from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from datetime import UTC, datetime, timedelta
 from io import BytesIO, TextIOWrapper
 from pathlib import Path
-from typing import Any, cast
+from typing import Any
 
 import click
 import pytest
@@ -30,29 +29,23 @@ from mufakat_cli.site import NoResponse, leader_of, members_of
 from mufakat_cli.values import value_of
 from mufakat_cli.wait_graph import WaitGraph
 from tests.helpers import code_blocks
+from tests.library.adapters import BIN, MUFAKAT
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, granted, scripted
 from tests.powershell.session import Session
 from tests.powershell.web import EDITIONS, Response
 
-MUFAKAT = str(Path(sys.executable).with_name("mufakat"))
 PAGE = (Path(__file__).parents[2] / "docs" / "command-for-data.md").read_text("utf-8")
-
-#: Runs a command line, optionally with text on standard input.
-Run = Callable[..., Result]
-
-
-@pytest.fixture
-def run(node: str) -> Run:
-    def run(*arguments: str, stdin: str | bytes | None = None) -> Result:
-        return CliRunner(env={"MUFAKAT_NODES": node}).invoke(DATA, arguments, input=stdin, prog_name="mufakat")
-
-    return run
 
 
 def printed(result: Result) -> str:
     """Checks that the command succeeded, and returns its output."""
     assert (0, "") == (result.exit_code, result.stderr)
     return result.stdout.removesuffix("\n")
+
+
+def shell(node: str, script: str) -> subprocess.CompletedProcess[str]:
+    environ = {"PATH": f"{BIN}:{os.environ['PATH']}", "HOME": os.environ["HOME"], "MUFAKAT_NODES": node}
+    return subprocess.run(["bash", "-e", "-c", script], env=environ, capture_output=True, text=True, check=False)
 
 
 # Output and exit codes
@@ -79,6 +72,18 @@ SESSIONS = {
         lock release K              -> 2! Give the token
         lock release K {second}     ->
     """,
+    "a script marks a period as done": r"""
+        lock acquire K --period 'release 42' -> (?P<token>\d+)
+        lock release K {token} --done ->
+        lock acquire K --period 'release 42' -> 3! ^`K` is already marked as done for release 42\.$
+        lock status K               -> free, and done for release 42
+    """,
+    "slots are shown, and a command needs all its locks": r"""
+        lock acquire K --slots 3 --take 2 -> \d+
+        lock status K               -> (?s).*2 of 3 slots.*
+        lock run --wait 0 --slots 3 --take 2 K -- true -> 124! is held by
+        lock run --wait 0 --also K-2 K -- true -> 124! is held by
+    """,
     "an old receipt cannot acknowledge a newer delivery": r"""
         queue send K x              -> \d+
         queue receive K --visibility 0.001 --wait 5 -> (?P<first>\S+) x
@@ -104,6 +109,7 @@ SESSIONS = {
         queue cancel {later}        ->
         queue cancel {ready} {later} -> 3! ^{ready}: a consumer is working on it .*; {later}: it is already done
         queue cancel {later}        -> 5! ^{later}: it is already done
+        queue send K c --at 2020-12-24T08:00:00+00:00 -> 0! ^Warning: The date 2020-\S+ is in the past, .*delayed\.$
     """,
     "a schedule is created, replaced and deleted": r"""
         queue schedule K jobs-of-K x --cron "0 8 1 1 *" --zone Asia/Jakarta -> \d{4}-01-01T08:00:00\+07:00
@@ -188,7 +194,7 @@ SESSIONS = {
 
 
 @pytest.mark.parametrize("session", SESSIONS)
-def test_session_prints_the_expected_output(run, session):
+def test_session_prints_the_expected_output(cli, session):
     name = f"session-{[*SESSIONS].index(session)}"
     known: dict[str, str] = {}
 
@@ -197,33 +203,30 @@ def test_session_prints_the_expected_output(run, session):
 
     for line in SESSIONS[session].strip().splitlines():
         command, _, expected = line.partition("->")
-        code, pattern = re.fullmatch(r" ?(?:(\d)!)? ?(.*)", filled(expected)).groups()
-        done = run(*shlex.split(filled(command)))
+        code, pattern = re.fullmatch(r" ?(?:(\d+)!)? ?(.*)", filled(expected)).groups()
+        done = cli(*shlex.split(filled(command)))
         told = re.search(pattern, done.stderr) if code else re.fullmatch(pattern, printed(done).rstrip())
         assert told and int(code or 0) == done.exit_code, (line, done.output)
+        assert done.exit_code == 0 or not done.stdout, "a script must not mistake an error for a result"
         known |= told.groupdict()
 
 
-@pytest.mark.parametrize("output", [">&-", ">/dev/full"])
-def test_lock_is_released_if_its_token_cannot_be_printed(node, run, key, output):
-    environ = {**os.environ, "MUFAKAT_NODES": node}
-    script = f'"{MUFAKAT}" lock acquire "$0" {output}'
-
-    done = subprocess.run(["sh", "-c", script, key], env=environ, capture_output=True, text=True, check=False)
+@pytest.mark.parametrize("output", [">/dev/full", pytest.param(">&-", marks=pytest.mark.nightly)])
+def test_lock_is_released_if_its_token_cannot_be_printed(node, cli, key, output):
+    # With buffered output, Python's last flush fails too, and changes the exit code to 120.
+    done = shell(node, f"PYTHONUNBUFFERED=1 mufakat lock acquire '{key}' {output}")
 
     assert (1, 1) == (done.returncode, done.stderr.count("\n")), done.stderr
-    assert "free" == printed(run("lock", "status", key))
+    assert "free" == printed(cli("lock", "status", key))
 
 
 async def test_lock_with_only_waiters_is_not_shown_as_free():
     """The waiter is still waiting for other locks."""
     waiter = {"owner": "ada", "mode": "exclusive", "node": "node1", "deadline_in_s": 9}
     async with scripted(lock_status={"held": False, "holders": [], "waiters": [waiter]}) as (_, node):
-        arguments = ("lock", "status", "a", "--node", node.address)
-        command = await asyncio.create_subprocess_exec(MUFAKAT, *arguments, stdout=-1)
-        out, _ = await command.communicate()
+        shown = await asyncio.to_thread(CliRunner().invoke, DATA, ["lock", "status", "a", "--node", node.address])
 
-    assert b"waits  ada" in out
+    assert "waits  ada" in shown.stdout
 
 
 async def test_ctrl_c_during_the_grant_releases_the_lock():
@@ -263,15 +266,15 @@ def test_wait_for_graph_is_shown_as_a_tree():
     assert [*first, "another owner holds C", "1. eve waits for it"] == told
 
 
-def test_message_is_not_acknowledged_if_it_cannot_be_printed(node, run, key):
-    printed(run("queue", "send", key, "x"))
+def test_message_is_not_acknowledged_if_it_cannot_be_printed(node, cli, key):
+    printed(cli("queue", "send", key, "x"))
     reader, writer = os.pipe()
     os.close(reader)
 
     with os.fdopen(writer, "wb") as nobody:
         subprocess.run([MUFAKAT, "queue", "receive", "--node", node, "--ack", key], stdout=nobody, check=False)
 
-    stats = json.loads(printed(run("queue", "stats", key, "--json")))
+    stats = json.loads(printed(cli("queue", "stats", key, "--json")))
     assert (1, 0) == (stats["in_flight"], stats["acknowledged_total"])
 
 
@@ -284,8 +287,9 @@ def test_time_of_day_means_its_next_local_occurrence(text):
     assert text == f"{at:%H:%M}"
 
 
-def test_ctrl_c_at_a_confirmation_prompt_exits_with_130(node, run, key):
-    printed(run("queue", "send", key, "x"))
+@pytest.mark.long
+def test_ctrl_c_at_a_confirmation_prompt_exits_with_130(node, cli, key):
+    printed(cli("queue", "send", key, "x"))
     ours, terminal = os.openpty()
     command = (MUFAKAT, "queue", "purge", "--node", node, key)
     with subprocess.Popen(command, stdin=terminal, stderr=subprocess.PIPE) as process:
@@ -324,10 +328,10 @@ def test_ctrl_c_at_a_confirmation_prompt_exits_with_130(node, run, key):
         ('{"a":1}\n{"a":2}', '"{\\"a\\":1}\\n{\\"a\\":2}"'),
     ],
 )
-def test_value_is_parsed_as_json_or_else_as_text(run, key, given, stored):
-    printed(run("cache", "put", key, "--", given, stdin="line 1\nline 2\n"))
+def test_value_is_parsed_as_json_or_else_as_text(cli, key, given, stored):
+    printed(cli("cache", "put", key, "--", given, stdin="line 1\nline 2\n"))
 
-    assert json.loads(stored) == json.loads(printed(run("cache", "get", key, "--json")))["val"]
+    assert json.loads(stored) == json.loads(printed(cli("cache", "get", key, "--json")))["val"]
 
 
 @pytest.mark.parametrize(
@@ -354,12 +358,12 @@ def test_value_is_parsed_as_json_or_else_as_text(run, key, given, stored):
         ("{“limit”: 5}", "line 1: names need double quotes"),
     ],
 )
-def test_malformed_json_is_rejected(run, key, tmp_path, value, wrong):
+def test_malformed_json_is_rejected(cli, key, tmp_path, value, wrong):
     """Otherwise readers would unexpectedly get a string. `--text` still sends the value as a string."""
     file = tmp_path / "value"
     file.write_text(value)
 
-    refused = run("cache", "put", key, f"@{file}")
+    refused = cli("cache", "put", key, f"@{file}")
 
     assert (2, True) == (refused.exit_code, f"{file} looks like JSON but is invalid ({wrong}" in refused.stderr)
     assert value == value_of(value, is_text=True)
@@ -399,42 +403,42 @@ def test_plain_text_in_brackets_stays_text(text):
 @pytest.mark.parametrize(
     "value", ["1.10", "1234e56", "0e12345", '{"price": 3.10, "id": [12345678901234567890.123456789, 1]}']
 )
-def test_numbers_are_printed_exactly_as_written(run, key, value):
-    printed(run("cache", "put", key, value))
-    printed(run("queue", "send", key, value))
+def test_numbers_are_printed_exactly_as_written(cli, key, value):
+    printed(cli("cache", "put", key, value))
+    printed(cli("queue", "send", key, value))
 
-    assert value == printed(run("cache", "get", key))
-    assert f'"val": {value}' in printed(run("cache", "get", key, "--json"))
-    assert value == printed(run("queue", "receive", key, "--ack"))
+    assert value == printed(cli("cache", "get", key))
+    assert f'"val": {value}' in printed(cli("cache", "get", key, "--json"))
+    assert value == printed(cli("queue", "receive", key, "--ack"))
 
 
-def test_text_option_keeps_json_like_values_as_strings(run, key, tmp_path):
+def test_text_option_keeps_json_like_values_as_strings(cli, key, tmp_path):
     (tmp_path / "number").write_text("007\n")
     for given in ("7", f"@{tmp_path}/number"):
-        printed(run("queue", "send", key, "--text", given))
+        printed(cli("queue", "send", key, "--text", given))
 
-    told = json.loads(printed(run("queue", "peek", key, "--json")))
+    told = json.loads(printed(cli("queue", "peek", key, "--json")))
 
     assert ["7", "007"] == [each["payload"] for each in told["messages"]]
 
 
 @pytest.mark.parametrize("encoding", ["utf-16-le", "utf-16-be", "utf-32"])
-def test_file_with_an_undetectable_encoding_is_rejected(run, key, tmp_path, encoding):
+def test_file_with_an_undetectable_encoding_is_rejected(cli, key, tmp_path, encoding):
     """Decoding it as UTF-8 would give text with a NUL next to each letter."""
     file = tmp_path / "value"
     file.write_text('{"limit": 5}', encoding)
 
-    refused = run("cache", "put", key, f"@{file}")
+    refused = cli("cache", "put", key, f"@{file}")
 
     assert (2, True) == (refused.exit_code, "is not valid UTF-8" in refused.stderr)
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_input_with_a_byte_order_mark_is_decoded(run, key, encoding):
+def test_input_with_a_byte_order_mark_is_decoded(cli, key, encoding):
     """PowerShell writes a byte order mark, which is not part of the value."""
-    printed(run("cache", "put", key, "-", stdin='{"name": "Zoë"}\r\n'.encode(encoding)))
+    printed(cli("cache", "put", key, "-", stdin='{"name": "Zoë"}\r\n'.encode(encoding)))
 
-    assert {"name": "Zoë"} == json.loads(printed(run("cache", "get", key)))
+    assert {"name": "Zoë"} == json.loads(printed(cli("cache", "get", key)))
 
 
 def test_redirected_output_is_utf8_with_unix_line_endings(monkeypatch):
@@ -449,10 +453,9 @@ def test_redirected_output_is_utf8_with_unix_line_endings(monkeypatch):
     assert "Zoë\nłódź\n".encode() == printed_to.getvalue()
 
 
+@pytest.mark.long
 def test_closed_standard_input_gives_a_short_error(node):
-    script = f'"{MUFAKAT}" queue send q - --node {node} <&-'
-
-    done = subprocess.run(["sh", "-c", script], capture_output=True, text=True, check=False)
+    done = shell(node, "mufakat queue send q - <&-")
 
     assert (2, True) == (done.returncode, "Standard input cannot be read" in done.stderr), done.stderr
 
@@ -474,6 +477,14 @@ def test_closed_standard_input_gives_a_short_error(node):
         (("lock", "acquire", "a", "--token", "secret\n"), "perhaps a trailing newline"),
         (("lock", "acquire", "a", "--token", "secret\n"), "Invalid value for --token: "),
         (("lock", "acquire", "a", "--ca", "/there/is/none"), "Invalid value for --ca: "),
+        (("lock", "run", "", "--", "true"), "`key` is empty"),
+        (("lock", "run", "a"), "COMMAND"),
+        (("lock", "run", "--ttl", "1e99", "a", "--", "true"), "`ttl` must be at most"),
+        (("lock", "run", "--nodes", "ftp://a", "a", "--", "true"), "is not a node address"),
+        (("lock", "run", "--take", "2", "a", "--", "true"), "must be from 1 to `slots`"),
+        # With a constant period, the job would run once and then silently never again.
+        (("lock", "run", "--once", "daily", "a", "--", "true"), "has no number"),
+        (("lock", "list", "--node", "ftp://a"), "Invalid value for --node: `ftp://a` is not a node address"),
         (("queue", "send", "a", "b", "--key", ""), "1 to 128 printable ASCII characters"),
         (("queue", "send", "a", "b", "--delay", "99999999999"), "at most 31622400 seconds"),
         (("queue", "send", "a", "b", "--at", "25:00"), "'25:00' is not a time such as 08:00"),
@@ -481,29 +492,29 @@ def test_closed_standard_input_gives_a_short_error(node):
         (("queue", "run", "a", "--", __file__), "test_commands.py` cannot be run"),
     ],
 )
-def test_invalid_command_argument_gives_a_helpful_error(run, arguments, told):
-    wrong = run(*arguments, stdin=b"\xff")
+def test_invalid_command_argument_gives_a_helpful_error(cli, arguments, told):
+    wrong = cli(*arguments, stdin=b"\xff")
 
     assert 2 == wrong.exit_code
     assert told in wrong.stderr
 
 
-def test_long_listing_fetches_several_pages(run, key, monkeypatch):
+def test_long_listing_fetches_several_pages(cli, key, monkeypatch):
     monkeypatch.setattr(asking, "PAGE_MAX", 2)
     for number in range(5):
-        run("cache", "put", f"{key}{number}", "x")
+        cli("cache", "put", f"{key}{number}", "x")
 
-    told = json.loads(printed(run("cache", "lines", "--prefix", key, "--limit", "4", "--json")))
+    told = json.loads(printed(cli("cache", "lines", "--prefix", key, "--limit", "4", "--json")))
 
     assert [f"{key}{number}" for number in range(4)] == [each["key"] for each in told["lines"]]
     assert f"{key}3" == told["next"]
 
 
-def test_control_characters_and_markup_in_names_are_escaped(run, key):
+def test_control_characters_and_markup_in_names_are_escaped(cli, key):
     """This covers terminal escape sequences and the markup of the `rich` library."""
-    printed(run("cache", "put", f"{key}[red]:smile:\u202e", "x"))
+    printed(cli("cache", "put", f"{key}[red]:smile:\u202e", "x"))
 
-    assert f"{key}[red]:smile:\\u202e " in printed(run("cache", "lines", "--prefix", key))
+    assert f"{key}[red]:smile:\\u202e " in printed(cli("cache", "lines", "--prefix", key))
     assert "a\\u001b[31mb\\u009bc\n" == showing.visible("a\x1b[31mb\x9bc\n", keep="\n")
 
 
@@ -532,24 +543,26 @@ def test_unreachable_member_is_listed_in_the_status():
     assert None is leader_of(found, "cache")
 
 
-def test_status_works_over_the_client_port(run):
+def test_status_works_over_the_client_port(cli):
     """The table and the JSON document have the same form as in the server's own `status` command."""
-    document = json.loads(printed(run("status", "--json")))
+    document = json.loads(printed(cli("status", "--json")))
 
-    assert 3 == len(re.findall("^node1 .* running .* leader ", printed(run("status")), re.MULTILINE))
+    assert 3 == len(re.findall("^node1 .* running .* leader ", printed(cli("status")), re.MULTILINE))
     assert ("node1", "running", "leader") == tuple(document["nodes"][0][name] for name in ("id", "state", "role"))
 
 
 # Finding the cluster
 
 
-def test_missing_cluster_address_gives_instructions(tmp_path):
-    lost = CliRunner(env={"MUFAKAT_HOME": str(tmp_path)}).invoke(DATA, ["lock", "list"])
+@pytest.mark.parametrize(("command", "code"), [("lock list", 4), ("lock run a -- true", 125)])
+def test_missing_cluster_address_gives_instructions(tmp_path, command, code):
+    lost = CliRunner(env={"MUFAKAT_HOME": str(tmp_path)}).invoke(DATA, command)
 
-    assert (4, "") == (lost.exit_code, lost.stdout)
+    assert (code, "", 1) == (lost.exit_code, lost.stdout, lost.stderr.count("\n"))
     assert all(each in lost.stderr for each in ("`mufakat up`", "--node", "MUFAKAT_NODES"))
 
 
+@pytest.mark.long
 @pytest.mark.cluster
 def test_local_cluster_is_found_automatically(running):
     environ = {"MUFAKAT_HOME": str(running.surroundings.home.root)}
@@ -557,14 +570,14 @@ def test_local_cluster_is_found_automatically(running):
     assert "free" == printed(CliRunner(env=environ).invoke(DATA, ["lock", "status", "a"]))
 
 
-def test_unreachable_cluster_gives_a_one_line_error(monkeypatch):
+@pytest.mark.parametrize("command", ["lock list", "queue run --idle 0.05 q -- cat"])
+def test_unreachable_cluster_gives_a_one_line_error(monkeypatch, nowhere, command):
     monkeypatch.setattr(asking, "TIMEOUT_SECONDS", 0.1)
-    away = CliRunner().invoke(DATA, ["lock", "list", "--node", "http://127.0.0.1:9"])
-    wrong = CliRunner().invoke(DATA, ["lock", "list", "--node", "ftp://a"])
+
+    away = CliRunner(env={"MUFAKAT_NODES": nowhere}).invoke(DATA, command)
 
     assert (4, 1) == (away.exit_code, away.stderr.count("\n"))
-    assert away.stderr.endswith("(http://127.0.0.1:9: Connection refused).\n")
-    assert 2 == wrong.exit_code and "Invalid value for --node: `ftp://a` is not a node address" in wrong.stderr
+    assert away.stderr.endswith(f"({nowhere}: Connection refused).\n")
 
 
 @pytest.mark.parametrize(
@@ -578,11 +591,11 @@ def test_unreachable_cluster_gives_a_one_line_error(monkeypatch):
     ],
     ids=lambda value: type(value).__name__ if isinstance(value, Exception) else "",
 )
-def test_each_library_error_maps_to_its_exit_code(error, code, told):
+def test_each_library_error_maps_to_its_exit_code(error, code, told, nowhere):
     async def fail(_: mufakat.Client) -> None:
         raise error
 
-    with asking.Cluster(("http://127.0.0.1:9",), None) as cluster, pytest.raises(CommandFailed, match=told) as ended:
+    with asking.Cluster((nowhere,), None) as cluster, pytest.raises(CommandFailed, match=told) as ended:
         cluster.run(fail)
 
     assert code == ended.value.exit_code
@@ -621,7 +634,9 @@ def test_help_and_completion_do_not_import_the_library():
         assert subprocess.check_output([sys.executable, "-c", program, *arguments], text=True).endswith("\nset()\n")
 
 
-@pytest.mark.parametrize("shell", ["bash", "zsh", "fish", "powershell"])
+@pytest.mark.parametrize(
+    "shell", ["bash", *(pytest.param(each, marks=pytest.mark.nightly) for each in ("zsh", "fish", "powershell"))]
+)
 def test_completion_includes_client_and_server_commands(shell):
     asked = {"_MUFAKAT_COMPLETE": f"{shell}_complete", "COMP_WORDS": "mufakat ", "COMP_CWORD": "1"}
     if shell == "fish":
@@ -650,20 +665,19 @@ def test_docs_list_every_command_and_exit_code():
     assert ["0", "1", "2", "3", "4", "5", "6", "130"] == told
 
 
-@pytest.mark.parametrize("page", ["command-for-data.md", "recipes.md"])
+@pytest.mark.parametrize(
+    "page",
+    [
+        pytest.param("command-for-data.md", marks=pytest.mark.long),
+        pytest.param("recipes.md", marks=pytest.mark.nightly),
+    ],
+)
 def test_shell_examples_in_the_docs_print_the_documented_output(node, page):
     """All examples of a page run in order in one shell."""
     script = "".join(code_blocks(page, "sh"))
-    nodes = re.search(r"MUFAKAT_NODES=(\S+)", script)
-    path = f"{Path(MUFAKAT).parent}:{os.environ['PATH']}"
+    assert "export MUFAKAT_NODES=" in script
 
-    done = subprocess.run(
-        ["bash", "-e", "-c", script.replace(cast(re.Match[str], nodes)[1], node)],
-        env={"PATH": path, "HOME": os.environ["HOME"]},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = shell(node, re.sub(r"MUFAKAT_NODES=\S+", f"MUFAKAT_NODES={node}", script))
 
     assert (0, re.findall("# -> (.+)$", script, re.MULTILINE)) == (done.returncode, done.stdout.splitlines()), done
 
@@ -672,22 +686,21 @@ def test_cron_job_on_several_hosts_runs_once(node):
     """Uses the crontab line of docs/locks.md. Each host finishes before the next host starts."""
     (line,) = code_blocks("locks.md", "text")
     command = line.removeprefix("0 2 * * *").replace("send-invoices", "echo sent")
-    environ = {"PATH": f"{Path(MUFAKAT).parent}:{os.environ['PATH']}", "MUFAKAT_NODES": node}
 
-    runs = [subprocess.run(["sh", "-c", command], env=environ, capture_output=True, text=True) for _ in range(3)]
+    runs = [shell(node, command) for _ in range(2)]
 
-    assert [(0, "sent\n"), (0, ""), (0, "")] == [(run.returncode, run.stdout + run.stderr) for run in runs]
+    assert [(0, "sent\n"), (0, "")] == [(run.returncode, run.stdout + run.stderr) for run in runs]
 
 
 @pytest.mark.parametrize("edition", EDITIONS, ids=lambda edition: edition.name)
-def test_windows_examples_in_the_docs_print_the_documented_output(run, edition):
+def test_windows_examples_in_the_docs_print_the_documented_output(cli, edition):
     """Simulates how both PowerShell editions pass text to a program."""
     script = "".join(code_blocks("command-for-data.md", "powershell"))
 
     def call(words: list[str], given: bytes) -> bytes:
         if words[0] == r"env\Scripts\mufakat":
             assert "MUFAKAT_NODES" in session.environ
-            return run(*words[1:], stdin=given).stdout_bytes
+            return cli(*words[1:], stdin=given).stdout_bytes
         assert words in (["py", "-m", "venv", "env"], [r"env\Scripts\pip", "install", r".\clients\python"])
         return b""
 

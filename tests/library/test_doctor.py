@@ -130,8 +130,8 @@ async def test_other_node_at_a_members_address_is_detected():
     assert isinstance(answers["n"], dict)
 
 
-def test_doctor_exits_with_1_if_it_finds_a_problem(node):
-    done = CliRunner().invoke(DATA, ["doctor", "--node", node, "--json"])
+def test_doctor_exits_with_1_if_it_finds_a_problem(cli):
+    done = cli("doctor", "--json")
 
     assert 1 == done.exit_code
     found = [each["what"] for each in json.loads(done.stdout)["findings"]]

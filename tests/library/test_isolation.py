@@ -167,7 +167,7 @@ async def make_suspects(queue: mufakat.Queue, count: int) -> None:
         await eventually(are_ready, within_s=10)
 
 
-@pytest.mark.cluster
+@pytest.mark.long
 async def test_requeues_grow_linearly_with_suspects_and_concurrency_recovers(mk, key, monkeypatch):
     count, queue, done, returned = 20, mk.queue(key), [], []
     await make_suspects(queue, count)

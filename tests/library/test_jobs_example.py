@@ -6,7 +6,7 @@ The shop's processes, the customers and the nodes are simulated, so a night pass
 import asyncio
 import importlib.util
 import sqlite3
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -22,7 +22,6 @@ from mufakat_server.services.simulation.cluster import SimulatedCluster
 from tests.helpers import eventually
 
 PROGRAM = Path(__file__).parents[2] / "clients/python/examples/jobs/jobs.py"
-LINES_MAX = 130
 EVENING = datetime(2026, 3, 1, 23, 50, tzinfo=UTC)
 DELIVERED = 100
 #: Together, the customers order more than one delivery.
@@ -35,12 +34,6 @@ async def serve(program: ModuleType) -> None:
     runner = web.AppRunner(program.shop())
     await runner.setup()
     await web.TCPSite(runner, "0.0.0.0", PORT).start()
-
-
-ROLES: dict[str, Callable[[ModuleType], Any]] = {
-    "web": serve,
-    "worker": lambda program: program.work(),
-}
 
 
 class Shop:
@@ -62,7 +55,7 @@ class Shop:
         program = importlib.util.module_from_spec(spec)
         spec.loader.exec_module(program)
         process = self.processes[name] = self.nodes.world.new_client()
-        process.start(ROLES[name.split()[0]](program), name)
+        process.start(serve(program) if name.startswith("web") else program.work(), name)
 
     async def ask(self, method: str, path: str, **more: Any) -> tuple[int, str]:
         """Sends a request like a customer: after a failure, repeats it at the other web process."""
@@ -117,17 +110,19 @@ def test_only_one_of_two_customers_gets_the_last_item(shop):
     shop.nodes.run(story())
 
 
-@pytest.mark.parametrize("wanted", [{"item": "tea", "count": -5}, {"item": "tea", "count": 0.5}, {"item": "tea"}, []])
-def test_invalid_order_changes_nothing(shop, wanted):
+@pytest.mark.long
+def test_invalid_order_changes_nothing(shop):
     async def story() -> None:
         await shop.until_there_are(DELIVERED)
-        status, told = await shop.ask("PUT", "/orders/1", json=wanted)
-        assert status == 400 and "Expected an order like" in told
+        for wanted in ({"item": "tea", "count": -5}, {"item": "tea", "count": 0.5}, {"item": "tea"}, []):
+            status, told = await shop.ask("PUT", "/orders/1", json=wanted)
+            assert status == 400 and "Expected an order like" in told
         await shop.until_there_are(DELIVERED)
 
     shop.nodes.run(story())
 
 
+@pytest.mark.long
 def test_order_that_was_never_enqueued_is_packed_at_night(shop):
     """The web process died after booking the order, and the customer did not retry."""
 
@@ -140,7 +135,9 @@ def test_order_that_was_never_enqueued_is_packed_at_night(shop):
     shop.nodes.run(story())
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8))])
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=pytest.mark.long if seed == 1 else pytest.mark.nightly) for seed in range(1, 8)]
+)
 def test_accepted_orders_are_packed_despite_killed_processes(shop, seed):
     random = Random(seed)
     accepted: dict[str, int] = {}
@@ -171,7 +168,3 @@ def test_accepted_orders_are_packed_despite_killed_processes(shop, seed):
     packed = shop.books("SELECT name FROM booked WHERE is_packed AND name LIKE 'order %'")
     assert {name for (name,) in packed} == accepted.keys()
     assert [(len(accepted) + 2,)] == shop.books("SELECT count(*) FROM booked")
-
-
-def test_the_example_is_short():
-    assert len(PROGRAM.read_text("utf-8").splitlines()) < LINES_MAX

@@ -279,9 +279,9 @@ def test_printed_connection_details_hide_the_token(scheme, token):
     assert {} == with_option.info()["transport_options"]
 
 
-def test_connecting_fails_if_no_node_is_reachable():
+def test_connecting_fails_if_no_node_is_reachable(nowhere):
     """Regression: a worker with a wrong address logged "Connected to", and a lost connection ten seconds later."""
-    with Connection("mufakat://127.0.0.1:9//") as connection:
+    with Connection(f"mufakat://{nowhere.removeprefix('http://')}//") as connection:
         with pytest.raises(OperationalError, match=r"No node can be reached .*refused"):
             connection.ensure_connection(max_retries=1, interval_start=0)
         assert not connection.connected

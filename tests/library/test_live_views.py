@@ -4,17 +4,13 @@ import os
 import pty
 import signal
 import subprocess
-import sys
-from pathlib import Path
 from typing import Any
 
-from click.testing import CliRunner
-
-from mufakat_cli.commands import DATA
 from mufakat_cli.elections import elections_of, render_election
 from mufakat_cli.output import console
 from mufakat_cli.site import NoResponse
 from mufakat_cli.top import figures_of
+from tests.library.adapters import MUFAKAT
 
 
 def remembered(now: float, began_at: float, silence_ms: int, *steps: tuple[str, int, str]) -> dict[str, Any]:
@@ -86,15 +82,15 @@ def test_rates_are_summed_and_latency_is_the_maximum_over_nodes():
     assert {"lock": {"requests_per_s": 6.0, "write_p99_ms": 5.0, "held": 3}} == found
 
 
-def test_live_views_print_once_without_a_terminal(node):
-    watched, loaded = (CliRunner().invoke(DATA, [command, "--node", node]) for command in ("watch", "top"))
+def test_live_views_print_once_without_a_terminal(cli):
+    watched, loaded = cli("watch"), cli("top")
 
     assert (0, 0) == (watched.exit_code, loaded.exit_code)
     assert "node1  leader" in watched.stdout and "REQUESTS/S" in loaded.stdout
 
 
 def test_ctrl_c_restores_the_terminal(node):
-    command = (str(Path(sys.executable).with_name("mufakat")), "watch", "--node", node)
+    command = (MUFAKAT, "watch", "--node", node)
     ours, theirs = pty.openpty()
     environ = {**os.environ, "TERM": "xterm"}
     with subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs, env=environ) as process:

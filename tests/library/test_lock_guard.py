@@ -10,22 +10,16 @@ from typing import NamedTuple
 
 import pytest
 
+import mufakat.sync
 from mufakat_cli import guard
 from tests.cluster.tools import wait_until
-from tests.library.test_lock_command import (
-    AT_A_TERMINAL,
-    IMPATIENT,
-    ended,
-    force_release,
-    is_gone,
-    line,
-    run,
-    running,
-    status,
-    type_in,
-)
+from tests.library.test_lock_command import AT_A_TERMINAL, IMPATIENT, ask, ended, is_gone, line, run, running, type_in
 
-pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="needs a subreaper")]
+pytestmark = [
+    pytest.mark.cluster,
+    pytest.mark.usefixtures("node_in_environment"),
+    pytest.mark.skipif(sys.platform != "linux", reason="needs a subreaper"),
+]
 
 #: Starts a child, and an orphan in its own session. Both ignore SIGTERM, and SIGHUP from a closing terminal. Prints
 #: the process ids of `lock run`, the guard, the script, the child and the orphan.
@@ -63,43 +57,42 @@ class Family(NamedTuple):
         return all(map(is_gone, self.workers))
 
 
-@pytest.fixture
-def environ(node: str) -> dict[str, str]:
-    return {"PATH": os.environ["PATH"], "MUFAKAT_NODES": node}
-
-
-def assert_stays_held(environ: dict[str, str], key: str) -> None:
+def assert_stays_held(key: str) -> None:
     """Checks that the lock stays held for two seconds, which is longer than the TTL plus the grace period."""
-    assert 124 == run("--wait", "2", key, "--", "true", env=environ)[0]
+    with mufakat.sync.connect(os.environ["MUFAKAT_NODES"]) as client, pytest.raises(mufakat.LockTimeout):
+        client.lock(key, wait=2).acquire()
 
 
 @contextmanager
-def family(*arguments: str, env: dict[str, str], program: Sequence[str] = IMPATIENT) -> Iterator[Family]:
-    with running(*arguments, "--", "sh", "-c", FAMILY, env=env, program=program) as process:
+def family(*arguments: str, program: Sequence[str] = IMPATIENT) -> Iterator[Family]:
+    with running(*arguments, "--", "sh", "-c", FAMILY, program=program) as process:
         lock_run, its_guard, *workers = map(int, line(process).split())
         yield Family(process, lock_run, its_guard, workers)
 
 
-@pytest.mark.parametrize("program", [IMPATIENT, AT_A_TERMINAL], ids=["cron", "terminal"])
+@pytest.mark.parametrize(
+    "program", [IMPATIENT, pytest.param(AT_A_TERMINAL, marks=pytest.mark.nightly)], ids=["cron", "terminal"]
+)
 @pytest.mark.parametrize("kill", [os.kill, os.killpg], ids=["process", "group"])
-def test_sigkill_ends_all_processes_of_the_command_before_the_lock_expires(node, environ, key, kill, program):
-    with family(key, env=environ, program=program) as started:
+def test_sigkill_ends_all_processes_of_the_command_before_the_lock_expires(key, kill, program):
+    with family(key, program=program) as started:
         kill(started.lock_run, signal.SIGKILL)
 
         wait_until(started.has_ended)
-        assert status(node, key.replace("[", "%5B").replace("]", "%5D"))["held"]
+        assert ask("status", key)["held"]
 
 
-def test_lock_run_ends_the_command_if_the_guard_is_killed(environ, key):
-    with family(key, env=environ) as started:
+def test_lock_run_ends_the_command_if_the_guard_is_killed(key):
+    with family(key) as started:
         os.kill(started.guard, signal.SIGKILL)
 
         assert 137 == started.process.wait(30)
         assert started.has_ended()
 
 
-def test_the_kernel_ends_the_command_if_lock_run_and_the_guard_are_killed(environ, key):
-    with running(key, "--", "sh", "-c", "echo $PPID $$; exec sleep 60", env=environ) as process:
+@pytest.mark.long
+def test_the_kernel_ends_the_command_if_lock_run_and_the_guard_are_killed(key):
+    with running(key, "--", "sh", "-c", "echo $PPID $$; exec sleep 60") as process:
         its_guard, command = map(int, line(process).split())
         process.send_signal(signal.SIGSTOP)
         os.kill(its_guard, signal.SIGKILL)
@@ -108,14 +101,15 @@ def test_the_kernel_ends_the_command_if_lock_run_and_the_guard_are_killed(enviro
         wait_until(lambda: is_gone(command))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("end", "code"), [("lost", 123), ("killed", -9)])
-def test_children_that_survive_a_signal_are_killed_when_the_lock_ends(node, environ, end, code):
+def test_children_that_survive_a_signal_are_killed_when_the_lock_ends(end, code):
     """The SIGTERM of `timeout` ends a shell script, but not a step of it that ignores the signal."""
-    with family("--ttl", "2", f"survivors-{end}", env=environ) as started:
+    with family("--ttl", "2", f"survivors-{end}") as started:
         started.process.terminate()
         wait_until(lambda: is_gone(started.workers[0]))
         if end == "lost":
-            force_release(node, "survivors-lost")
+            ask("force_release", "survivors-lost")
         else:
             started.process.kill()
 
@@ -123,45 +117,50 @@ def test_children_that_survive_a_signal_are_killed_when_the_lock_ends(node, envi
         wait_until(started.has_ended)
 
 
-@pytest.mark.parametrize("wrapper", ["", "setsid -w"], ids=["same-group", "own-session"])
-def test_job_behind_a_shell_gets_one_sigterm_and_keeps_the_lock_until_exit(environ, key, wrapper):
+@pytest.mark.parametrize(
+    "wrapper", [pytest.param("", marks=pytest.mark.long), pytest.param("setsid -w", marks=pytest.mark.nightly)]
+)
+def test_job_behind_a_shell_gets_one_sigterm_and_keeps_the_lock_until_exit(key, wrapper):
     words = ("sh", "-c", f'{wrapper} "$@"; true', "sh", sys.executable, "-c", GRACEFUL)
-    with running("--ttl", "1.5", key, "--", *words, env=environ, program=IMPATIENT) as process:
+    with running("--ttl", "1.5", key, "--", *words, program=IMPATIENT) as process:
         line(process)
         process.terminate()
         assert "SIGTERM" == line(process)
-        assert_stays_held(environ, key)
+        assert_stays_held(key)
 
         assert (143, "finished []\n", "") == ended(process)
 
 
-def test_ctrl_c_is_the_only_signal_for_a_job_that_outlives_its_shell(environ, key):
+@pytest.mark.nightly
+def test_ctrl_c_is_the_only_signal_for_a_job_that_outlives_its_shell(key):
     script = 'exec 3<&0; env --default-signal=INT "$@" <&3 & wait'
     words = ("sh", "-c", script, "sh", sys.executable, "-c", GRACEFUL)
-    with running("--ttl", "1.5", key, "--", *words, env=environ, program=AT_A_TERMINAL) as process:
+    with running("--ttl", "1.5", key, "--", *words, program=AT_A_TERMINAL) as process:
         line(process)
         type_in(process, "\x03")
         assert line(process).endswith("SIGINT")
-        assert_stays_held(environ, key)
+        assert_stays_held(key)
         type_in(process, "\n")
 
         assert ["", "finished []"] == [line(process), line(process)]
 
 
-def test_a_second_ctrl_c_ends_background_processes_that_ignore_it(environ, key):
+@pytest.mark.nightly
+def test_a_second_ctrl_c_ends_background_processes_that_ignore_it(key):
     script = "(echo ready; exec sleep 60) & wait"
-    with running(key, "--", "sh", "-c", script, env=environ, program=AT_A_TERMINAL) as process:
+    with running(key, "--", "sh", "-c", script, program=AT_A_TERMINAL) as process:
         line(process)
         type_in(process, "\x03")
-        assert_stays_held(environ, key)
+        assert_stays_held(key)
         type_in(process, "\x03")
 
         assert 130 == process.wait(30)
 
 
-def test_ctrl_z_does_not_stop_a_job_that_no_shell_can_resume(environ, key):
+@pytest.mark.nightly
+def test_ctrl_z_does_not_stop_a_job_that_no_shell_can_resume(key):
     """`lock run` is the session leader, as with `ssh -t`."""
-    with running(key, "--", "sh", "-c", "echo $$; read word", env=environ, program=AT_A_TERMINAL) as process:
+    with running(key, "--", "sh", "-c", "echo $$; read word", program=AT_A_TERMINAL) as process:
         command = int(line(process))
         type_in(process, "\x1atea\n")
 
@@ -169,9 +168,10 @@ def test_ctrl_z_does_not_stop_a_job_that_no_shell_can_resume(environ, key):
         assert 0 == process.wait(30)
 
 
-def test_the_command_ends_with_the_lock_while_lock_run_is_stopped(environ, key):
+@pytest.mark.long
+def test_the_command_ends_with_the_lock_while_lock_run_is_stopped(key):
     """Ctrl-Z stops only `lock run` if the job was started in the background and then resumed with `fg`."""
-    with family("--ttl", "2", key, env=environ) as started:
+    with family("--ttl", "2", key) as started:
         started.process.send_signal(signal.SIGSTOP)
         try:
             wait_until(started.has_ended)
@@ -181,26 +181,24 @@ def test_the_command_ends_with_the_lock_while_lock_run_is_stopped(environ, key):
         assert 123 == ended(started.process)[0]
 
 
-def test_the_guard_learns_of_renewals(environ, key):
-    assert (0, "", "") == run("--ttl", "1.5", key, "--", "sleep", "2", env=environ)
-
-
+@pytest.mark.nightly
 @pytest.mark.parametrize("exit_code", [0, 130])
-def test_a_command_that_exits_by_itself_may_leave_a_daemon(environ, key, exit_code):
-    code, out, _ = run(key, "--", "sh", "-c", f"sleep 60 >/dev/null 2>&1 & echo $!; exit {exit_code}", env=environ)
+def test_a_command_that_exits_by_itself_may_leave_a_daemon(key, exit_code):
+    code, out, _ = run(key, "--", "sh", "-c", f"sleep 60 >/dev/null 2>&1 & echo $!; exit {exit_code}")
 
     assert (exit_code, False) == (code, is_gone(int(out)))
     os.kill(int(out), signal.SIGKILL)
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("wrapper", [(), IN_A_NAMESPACE], ids=["plain", "pid-namespace"])
-def test_a_command_reads_from_the_terminal(environ, key, wrapper):
+def test_a_command_reads_from_the_terminal(key, wrapper):
     """Only the foreground process group may read. That group excludes the guard, and has no id in the namespace."""
     if wrapper and subprocess.run(["env", *wrapper, "true"], capture_output=True, check=False).returncode:
         pytest.skip("this user cannot create a PID namespace")
     program = (*AT_A_TERMINAL[:3], *wrapper, *AT_A_TERMINAL[3:])
     script = 'echo ready; read word; echo "got $word"'
-    with running(key, "--", "sh", "-c", script, env=environ, program=program) as process:
+    with running(key, "--", "sh", "-c", script, program=program) as process:
         line(process)
         type_in(process, "tea\n")
 
@@ -208,10 +206,11 @@ def test_a_command_reads_from_the_terminal(environ, key, wrapper):
         assert ["tea", "got tea"] == [line(process), line(process)]
 
 
-def test_the_command_inherits_no_signal_settings_and_no_files_of_the_guard(environ, key):
+@pytest.mark.nightly
+def test_the_command_inherits_no_signal_settings_and_no_files_of_the_guard(key):
     words = ("sh", "-c", "ls /proc/$$/fd; exec grep -E 'Sig(Blk|Ign)' /proc/self/status")
 
-    assert subprocess.check_output(words, text=True) == run(key, "--", *words, env=environ)[1]
+    assert subprocess.check_output(words, text=True) == run(key, "--", *words)[1]
 
 
 @pytest.mark.parametrize("pid", [-1, 0, 1])

@@ -68,6 +68,7 @@ async def test_lock_is_lost_if_the_event_loop_is_blocked_beyond_the_ttl():
                 assert held.lost
 
 
+@pytest.mark.long
 async def test_lock_survives_a_freeze_of_the_granting_node():
     """Regression: the lock expired while its renewal waited for the frozen node."""
 
@@ -174,14 +175,13 @@ async def test_nested_locks_share_an_owner_name_unless_a_release_is_pending(rele
 
 async def test_each_task_releases_only_its_own_leadership():
     """Regression: a task that had lost the lock released the hold of the next leader."""
-    tokens = iter((1, 2))
+    has_lost, may_go = asyncio.Event(), asyncio.Event()
 
     def grant(_: ReceivedRequest) -> ScriptedResponse:
-        return granted(0.3 if not node.of("lock.renew") else 30.0, next(tokens))
+        return granted(30.0, token=2) if has_lost.is_set() else granted(0.3, token=1)
 
     async with scripted(lock_acquire=grant, lock_renew=NOT_HELD) as (client, node):
         leading = client.lock("a", ttl=0.3).lead()
-        has_lost, may_go = asyncio.Event(), asyncio.Event()
 
         async def lose() -> None:
             async with leading:

@@ -1,8 +1,7 @@
-"""Tests `Client.lock`: mutual exclusion, lost locks and cleanup. `tests/released` covers the normal cases."""
-
-from __future__ import annotations
+"""Tests mutual exclusion, lost locks and cleanup on a real node. `tests/released` covers the normal cases."""
 
 import asyncio
+import re
 from itertools import count
 from typing import Any
 
@@ -11,11 +10,12 @@ import pytest
 import mufakat.sync
 from mufakat._link import Answer, NodeLost
 from tests.helpers import eventually
-from tests.library.conftest import is_free
 
 
-async def is_waited_for(client: mufakat.Client, key: str) -> bool:
-    return bool((await client.ask("lock.status", {"key": key}, changes=False))["queue_length"])
+async def is_free(client: mufakat.Client, key: str) -> bool:
+    """Returns True if the lock has no holders and no waiters."""
+    status = await client.ask("lock.status", {"key": key}, changes=False)
+    return not status["held"] and not status["queue_length"]
 
 
 async def test_lock_excludes_other_clients_and_other_tasks(mk, other, key):
@@ -137,24 +137,6 @@ async def test_cancellation_at_any_point_leaves_the_lock_free(mk, other, key):
                 break
 
 
-async def test_completed_period_is_not_repeated(mk, other, key):
-    """This also applies to waiters. The lock still works without a period, and for other periods."""
-
-    async def work(client: mufakat.Client, period: str | None) -> None:
-        async with client.lock(key, period=period):
-            pass
-
-    async with mk.lock(key, period="2026-12-20"):
-        waiting = asyncio.create_task(work(other, "2026-12-20"))
-        await eventually(lambda: is_waited_for(other, key))
-
-    for again in (waiting, work(mk, "2026-12-20")):
-        with pytest.raises(mufakat.AlreadyDone, match="is already done for 2026-12-20"):
-            await again
-    await work(other, None)
-    await work(other, "2026-12-21")
-
-
 async def test_unfinished_period_is_available_to_the_next_holder(mk, other, key):
     with pytest.raises(ZeroDivisionError):
         async with mk.lock(key, period="today"):
@@ -165,7 +147,7 @@ async def test_unfinished_period_is_available_to_the_next_holder(mk, other, key)
     held = await other.lock(key, period="today").acquire()
     assert await held.release(done=True)
 
-    with pytest.raises(mufakat.AlreadyDone):
+    with pytest.raises(mufakat.AlreadyDone, match="is already done for today"):
         await mk.lock(key, period="today").acquire()
 
 
@@ -177,21 +159,15 @@ async def test_release_with_done_requires_a_period(mk, other, key):
         assert not await is_free(other, key)
 
 
-async def test_sync_client_completes_a_period_once(node, key):
-    def work() -> list[str]:
-        told = []
-        with mufakat.sync.connect(node) as client:
-            for error in (ZeroDivisionError, None, None):
-                try:
-                    with client.lock(key, period="today"):
-                        told.append("works")
-                        if error is not None:
-                            raise error
-                except (ZeroDivisionError, mufakat.AlreadyDone) as ended:
-                    told.append(type(ended).__name__)
-        return told
+def test_sync_client_completes_a_period_once(node, key):
+    with mufakat.sync.connect(node) as client:
+        with pytest.raises(ZeroDivisionError), client.lock(key, period="today"):
+            raise ZeroDivisionError
+        with client.lock(key, period="today"):
+            pass
 
-    assert ["works", "ZeroDivisionError", "works", "AlreadyDone"] == await asyncio.to_thread(work)
+        with pytest.raises(mufakat.AlreadyDone):
+            client.lock(key, period="today").acquire()
 
 
 async def test_program_continues_after_the_block_when_leadership_is_lost(mk, key):
@@ -214,10 +190,75 @@ async def test_leadership_lost_at_the_end_of_the_block_sets_lost(mk, key):
     assert me.lost
 
 
-async def test_many_locks_are_renewed_together(node, key):
-    async with mufakat.connect(node) as client:
-        held = await asyncio.gather(*(client.lock(f"{key}-{n}", ttl=1.5).acquire() for n in range(200)))
-        due = {each._next.when() for each in held}
+async def test_many_locks_are_renewed_together(other, key):
+    held = await asyncio.gather(*(other.lock(f"{key}-{n}", ttl=1.5).acquire() for n in range(200)))
 
-        assert len(due) <= 12
-        await asyncio.gather(*(each.release() for each in held))
+    assert len({each._next.when() for each in held}) <= 12
+
+
+# Several locks, and slots
+
+
+async def test_callers_that_need_the_same_locks_run_one_at_a_time(mk, other, key):
+    """The callers list the keys in different orders, so acquiring them one by one would deadlock."""
+    keys, running = [f"{key}-{number}" for number in range(3)], 0
+
+    async def work(client: mufakat.Client, names: list[str]) -> None:
+        nonlocal running
+        async with client.locks(*names) as held:
+            assert list(held.tokens) == names
+            running += 1
+            await asyncio.sleep(0.01)
+            assert running == 1
+            running -= 1
+
+    await asyncio.gather(*(work(client, names) for client in (mk, other) for names in (keys, keys[::-1], keys[:2])))
+
+    assert [await is_free(other, name) for name in keys] == [True] * 3
+
+
+async def test_timeout_names_the_lock_that_was_not_free(mk, other, key):
+    async with mk.lock(f"{key}-b"):
+        with pytest.raises(mufakat.LockTimeout, match=rf"{re.escape(key)}-b` is held by test-"):
+            await other.locks(f"{key}-a", f"{key}-b", wait=0.05).acquire()
+        assert await is_free(mk, f"{key}-a")
+
+
+async def test_all_locks_are_renewed_until_one_is_lost(other, key):
+    """The loss cancels the block and releases the other locks."""
+    with pytest.raises(mufakat.LockLost):
+        async with other.locks(f"{key}-a", f"{key}-b", ttl=0.6) as held:
+            assert not await held.sleep_or_lost(1)
+            still_held = [not await is_free(other, name) for name in held.tokens]
+            await other.ask("lock.force_release", {"key": f"{key}-b"})
+            await asyncio.sleep(30)
+
+    assert still_held == [True, True]
+    assert await is_free(other, f"{key}-a")
+
+
+async def test_requesting_an_already_held_lock_raises_deadlock_immediately(mk, key):
+    """The task keeps its owner name. Otherwise the cluster could not detect deadlocks with the locks already held."""
+    async with mk.lock(f"{key}-b") as held:
+        with pytest.raises(mufakat.Deadlock, match="You already hold"):
+            await mk.locks(f"{key}-a", f"{key}-b").acquire()
+        async with mk.lock(f"{key}-c") as second:
+            assert second.owner == held.owner
+    async with mk.locks(f"{key}-a", f"{key}-b"):
+        pass
+
+
+async def test_timeout_names_the_holders_of_slots_or_their_different_count(mk, other, key):
+    async with mk.lock(key, slots=3, take=3):
+        with pytest.raises(mufakat.LockTimeout, match="is held by test-"):
+            await other.lock(key, slots=3, wait=0).acquire()
+        for wait in (0, 0.05):
+            with pytest.raises(mufakat.LockTimeout, match="held with 3 `slots`, and you asked with 5"):
+                await other.lock(key, slots=5, wait=wait).acquire()
+
+
+def test_sync_client_acquires_several_locks_and_slots(node, key):
+    with mufakat.sync.connect(node) as mk, mk.locks(f"{key}-a", f"{key}-b") as held, mk.lock(key, slots=2):
+        (holder,) = mk.ask("lock.status", {"key": key}, changes=False)["holders"]
+
+        assert (list(held.tokens), holder["slots"]) == ([f"{key}-a", f"{key}-b"], 2)

@@ -107,10 +107,9 @@ async def test_take_retries_with_the_remaining_wait_and_cancels_on_timeout():
         assert "9" == (await staying.wait_asked("queue.nack")).body["msg_id"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("has_message", [True, False])
-async def test_consumer_logs_an_outage_once_and_the_recovery_once(
-    has_message, monkeypatch, caplog
-):
+async def test_consumer_logs_an_outage_once_and_the_recovery_once(has_message, monkeypatch, caplog):
     """Regression: workers were silent during an outage, and Celery workers logged two lines per second."""
     caplog.set_level("INFO", "mufakat")
     monkeypatch.setattr(_subscription, "OUTAGE_SECONDS", 0.2)

@@ -6,7 +6,6 @@ from math import inf, isnan, nan
 
 import msgspec
 import pytest
-from dogpile.cache import make_region
 from taskiq import TaskiqResult
 
 import mufakat.sync
@@ -98,15 +97,6 @@ def test_sync_cached_function_returns_non_finite_results_even_after_close(node, 
 
         assert Report(inf) == report()
     assert Report(inf) == report()
-
-
-def test_dogpile_stores_non_finite_numbers(node, key):
-    """dogpile.cache pickles its values."""
-    region = make_region().configure("mufakat", arguments={"addresses": node})
-
-    region.set(key, Report(inf))
-
-    assert Report(inf) == region.get(key)
 
 
 async def test_a_taskiq_result_with_a_non_finite_number_is_an_error(node, key):

@@ -84,7 +84,8 @@ PROGRAMS = {"asyncio": ASYNCIO, "sync": SYNC, "loop": LOOP, "taskiq": TASKIQ, "c
 
 
 @pytest.mark.parametrize(
-    "kind", ["asyncio", *(pytest.param(kind, marks=pytest.mark.long) for kind in PROGRAMS if kind != "asyncio")]
+    "kind",
+    [pytest.param(kind, marks=pytest.mark.long if kind == "asyncio" else pytest.mark.nightly) for kind in PROGRAMS],
 )
 def test_only_the_message_that_crashes_its_worker_becomes_a_dead_letter(kind: str, node: str, tmp_path: Path):
     name = f"poison-{kind}"

@@ -67,6 +67,7 @@ async def check_output(process: Process, program: str) -> None:
         assert told == await line_of(process)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("program", [FIRST, *READMES, *MOVED])
 async def test_program_prints_the_documented_output(program, node, tmp_path):
     assert ADDRESS in program and "# ->" in program
@@ -81,6 +82,7 @@ async def test_program_prints_the_documented_output(program, node, tmp_path):
         assert 0 == await process.wait()
 
 
+@pytest.mark.nightly
 async def test_shop_example_exits_silently_on_ctrl_c(node, other, tmp_path, monkeypatch):
     monkeypatch.setenv("NODES", node)
     monkeypatch.setenv("DATABASE", str(tmp_path / "shop.db"))

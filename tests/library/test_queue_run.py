@@ -3,17 +3,14 @@
 import asyncio
 import signal
 import subprocess
-import sys
-from pathlib import Path
 
 import msgspec
 import pytest
 
 import mufakat.sync
 from tests.helpers import eventually
+from tests.library.adapters import MUFAKAT
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, given, scripted
-
-MUFAKAT = str(Path(sys.executable).with_name("mufakat"))
 
 
 def test_a_command_is_run_for_each_message(node, key):
@@ -35,8 +32,8 @@ def test_a_command_is_run_for_each_message(node, key):
         assert (1, 1) == (stats["acknowledged_total"], stats["delayed"] + stats["ready"])
 
 
-@pytest.mark.parametrize(("told", "code"), [(signal.SIGTERM, 143), (signal.SIGINT, 130)])
-def test_signalled_worker_requeues_its_message(node, key, told, code):
+@pytest.mark.parametrize("told", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.nightly)])
+def test_signalled_worker_requeues_its_message(node, key, told):
     """The message is requeued immediately, and the children of the command are ended too."""
     with mufakat.sync.connect(node) as mk:
         queue = mk.queue(key)
@@ -47,7 +44,7 @@ def test_signalled_worker_requeues_its_message(node, key, told, code):
             process.send_signal(told)
 
             # A surviving child of the command would keep the pipe open.
-            assert ("", code) == (process.stdout.read(), process.wait(timeout=30))
+            assert ("", 128 + told) == (process.stdout.read(), process.wait(timeout=30))
         message = queue.take(wait=5)
 
         assert 2 == message.delivery
@@ -77,14 +74,3 @@ async def test_command_continues_if_the_delivering_node_disconnects(tmp_path):
 
         assert b"done\n" == await worker.stdout.read()
         assert (0, 1) == (await worker.wait(), len(node.of("queue.ack")))
-
-
-def test_worker_without_a_reachable_node_prints_a_one_line_error():
-    impatient = "from mufakat_cli import connection, entry; connection.TIMEOUT_SECONDS = 0.5; entry.main()"
-    command = ("queue", "run", "--node", "http://127.0.0.1:9", "--idle", "0.4", "q", "--", "cat")
-
-    done = subprocess.run(
-        [sys.executable, "-c", impatient, *command], capture_output=True, text=True, check=False, timeout=30
-    )
-
-    assert (4, 1) == (done.returncode, done.stderr.count("\n")), done.stderr

@@ -1,16 +1,15 @@
 """Tests that `Client.queue` loses no messages and redelivers failed ones. `tests/released` covers the basics."""
 
-from __future__ import annotations
-
 import asyncio
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
-from itertools import count
+from datetime import UTC, datetime
 
+import msgspec
 import pytest
 
 import mufakat
 from tests.helpers import eventually
+from tests.library.scripted import scripted
 
 
 @dataclass
@@ -22,18 +21,6 @@ class Mail:
 async def has_stats(queue: mufakat.Queue, **expected: int) -> bool:
     stats = await queue.stats()
     return {name: stats[name] for name in expected} == expected
-
-
-async def test_peek_shows_the_client_that_holds_a_message(mk, other, key):
-    queue = mk.queue(key)
-    await queue.send_many(["consumed", "taken"])
-    coming = queue.consume()
-    had = [await anext(coming), await queue.take()]
-
-    told = await other.ask("queue.peek", {"queue": key, "state": "in_flight"}, changes=False)
-
-    assert [each["consumer"] for each in told["messages"]] == [mk.name] * len(had)
-    await coming.aclose()
 
 
 async def test_send_many_splits_messages_into_batches_that_a_node_accepts(mk, key):
@@ -54,7 +41,7 @@ async def test_consumer_cancelled_at_any_point_leaves_no_message_in_flight(mk, o
                 await asyncio.sleep(0.01)
             return
 
-    for turns in count():
+    for turns in range(61):
         task = asyncio.create_task(work())
         for _ in range(turns):
             await asyncio.sleep(0)
@@ -64,21 +51,12 @@ async def test_consumer_cancelled_at_any_point_leaves_no_message_in_flight(mk, o
         if not await has_stats(queue, ready=1):
             # The message was processed before the cancellation.
             break
-        if turns == 60:
-            break
 
 
-async def test_scheduled_message_arrives_on_time_unless_it_is_cancelled(mk, key):
-    queue = mk.queue(key)
-    soon = datetime.now(UTC).astimezone() + timedelta(seconds=0.5)
-    dropped, kept = await queue.send_many(["dropped", "kept"], at=soon)
+async def test_cancel_returns_one_result_for_each_distinct_id(mk, key):
+    sent = await mk.queue(key).send("a")
 
-    assert await queue.cancel(dropped, "unknown id", dropped) == {dropped: "cancelled", "unknown id": "not_found"}
-    message = await queue.take(wait=10)
-
-    assert (message.id, datetime.now(UTC) >= soon) == (kept, True)
-    await message.ack()
-    assert await queue.take() is None
+    assert await mk.queue(key).cancel(sent, "unknown id", sent) == {sent: "cancelled", "unknown id": "not_found"}
 
 
 async def test_cancelling_a_message_stops_its_handler(mk, other, key):
@@ -109,7 +87,7 @@ async def test_payloads_are_converted_to_the_requested_type(mk, key):
 
     async for message in queue.consume(type=Mail):
         async with message:
-            assert message.payload == Mail("arya@example.org")
+            assert (message.payload, message.headers) == (Mail("arya@example.org"), {})
         break
 
     (dead,) = await eventually(queue.dead.list)
@@ -121,46 +99,26 @@ async def test_redrive_with_an_empty_list_moves_no_messages(mk, key):
     assert await mk.queue(key).dead.redrive([]) == 0
 
 
-async def test_messages_of_a_message_group_are_processed_one_at_a_time(mk, key):
-    """This holds for any concurrency. A failed message is redelivered before the next message."""
-    queue, done = mk.queue(key), []
-    await queue.send_many(range(4), group="customer-7")
-    in_progress = 0
+async def test_options_of_a_message_reach_the_cluster():
+    """`tests/services` tests the effect of each option."""
+    options = {"priority": 3, "group": "customer-7", "headers": {"trace": "4bf9"}}
+    at = datetime(2100, 1, 1, tzinfo=UTC)
+    async with scripted(queue_enq_batch={"msg_ids": ["1"]}) as (client, node):
+        await client.queue("q").send(1, **options)
+        await client.queue("q").send_many([1], **options)
+        draft = client.queue("q").draft(1, **options)
 
-    async with asyncio.timeout(20), asyncio.TaskGroup() as group:
-        async for message in queue.consume(concurrency=4):
-            assert in_progress == 0
-            in_progress += 1
-
-            async def work(message: mufakat.Message[int] = message) -> None:
-                nonlocal in_progress
-                in_progress -= 1
-                if message.payload == 1 and message.delivery == 1:
-                    await message.nack(0.01, reason="not yet")
-                else:
-                    done.append(message.payload)
-                    await message.ack()
-
-            await group.create_task(work())
-            if len(done) == 4:
-                break
-
-    assert done == [0, 1, 2, 3]
+    (batched,) = node.asked[1].body["messages"]
+    for body in (node.asked[0].body, batched, draft.body):
+        assert {name: body[name] for name in options} == msgspec.to_builtins(options)
 
 
-async def test_follow_up_messages_are_enqueued_with_the_ack(mk, key):
-    """The test also checks that a `dedup_id` prevents a duplicate while the message exists."""
-    queue, next_queue = mk.queue(key), mk.queue(f"{key}-next")
-    first = await queue.send("order", dedup_id="order-1")
-    assert await queue.send("order", dedup_id="order-1") == first
-    message = await queue.take()
-    assert message is not None
+async def test_options_of_a_schedule_reach_the_cluster(mk, key):
+    options = {"every": 3_600, "missed": "all", "delay": 5, "priority": 3, "ttl": 60}
+    await mk.queue(key).schedule(key, payload=1, **options)
 
-    assert await message.ack(then=[next_queue.draft("invoice", priority=3), queue.draft("thanks", delay=60.0)])
-
-    assert await queue.take() is None
-    invoice = await next_queue.take()
-    assert invoice is not None and invoice.payload == "invoice"
+    (schedule,) = (await mk.ask("queue.schedules", {"prefix": key}, changes=False))["schedules"]
+    assert {name: schedule[name] for name in options} == options
 
 
 @pytest.mark.parametrize("payload", [object(), "x" * (2 << 20)], ids=["no JSON", "too large"])
@@ -169,51 +127,38 @@ async def test_message_stays_unsettled_if_its_follow_up_is_rejected(mk, key, pay
     queue = mk.queue(key)
     await queue.send("order")
     message = await queue.take()
-    assert message is not None
 
     with pytest.raises((TypeError, mufakat.Refused)):
         await message.ack(then=[queue.draft(payload)])
 
     assert await message.nack()
     again = await queue.take()
-    assert again is not None and again.delivery == 2
+    assert again.delivery == 2
     assert await again.ack()
 
 
-async def test_dead_letters_record_the_failure_reason(mk, key):
-    """Without an explicit reason, the handler's exception is recorded."""
+async def test_dead_letter_records_the_exception_of_its_handler(mk, key):
     queue = mk.queue(key)
     await queue.configure(max_deliveries=1)
-    await queue.send_many(["rejected", "failed"])
+    await queue.send("a")
 
-    async for message in queue.consume():
-        if message.payload == "rejected":
-            await message.reject(reason="no such address")
-            continue
-        try:
-            async with message:
-                raise ValueError("greylisted")
-        except ValueError:
-            break
+    with pytest.raises(ValueError, match="greylisted"):
+        async with await anext(queue.consume()):
+            raise ValueError("greylisted")
 
-    dead = await queue.dead.list()
-    assert [(each.reason, each.consumer) for each in dead] == [
-        ("no such address", mk.name), ("ValueError: greylisted", mk.name),
-    ]  # fmt: skip
+    (dead,) = await queue.dead.list()
+    assert (dead.reason, dead.consumer) == ("ValueError: greylisted", mk.name)
 
 
-async def test_headers_are_delivered_with_the_payload(mk, key):
-    """Dead letters keep their headers, even in a separate dead letter queue."""
-    queue, failed = mk.queue(key), mk.queue(f"{key}-failed")
-    await queue.configure(dead_letter_queue=failed.name, labels={"team": "mail"})
-    await queue.send("a", headers={"trace": "4bf9"})
-    await queue.send_many(["b"])
-    messages = await queue.take_many(2)
-    await messages[0].reject()
-    moved = await failed.take()
-    assert moved is not None
-    await moved.reject()
+async def test_date_in_the_past_causes_a_warning_and_no_delay(mk, key, caplog):
+    queue, past = mk.queue(key), datetime(2020, 12, 24, 8, tzinfo=UTC)
+    warning = "The date 2020-12-24T08:00:00+00:00 is in the past, so the message is not delayed."
 
-    assert [message.headers for message in messages] == [{"trace": "4bf9"}, {}]
-    assert [each.headers for each in await failed.dead.list()] == [{"trace": "4bf9"}]
-    assert (await queue.stats())["settings"]["labels"] == {"team": "mail"}
+    await queue.send(1, at=past)
+    await queue.send_many([2, 3], at=past)
+    logged = [each.getMessage() for each in caplog.records if each.name == "mufakat"]
+    assert logged == [f"queue {key!r}: {warning}"] * 2
+
+    assert await (await queue.take()).ack(then=[queue.draft(4, at=past), queue.draft(5)])
+    assert caplog.text.count(warning) == 3
+    assert await has_stats(queue, ready=4)

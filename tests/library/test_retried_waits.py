@@ -1,7 +1,5 @@
 """Tests that the cluster accepts the retry of a waiting call under the idempotency key of the first attempt."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

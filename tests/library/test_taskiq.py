@@ -1,4 +1,4 @@
-"""Tests real taskiq workers on a cluster. A task is not lost if its worker fails."""
+"""Tests the taskiq broker and real taskiq workers. A task is not lost if its worker fails."""
 
 import asyncio
 import signal
@@ -16,8 +16,6 @@ from tests.helpers import eventually
 from tests.library.adapters import Process, program, run
 from tests.library.scripted import given, scripted
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
-
 #: A task that records its process id, and finishes when the test creates the file `go`.
 HOLD = """
 import os
@@ -33,9 +31,9 @@ async def hold(folder: str) -> int:
 
 
 @pytest.fixture
-async def broker(nodes: str, tmp_path: Path) -> AsyncIterator[MufakatBroker]:
+async def broker(node: str, tmp_path: Path) -> AsyncIterator[MufakatBroker]:
     """A broker for this test's own queue."""
-    made = MufakatBroker(nodes, queue_name=tmp_path.name).with_result_backend(MufakatResultBackend(nodes))
+    made = MufakatBroker(node, queue_name=tmp_path.name).with_result_backend(MufakatResultBackend(node))
     yield made
     await made.shutdown()
 
@@ -44,17 +42,19 @@ def worker(folder: Path, *options: str) -> Process:
     return Process(folder, "taskiq", "worker", "tasks:broker", "--workers", "1", *options)
 
 
-def write_tasks(folder: Path, nodes: str, visibility: float) -> None:
+def write_tasks(folder: Path, node: str, visibility: float) -> None:
     made = f"MufakatBroker(NODES, queue_name={folder.name!r}, visibility={visibility})"
-    (folder / "tasks.py").write_text(program(0, nodes, **{"MufakatBroker(NODES)": made}) + HOLD)
+    (folder / "tasks.py").write_text(program(0, node, **{"MufakatBroker(NODES)": made}) + HOLD)
 
 
 def began(folder: Path) -> set[int]:
     return {int(file.stem) for file in folder.glob("*.began")}
 
 
-def test_taskiq_example_in_the_docs_works(nodes, tmp_path):
-    write_tasks(tmp_path, nodes, 30)
+@pytest.mark.cluster
+@pytest.mark.nightly
+def test_taskiq_example_in_the_docs_works(node, tmp_path):
+    write_tasks(tmp_path, node, 30)
 
     with worker(tmp_path):
         told = run(tmp_path, "tasks.py")
@@ -62,20 +62,20 @@ def test_taskiq_example_in_the_docs_works(nodes, tmp_path):
     assert told == "3\n"
 
 
+@pytest.mark.cluster
 @pytest.mark.parametrize(
     ("end", "visibility", "options"),
     [
         # A killed worker cannot requeue the task, so the visibility timeout does.
-        (signal.SIGKILL, 2, ()),
+        pytest.param(signal.SIGKILL, 2, (), marks=pytest.mark.long, id="killed"),
         # The worker requeues the task itself, long before the visibility timeout.
-        (signal.SIGTERM, 3_600, ("--wait-tasks-timeout", "0.1")),
+        pytest.param(signal.SIGTERM, 3_600, ("--wait-tasks-timeout", "0.1"), marks=pytest.mark.nightly, id="stopped"),
     ],
-    ids=["killed", "shut down"],
 )
 async def test_task_of_a_stopped_worker_is_completed_by_another_worker(
-    nodes, tmp_path, broker, end, visibility, options
+    node, tmp_path, broker, end, visibility, options
 ):
-    write_tasks(tmp_path, nodes, visibility)
+    write_tasks(tmp_path, node, visibility)
     with worker(tmp_path, *options) as first:
         task = await AsyncKicker[[str], int]("tasks:hold", broker, {}).kiq(str(tmp_path))
         (ended,) = await eventually(lambda: began(tmp_path))
@@ -101,11 +101,11 @@ async def test_labels_set_the_delay_and_priority_of_a_task(broker):
     assert ["high", "low", "late"] == names
 
 
-async def test_prefetched_tasks_are_requeued_when_the_worker_stops_listening(nodes, tmp_path):
-    broker = MufakatBroker(nodes, queue_name=tmp_path.name, visibility=3_600, prefetch=10)
+async def test_prefetched_tasks_are_requeued_when_the_worker_stops_listening(node, tmp_path):
+    broker = MufakatBroker(node, queue_name=tmp_path.name, visibility=3_600, prefetch=10)
     for _ in range(5):
         await AsyncKicker[[], None]("some", broker, {}).kiq()
-    async with connect(nodes) as client:
+    async with connect(node) as client:
         listening = broker.listen()
         task = await anext(listening)
 

@@ -48,6 +48,7 @@ def processes_of(folder: Path) -> list[int]:
     return found
 
 
+@pytest.mark.nightly
 async def test_event_loop_keeps_running_during_kill_leader():
     """Application tests need to observe their own code during the failover."""
     async with mufakat.testing.cluster() as nodes, mufakat.connect(nodes.addresses) as mk:
@@ -60,6 +61,7 @@ async def test_event_loop_keeps_running_during_kill_leader():
         await nodes.start(failover.old)
 
 
+@pytest.mark.long
 def test_impossible_requests_fail_without_waiting():
     with mufakat.testing.cluster(nodes=1) as nodes, mufakat.sync.connect(nodes.addresses) as mk:
         mk.queue("mail").send("hello")
@@ -76,6 +78,7 @@ def test_impossible_requests_fail_without_waiting():
         assert mk.queue("mail").stats()["ready"] == 1
 
 
+@pytest.mark.long
 def test_killed_test_run_leaves_no_process():
     """This includes a frozen node, which only SIGKILL can end."""
     run = subprocess.Popen([sys.executable, "-c", KILLED_RUN], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
@@ -115,6 +118,7 @@ def test_missing_server_package_error_shows_the_install_command(monkeypatch):
         pass
 
 
+@pytest.mark.nightly
 def test_testing_examples_in_the_docs_pass(tmp_path):
     for example in code_blocks("python-testing.md", "python"):
         name = example.partition("\n")[0].removeprefix("# ") if example.startswith("# ") else "test_cluster.py"

@@ -1,7 +1,5 @@
 """Tests that a cached function computes its result directly while the cache is unavailable."""
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from contextlib import closing
@@ -17,8 +15,6 @@ from mufakat import _breaker, _calls
 from mufakat._client_base import PROBE_KEY
 from tests.helpers import eventually
 from tests.library.scripted import NO_LEADER, ReceivedRequest, ScriptedNode, ScriptedResponse, scripted, two_nodes
-
-pytestmark = pytest.mark.long
 
 #: The documented limit is one second. The rest is a margin for busy hosts.
 SOON_SECONDS = 3.0
@@ -45,7 +41,9 @@ async def seven(_: object) -> int:
     return 7
 
 
-@pytest.mark.parametrize("trouble", TROUBLES)
+@pytest.mark.parametrize(
+    "trouble", [pytest.param(each, marks=() if each == "frozen" else pytest.mark.long) for each in TROUBLES]
+)
 async def test_cached_function_runs_directly_while_the_cache_is_unavailable(trouble, caplog):
     """Regression: the call raised after 20 s without running the function, although its data source was healthy."""
     serves = False
@@ -90,6 +88,7 @@ async def test_one_frozen_node_causes_a_failover_and_not_a_cache_bypass(monkeypa
         assert [] == logged(caplog)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("is_silent", [True, False])
 async def test_cached_function_runs_directly_if_no_node_is_reachable(is_silent):
     with closing(socket.socket()) as taken:
@@ -113,6 +112,7 @@ async def test_required_cache_raises_within_the_call_timeout():
         assert monotonic() - begun_s < SOON_SECONDS
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("get", [{"hit": False, "lease": 1}, NO_LEADER])
 async def test_error_of_the_function_is_not_mistaken_for_a_cache_outage(get, caplog):
     """The function may use the cluster itself. Its error reaches the caller, and it is called only once."""
@@ -130,6 +130,7 @@ async def test_error_of_the_function_is_not_mistaken_for_a_cache_outage(get, cap
     assert "My own" not in caplog.text
 
 
+@pytest.mark.long
 async def test_caller_waits_for_another_caller_only_while_the_cache_is_available():
     serves = True
 
@@ -149,6 +150,7 @@ async def test_caller_waits_for_another_caller_only_while_the_cache_is_available
             assert 7 == await waiting
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("gives_up", [False, True])
 async def test_lease_is_released_if_its_response_was_lost(gives_up):
     """Otherwise other callers would wait for a lease that its holder does not know about."""
@@ -235,6 +237,7 @@ async def test_value_is_cached_again_once_the_cache_accepts_it(monkeypatch, mk, 
     assert [f"{key!r} is cached again"] == logged(caplog)[1:]
 
 
+@pytest.mark.long
 async def test_closed_client_computes_values_directly():
     """This also applies to the sync client, and closing is not delayed."""
 

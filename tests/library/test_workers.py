@@ -83,9 +83,7 @@ async def test_long_running_handler_causes_no_warning(monkeypatch, caplog):
 
 
 @pytest.mark.parametrize("fails", [False, True])
-async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(
-    fails, monkeypatch, caplog
-):
+async def test_cancelled_worker_keeps_its_message_until_the_thread_finishes(fails, monkeypatch, caplog):
     """Regression: the message was requeued immediately, so another worker processed it concurrently."""
     monkeypatch.setattr(queues, "END_SECONDS", 0.1)
     began, may_end = Event(), Event()
@@ -154,6 +152,7 @@ async def interrupted(kind: str, address: str, queue: str) -> AsyncIterator[Proc
         await process.wait()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("kind", ["asyncio", "sync"])
 async def test_first_interrupt_waits_for_threads_and_the_second_exits(kind, node, other, key):
     """Regression: the process requeued its messages but kept processing them, because Python joins pool threads."""

@@ -4,6 +4,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from django.conf import settings
 
 from tests.cluster.tools import Cluster, running_cluster, wait_raised
 
@@ -15,3 +16,10 @@ def combined(tmp_path: Path) -> Iterator[Cluster]:
         for port in running.ports():
             wait_raised(port)
         yield running
+
+
+@pytest.fixture(autouse=True)
+def django() -> None:
+    """Configures Django with its default settings, which the cache backends read."""
+    if not settings.configured:
+        settings.configure()

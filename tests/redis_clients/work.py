@@ -6,15 +6,15 @@ with the next round. So any failover to another node is done by the client libra
 
 import threading
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager
-from dataclasses import dataclass, field
-from itertools import count, pairwise
-from typing import Any, Protocol
+from itertools import count, pairwise, takewhile
+from typing import Any
+
+from redis.exceptions import RedisError
 
 from mufakat_server.services.launcher.redis_ports import redis_port
-from tests.cluster.tools import Cluster, kill_process_of, wait_until
+from tests.cluster.tools import Cluster, wait_until
 
 #: The number of writes before the leader is killed, and again after that.
 ROUNDS = 30
@@ -23,76 +23,53 @@ ROUNDS = 30
 LOCK_SECONDS = 5
 
 
-class Client(Protocol):
-    """The client methods that a worker uses."""
-
-    def set(self, key: str, value: Any) -> Any: ...
-
-    def get(self, key: str) -> Any: ...
-
-    def lock(self, name: str, timeout: float) -> AbstractContextManager[Any]: ...
-
-
-@dataclass(slots=True)
-class Work:
-    """The acknowledged writes and the lock intervals of all workers."""
-
-    #: The exception that a client may raise during a leader failure.
-    errors: type[Exception]
-    lines: dict[str, int] = field(default_factory=dict)
-    #: The intervals in which a worker could rely on holding the lock.
-    held: list[tuple[float, float]] = field(default_factory=list)
-    is_over: threading.Event = field(default_factory=threading.Event)
-
-    def work(self, client: Client, name: str) -> None:
-        """Runs one worker until `is_over` is set."""
-        for number in count():
-            if self.is_over.is_set():
-                return
-            try:
-                asked = time.monotonic()
-                with client.lock("lock", timeout=LOCK_SECONDS):
-                    taken = time.monotonic()
-                    try:
-                        client.set(f"{name}:{number}", number)
-                        self.lines[f"{name}:{number}"] = number
-                    finally:
-                        self.held.append((taken, min(time.monotonic(), asked + LOCK_SECONDS)))
-            except self.errors:
-                # Avoid a busy loop while there is no leader.
-                self.is_over.wait(0.05)
-
-
 def redis_ports(cluster: Cluster) -> dict[str, int]:
     made = cluster.surroundings.home.require_cluster()
     return {node.id: redis_port(made, node) for node in cluster.backend.topology.nodes}
 
 
-def judge(client: Client, lines: Mapping[str, int], held: Iterable[Sequence[float]]) -> None:
+def judge(client: Any, lines: Mapping[str, int], held: Iterable[Sequence[float]]) -> None:
     """Checks that all acknowledged writes exist and that no lock intervals overlap."""
     found = {key: int(client.get(key) or 0) for key in lines}
     assert lines == found
     assert [] == [(one, other) for one, other in pairwise(sorted(held)) if other[0] < one[1]]
 
 
-def work_while_a_node_dies(
-    cluster: Cluster, victim: str, clients: Sequence[Client], errors: type[Exception]
-) -> None:
-    """Kills `victim` under load. Fails if the clients stall, a write is lost, or two clients held the lock."""
-    work = Work(errors)
+def work_while_a_node_dies(clients: Sequence[Any], kill: Callable[[], object]) -> None:
+    """Calls `kill` under load. Fails if the clients stall, a write is lost, or two clients held the lock."""
+    lines: dict[str, int] = {}
+    # The intervals in which a worker could rely on holding the lock.
+    held: list[tuple[float, float]] = []
+    is_over = threading.Event()
+
+    def work(client: Any, name: str) -> None:
+        for number in takewhile(lambda _: not is_over.is_set(), count()):
+            try:
+                asked = time.monotonic()
+                with client.lock("lock", timeout=LOCK_SECONDS):
+                    taken = time.monotonic()
+                    try:
+                        client.set(f"{name}:{number}", number)
+                        lines[f"{name}:{number}"] = number
+                    finally:
+                        held.append((taken, min(time.monotonic(), asked + LOCK_SECONDS)))
+            except RedisError:
+                # Avoid a busy loop while there is no leader.
+                is_over.wait(0.05)
+
+    def wait_for_writes() -> None:
+        wanted = len(lines) + ROUNDS
+        wait_until(lambda: len(lines) >= wanted or any(each.done() for each in running))
+
     with ThreadPoolExecutor(len(clients)) as workers:
-        running = [
-            workers.submit(work.work, client, f"worker{index}") for index, client in enumerate(clients)
-        ]
+        running = [workers.submit(work, client, f"worker{index}") for index, client in enumerate(clients)]
         try:
-            for victims in ([victim], []):
-                done = len(work.lines) + ROUNDS
-                wait_until(lambda done=done: len(work.lines) >= done or any(each.done() for each in running))
-                for node in victims:
-                    kill_process_of(cluster, node)
+            wait_for_writes()
+            kill()
+            wait_for_writes()
         finally:
-            work.is_over.set()
+            is_over.set()
     for each in running:
         each.result()
 
-    judge(clients[0], work.lines, work.held)
+    judge(clients[0], lines, held)

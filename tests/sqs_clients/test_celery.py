@@ -11,7 +11,7 @@ from tests.library.adapters import Process
 from tests.sqs_clients.tasks import note
 from tests.sqs_clients.work import settings_for
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
 ROOT = Path(__file__).parents[2]
 TASKS = 50

@@ -13,7 +13,7 @@ from tests.languages import WORK_SECONDS_MAX, make_program
 from tests.services.sqs.server import serving_sqs
 from tests.sqs_clients.work import settings_for
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.nightly
 
 #: For each language of the page: the project directory, the source file, and a template for the example code.
 AROUND = {

@@ -15,10 +15,15 @@ import pytest
 from tests.languages import Program, make_program
 from tests.sqs_clients.work import ROUNDS, client_of, create_queue, judge, settings_for, take_all
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = pytest.mark.cluster
 
 
-@pytest.fixture(params=["python", "node", "go", "java"])
+@pytest.fixture(
+    params=[
+        pytest.param(language, marks=pytest.mark.long if language == "python" else pytest.mark.nightly)
+        for language in ("python", "node", "go", "java")
+    ]
+)
 def program(request: pytest.FixtureRequest, tmp_path: Path) -> Program:
     return make_program(Path(__file__).parent / request.param, tmp_path / "program")
 

@@ -1,4 +1,4 @@
-// The workload of ../work.py, using go-redis and redsync. See ../test_other_languages.py for arguments and output.
+// The workload of ../work.py, using go-redis and redsync. See ../test_failover.py for arguments and output.
 package main
 
 import (

@@ -1,4 +1,4 @@
-// The workload of ../work.py, using Jedis. See ../test_other_languages.py for arguments and output.
+// The workload of ../work.py, using Jedis. See ../test_failover.py for arguments and output.
 // Jedis has no locks, so this follows the Redis docs: SET with NX to acquire, and a script to release.
 
 import java.util.ArrayList;

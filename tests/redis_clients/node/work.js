@@ -1,4 +1,4 @@
-// The workload of ../work.py, using ioredis and redlock. See ../test_other_languages.py for arguments and output.
+// The workload of ../work.py, using ioredis and redlock. See ../test_failover.py for arguments and output.
 const Redis = require("ioredis");
 const Redlock = require("redlock");
 

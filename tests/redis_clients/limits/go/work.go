@@ -1,4 +1,4 @@
-// Runs redis_rate and redislock for ../../test_limits.py. The program exits if any call fails.
+// Runs redis_rate and redislock for ../../test_failover.py. The program exits if any call fails.
 package main
 
 import (

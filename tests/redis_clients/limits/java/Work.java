@@ -1,4 +1,4 @@
-// Runs Bucket4j with Lettuce for ../../test_limits.py. The program exits if any call fails.
+// Runs Bucket4j with Lettuce for ../../test_failover.py. The program exits if any call fails.
 
 import io.github.bucket4j.BucketConfiguration;
 import io.github.bucket4j.distributed.ExpirationAfterWriteStrategy;

@@ -1,4 +1,4 @@
-// Runs rate-limit-redis and rate-limiter-flexible for ../../test_limits.py. The program exits if any call fails.
+// Runs rate-limit-redis and rate-limiter-flexible for ../../test_failover.py. The program exits if any call fails.
 const { rateLimit } = require("express-rate-limit");
 const Redis = require("ioredis");
 const { RedisStore } = require("rate-limit-redis");
