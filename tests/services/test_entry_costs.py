@@ -8,13 +8,23 @@ from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.replicated.limits import SetLimits
 from mufakat_server.services.replicated.versions import RaiseVersion
 
+COUNTED = [case for case in CASES if case.is_counted]
 
-@pytest.mark.parametrize("case", [case for case in CASES if case.is_counted], ids=lambda case: case.what)
+
+def in_its_tier(case):
+    return pytest.param(case, id=case.what, marks=[getattr(pytest.mark, case.tier)] if case.tier else [])
+
+
+@pytest.mark.parametrize("case", [in_its_tier(case) for case in COUNTED if case.tier != "nightly"])
 def test_the_most_expensive_entry_is_bounded(case):
     """The cost is counted in instructions, which makes it deterministic."""
-    cost = case.count()
+    assert case.count(following_max=1).instructions < INSTRUCTIONS_MAX
 
-    assert cost.instructions < INSTRUCTIONS_MAX
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("case", COUNTED, ids=lambda case: case.what)
+def test_ten_follow_up_entries_are_bounded_too(case):
+    assert case.count(following_max=10).instructions < INSTRUCTIONS_MAX
 
 
 def test_each_command_has_a_case():
@@ -31,4 +41,4 @@ def test_a_missing_bound_is_detected(monkeypatch):
     monkeypatch.setattr(wait_lists, "STEPS_PER_ENTRY_MAX", 1 << 60)
     case = next(case for case in CASES if "9,999 readers wait" in case.what)
 
-    assert case.count().instructions > INSTRUCTIONS_MAX
+    assert case.count(following_max=0).instructions > INSTRUCTIONS_MAX

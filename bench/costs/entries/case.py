@@ -16,8 +16,6 @@ from mufakat_server.services.replicated.versions import KNOWN
 
 #: Limit on the follow-up entries that finish deferred work. No case comes close to it.
 FOLLOWING_MAX = 100_000
-#: Counting instructions is slow, so only this many follow-up entries are counted. Later ones do the same work.
-COUNTED_MAX = 10
 
 
 class Group:
@@ -112,6 +110,8 @@ class Case:
     build: Callable[[], Ready] = field(repr=False)
     #: False if the cost lies in a single C call, such as a dict resize. Only `measure` shows such a cost.
     is_counted: bool = True
+    #: The pytest mark, "long" or "nightly", if the state takes more than a second to build.
+    tier: str = ""
 
     def measure(self) -> Cost:
         """Measures the CPU time of the entry and of all follow-up entries."""
@@ -125,15 +125,14 @@ class Case:
         self._run(timed, cost)
         return cost
 
-    def count(self) -> Cost:
-        """Counts the bytecode instructions of the entry and of the first follow-up entries. The count is
-        deterministic."""
+    def count(self, following_max: int) -> Cost:
+        """Counts the bytecode instructions of the entry and of the first follow-up entries. Counting is slow."""
         cost = Cost()
 
         def counted(apply: Callable[[], object]) -> None:
             cost.instructions = max(cost.instructions, count_instructions(apply))
 
-        self._run(counted, cost, COUNTED_MAX)
+        self._run(counted, cost, following_max)
         return cost
 
     def _run(
