@@ -16,21 +16,20 @@ def say(place):
 
 async def load(answer, *, users, seconds=0, work=say, greet=None):
     """Runs a load against a server that sends `answer(line)`, or closes the connection if that is None."""
+    handlers = []
 
     async def serve(reader, writer):
-        if greet:
-            writer.write(b"welcome\n")
+        handlers.append(asyncio.current_task())
         while (line := await reader.readline()) and (reply := answer(line)):
             writer.write(reply)
         writer.close()
 
     lines = SimpleNamespace(greet=greet, answer_length=lambda arrived: arrived.find(b"\n") + 1)
-    async with (
-        await asyncio.start_server(serve, "127.0.0.1") as server,
-        connected([server.sockets[0].getsockname()], lines, users) as crowd,
-        asyncio.timeout(5),
-    ):
-        return await do_work(crowd, work, seconds)
+    async with await asyncio.start_server(serve, "127.0.0.1") as server, asyncio.timeout(5):
+        async with connected([server.sockets[0].getsockname()], lines, users) as crowd:
+            seen = await do_work(crowd, work, seconds)
+        await asyncio.gather(*handlers)
+    return seen
 
 
 async def test_each_user_runs_one_operation_and_a_rejected_one_has_no_latency():
@@ -56,11 +55,11 @@ async def test_a_run_ends_when_no_connection_is_left():
     assert ([], ["the connection was closed"] * 2) == (seen.latencies, [str(each) for each in seen.refusals])
 
 
-async def test_a_server_greeting_is_passed_to_the_workload():
+async def test_the_result_of_the_handshake_is_passed_to_the_workload():
     places = []
 
     def greet():
-        return (yield b"")
+        return (yield b"welcome\n")
 
     def work(place):
         places.append(place)

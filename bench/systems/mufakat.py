@@ -143,8 +143,15 @@ def free_addresses(nodes: int) -> tuple[Address, ...]:
 
 def leader_first(addresses: Sequence[Address], work: str) -> tuple[Address, ...]:
     """Returns the addresses rotated so that the leader of the group that handles `work` is first."""
-    host, port = addresses[0]
-    with urlopen(f"http://{host}:{port}/health") as answer:
-        leader = json.load(answer)["groups"][GROUPS[work]]["leader"]
+    leader = ""
+
+    def has_leader() -> bool:
+        nonlocal leader
+        with urlopen("http://{}:{}/health".format(*addresses[0])) as answer:
+            leader = json.load(answer)["groups"][GROUPS[work]]["leader"]
+        return bool(leader)
+
+    # The previous load may have caused an election.
+    wait_until(has_leader, "a leader")
     first = int(leader.removeprefix("node")) - 1
     return (*addresses[first:], *addresses[:first])
