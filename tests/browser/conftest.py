@@ -7,15 +7,12 @@ reachable everywhere. Without Chromium they are skipped. `.ci/run` installs it.
 import os
 import shutil
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
-from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, Page, sync_playwright
 
-from mufakat_server.services.launcher.lifecycle import Request, up
-from tests.browser.bulk_client import CHAIN, crowd, fill
-from tests.cluster.tools import Cluster, ask, cluster_in, free_port_offset, running_cluster, wait_until
+from tests.browser.tools import LARGE, SCRIPT
+from tests.cluster.tools import Cluster, ask, running_cluster, wait_raised
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 
@@ -23,20 +20,15 @@ CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shuti
 @pytest.fixture(scope="package")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """Runs nine nodes, three per service, so that the page must reach the other groups through its own node."""
-    with cluster_in(tmp_path_factory.mktemp("site")) as surroundings:
-        request = Request("separated", "local", free_port_offset("separated"))
-        yield Cluster(surroundings, up(surroundings, request), request.port_offset)
-
-
-@pytest.fixture(scope="package")
-def large_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """Runs a cluster with many locks and queues, and a long chain of owners that wait for each other."""
-    with running_cluster(tmp_path_factory.mktemp("large_site")) as cluster:
-        port = cluster.port("node1")
-        with crowd(port) as many:
-            fill(many)
-            wait_until(lambda: ask(port, f"/lock/status?key=step-{CHAIN - 1}")[1]["queue_length"])
-            yield cluster
+    with running_cluster(tmp_path_factory.mktemp("site"), topology="separated") as cluster:
+        lock, queue, cache = (cluster.port(node) for node in ("node1", "queue1", "cache1"))
+        wait_raised(queue)
+        ask(lock, "/lock/acquire", {"key": SCRIPT, "client_id": SCRIPT})
+        ask(lock, "/lock/acquire", {"key": "nightly", "client_id": "host-a", "ttl": 3600})
+        for number in range(3):
+            ask(queue, "/queue/push", {"queue": "jobs", "payload": {"number": LARGE + number, "text": SCRIPT}})
+        ask(cache, "/cache/put", {"key": "user:1", "val": LARGE})
+        yield cluster
 
 
 @pytest.fixture(scope="package")
@@ -54,17 +46,24 @@ def browser() -> Iterator[Browser]:
 
 
 @pytest.fixture
-def page(browser: Browser, site: Cluster, tmp_path: Path) -> Iterator[Page]:
+def scheme() -> str:
+    """The colour scheme of `page`. A test parameter with this name overrides it."""
+    return "light"
+
+
+@pytest.fixture
+def width() -> int:
+    """The screen width of `page`. A test parameter with this name overrides it."""
+    return 1280
+
+
+@pytest.fixture
+def page(browser: Browser, site: Cluster, scheme: str, width: int) -> Iterator[Page]:
     """Yields an empty tab. Any uncaught JavaScript error fails the test."""
     errors: list[str] = []
-    with browser.new_context(base_url=f"http://127.0.0.1:{site.port('node1')}") as context:
+    screen = {"color_scheme": scheme, "viewport": {"width": width, "height": 800}, "reduced_motion": "reduce"}
+    with browser.new_context(base_url=f"http://127.0.0.1:{site.port('node1')}", **screen) as context:
         page = context.new_page()
         page.on("pageerror", lambda error: errors.append(str(error)))
         yield page
     assert errors == []
-
-
-def accessibility_violations(page: Page) -> dict[str, list[str]]:
-    """Returns the accessibility violations that axe-core finds, as HTML snippets by rule id."""
-    found = Axe().run(page).response["violations"]
-    return {each["id"]: [node["html"] for node in each["nodes"]] for each in found}

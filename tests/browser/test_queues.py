@@ -1,29 +1,37 @@
-"""Tests the queue views of the web page: consumers, settings, message groups and schedules."""
+"""Tests the queue views of the web page: consumers, settings, message groups, schedules and dead letters."""
 
 import re
 
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.conftest import accessibility_violations
-from tests.cluster.tools import ask, wait_raised
+from tests.browser.tools import SCREENS, accessibility_violations, give_role, press, reject
+from tests.cluster.tools import ask, wait_until
 
-pytestmark = [pytest.mark.cluster, pytest.mark.long]
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
-SIZES = pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 390)])
+#: More dead letters than other tests leave behind, so that this queue is sorted first.
+DEAD = 12
 
 
-@SIZES
-def test_each_consumer_is_shown_with_its_messages(page, site, scheme, width):
+def test_message_in_flight_shows_its_consumer(page, site):
+    queue = site.port("queue1")
+    ask(queue, "/queue/push", {"queue": "parcels", "payload": "hello"})
+    ask(queue, "/queue/deq", {"queue": "parcels", "consumer": "<i>worker-3"})
+
+    page.goto("/#/queues?queue=parcels&state=in_flight")
+
+    expect(page.get_by_role("cell", name="<i>worker-3 via queue1")).to_be_visible()
+
+
+@SCREENS
+def test_each_consumer_is_shown_with_its_messages(page, site, width):
     """Each message links to its payload."""
     queue, name = site.port("queue1"), f"taken-{width}"
-    wait_raised(queue)
     for number in range(4):
         ask(queue, "/queue/push", {"queue": name, "payload": {"number": number}})
     ask(queue, "/queue/deq", {"queue": name, "consumer": "worker-1", "max": 2, "visibility": 900})
     ask(site.port("queue2"), "/queue/deq", {"queue": name, "consumer": "worker-2", "visibility": 600})
-    page.emulate_media(color_scheme=scheme)
-    page.set_viewport_size({"width": width, "height": 800})
 
     page.goto(f"/#/queues?queue={name}")
     page.get_by_role("link", name="Consumers").click()
@@ -38,14 +46,12 @@ def test_each_consumer_is_shown_with_its_messages(page, site, scheme, width):
     expect(page.get_by_text('{"number":1}')).to_be_visible()
 
 
-@SIZES
-def test_setting_is_changed_after_a_dialog_that_explains_it(page, site, scheme, width):
+@SCREENS
+def test_setting_is_changed_after_a_dialog_that_explains_it(page, site, width):
     """The other settings stay unchanged."""
     queue, name = site.port("queue1"), f"set-{width}"
     ask(queue, "/queue/push", {"queue": name, "payload": 1})
     _, before = ask(queue, f"/queue/stats?queue={name}")
-    page.emulate_media(color_scheme=scheme)
-    page.set_viewport_size({"width": width, "height": 800})
     page.goto(f"/#/queues?queue={name}&state=settings")
     button = page.get_by_role("button", name="Change settings")
     expect(button).to_be_disabled()
@@ -76,46 +82,35 @@ def test_invalid_setting_shows_the_error_and_stays_unchanged(page, site):
 
 
 def test_reader_sees_the_settings_but_cannot_change_them(page):
-    def connect(socket):
-        server = socket.connect_to_server()
-        server.on_message(lambda text: socket.send(text.replace('"role":null', '"role":"reader"')))
-
-    page.route_web_socket("**/stream*", connect)
+    give_role(page, "reader")
     page.goto("/#/queues?queue=anything&state=settings")
 
     expect(page.get_by_role("spinbutton", name=re.compile("^Deliveries"))).to_be_disabled()
     expect(page.get_by_role("button", name="Change settings")).to_be_hidden()
 
 
-@SIZES
-def test_message_that_waits_for_its_message_group_is_shown_and_can_be_cancelled(page, site, scheme, width):
+@SCREENS
+def test_message_that_waits_for_its_message_group_is_shown_and_can_be_cancelled(page, site, width):
     queue, name = site.port("queue1"), f"steps-{width}"
-    wait_raised(queue)
     for payload in ("first", "second"):
         ask(queue, "/queue/push", {"queue": name, "payload": payload, "group": "customer-7"})
-    page.emulate_media(color_scheme=scheme)
-    page.set_viewport_size({"width": width, "height": 800})
 
     page.goto(f"/#/queues?queue={name}")
     expect(page.get_by_text("Waiting for another one of the same group: 1.")).to_be_visible()
     expect(page.get_by_text("group customer-7")).to_have_count(2)
     assert accessibility_violations(page) == {}
     page.get_by_role("checkbox", name=re.compile(r"Choose \d")).last.check()
-    page.get_by_role("button", name="Cancel the 1 chosen").click()
-    page.get_by_role("button", name="Cancel messages").click()
+    press(page, "Cancel the 1 chosen", "Cancel messages")
 
     expect(page.get_by_text("1 message cancelled.")).to_be_visible()
     assert ask(queue, f"/queue/stats?queue={name}")[1]["purged_total"] == 1
 
 
-@SIZES
-def test_schedule_is_shown_and_can_be_ended(page, site, scheme, width):
+@SCREENS
+def test_schedule_is_shown_and_can_be_ended(page, site, width):
     queue, name = site.port("queue1"), f"weekly-{width}"
-    wait_raised(queue)
     said = {"name": name, "queue": "reports", "payload": 1, "cron": "0 8 * * MON", "zone": "Europe/Berlin"}
     ask(queue, "/queue/schedule", said)
-    page.emulate_media(color_scheme=scheme)
-    page.set_viewport_size({"width": width, "height": 800})
 
     page.goto("/#/queues")
     page.get_by_role("link", name="Schedules").click()
@@ -127,3 +122,77 @@ def test_schedule_is_shown_and_can_be_ended(page, site, scheme, width):
     page.get_by_role("button", name="End schedule").click()
 
     expect(row).to_have_count(0)
+
+
+# Dead letters
+
+
+@SCREENS
+def test_dead_letters_are_found_from_the_start_page_and_redriven(page, site, width):
+    """Each step takes one click."""
+    port, queue = site.port("queue1"), f"mail-{width}"
+    reject(port, queue, DEAD, "The mail server refused the password.")
+    reject(port, f"reports-{width}", 1, "No such month.")
+
+    page.goto("/")
+    # The nodes count dead letters only every few seconds.
+    page.get_by_role("link", name="dead letters").click(timeout=20_000)
+
+    row = page.locator("tbody tr").first
+    expect(row).to_contain_text(queue)
+    assert accessibility_violations(page) == {}
+    row.get_by_role("link", name=str(DEAD), exact=True).click()
+
+    expect(page.get_by_text("The mail server refused the password.").first).to_be_visible()
+    press(page, f"Send back all {DEAD}", "Send back")
+
+    expect(page.get_by_text(f"{DEAD} messages sent back.")).to_be_visible()
+    _, stats = ask(port, f"/queue/stats?queue={queue}")
+    assert (stats["ready"], stats["dead"]) == (DEAD, 0)
+
+
+@SCREENS
+def test_messages_in_a_dead_letter_queue_are_found_and_redriven(page, site, width):
+    """The source queue links to its dead letter queue, and each message shows its source queue."""
+    port, queue, letters = site.port("queue1"), f"news-{width}", f"failed-{width}"
+    ask(port, "/queue/config", {"queue": queue, "dead_letter_queue": letters})
+    reject(port, queue, 3, "No such template.")
+
+    page.goto(f"/#/queues?contains={queue}")
+    page.get_by_role("link", name=queue).click()
+    page.get_by_role("link", name=letters).click()
+
+    expect(page.get_by_text("No such template.")).to_have_count(3)
+    expect(page.get_by_text(f"from {queue}")).to_have_count(3)
+    assert accessibility_violations(page) == {}
+    press(page, "Send back all 3", "Send back")
+
+    expect(page.get_by_text("3 messages on the way back.")).to_be_visible()
+    wait_until(lambda: ask(port, f"/queue/stats?queue={queue}")[1]["ready"] == 3)
+
+
+def test_failed_redrive_shows_the_reason(page, site):
+    """The messages stay in the queue, and the button stays enabled."""
+    port = site.port("queue1")
+    ask(port, "/queue/config", {"queue": "gone", "dead_letter_queue": "left"})
+    reject(port, "gone", 2, "No such template.")
+    ask(port, "/queue/delete", {"queue": "gone"})
+
+    page.goto("/#/queues?queue=left")
+    press(page, "Send back all 2", "Send back")
+
+    expect(page.get_by_text("0 of 2 were moved. The queue of the next message is gone.")).to_be_visible()
+    expect(page.get_by_role("button", name="Send back all 2")).to_be_enabled()
+
+
+def test_queue_list_links_to_the_dead_letter_queue(page, site):
+    """Following the link clears the message search of the previously opened queue."""
+    port = site.port("queue1")
+    ask(port, "/queue/config", {"queue": "orders", "dead_letter_queue": "letters"})
+    reject(port, "orders", 1, "No such customer.")
+
+    page.goto("/#/queues?queue=other&text=user-7&contains=orders")
+    page.get_by_role("link", name="elsewhere").click()
+
+    expect(page.get_by_text("No such customer.")).to_be_visible()
+    expect(page.get_by_role("searchbox", name="Name contains")).to_have_value("orders")

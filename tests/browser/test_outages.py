@@ -1,0 +1,111 @@
+"""Tests the web page while nodes fail or run different releases."""
+
+import json
+import os
+import re
+import signal
+import time
+from dataclasses import replace
+
+import pytest
+from playwright.sync_api import expect
+
+from mufakat_server.services.launcher.local import SERVE_COMMAND
+from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.version import VERSION
+from tests.cluster.tools import ask
+
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
+
+
+def test_footer_lists_the_node_versions_if_they_differ(page, site):
+    """Versions differ during a rolling upgrade."""
+    page.goto("/")
+    footer = page.get_by_role("contentinfo")
+    expect(footer).to_contain_text(f"Shown by node1, version {VERSION} · ")
+
+    other = replace(site.surroundings, serve_command=("/usr/bin/env", "MUFAKAT_VERSION=7.1", *SERVE_COMMAND))
+    stop_nodes(other, ["cache3"])
+    start_nodes(other, ["cache3"])
+
+    expect(footer).to_contain_text("; 7.1 on cache3 · ")
+    stop_nodes(site.surroundings, ["cache3"])
+    site.start("cache3")
+
+
+def test_dead_leader_is_shown_within_two_seconds(page, site):
+    """The page also shows the new leader."""
+    page.goto("/")
+    leader = site.leader("queue")
+    row = page.get_by_role("row", name=re.compile(f"^{leader}"))
+    expect(row).to_contain_text("leader")
+
+    killed = time.monotonic()
+    kill_nodes(site.surroundings, (leader,))
+    killed = (killed + time.monotonic()) / 2
+    expect(row).to_contain_text("not reached", timeout=2_000)
+    seen = time.monotonic() - killed
+
+    expect(page.get_by_role("status").first).to_contain_text(f"{leader} cannot be reached.")
+    expect(page.locator("section", has=page.get_by_role("heading", name="Queues"))).to_contain_text("leads in term")
+    site.start(leader)
+    assert seen < 2.0
+
+
+@pytest.mark.parametrize("fault", [signal.SIGKILL, signal.SIGSTOP], ids=["killed", "frozen"])
+def test_the_page_outlives_the_node_that_served_it(page, site, fault):
+    """A frozen process closes no connections, like a host that has lost power."""
+    with page.expect_response("**/openapi.json") as described:
+        page.goto("/")
+    described.value.finished()
+    expect(page.get_by_role("rowheader", name="node2")).to_be_visible()
+    process = site.backend.processes()["node1"].pid
+    assert process is not None
+
+    os.kill(process, fault)
+
+    expect(page.get_by_role("row", name=re.compile("^node1"))).to_contain_text("not reached", timeout=10_000)
+    expect(page.get_by_role("row", name=re.compile("^queue3"))).to_contain_text(re.compile("follower|leader"))
+    page.get_by_role("link", name="Try it").click()
+    page.get_by_role("link", name="node.health").click()
+    page.get_by_role("button", name="Send").click()
+    expect(page.get_by_role("heading", name=re.compile("^200"))).to_be_visible()
+    page.get_by_role("link", name="Cluster").click()
+    if fault is signal.SIGSTOP:
+        os.kill(process, signal.SIGCONT)
+    else:
+        start_nodes(site.surroundings, ("node1",))
+    expect(page.get_by_role("row", name=re.compile("^node1"))).to_contain_text(re.compile("follower|leader"))
+
+
+def test_try_view_links_to_another_node_if_the_api_description_is_unavailable(page):
+    """The node that served the page may die before the page has loaded `/openapi.json`."""
+    page.route("**/openapi.json", lambda route: route.abort())
+    page.goto("/#/try?operation=node.health")
+    expect(page.get_by_role("link", name="page of another node")).to_have_attribute("href", re.compile("/#/try"))
+
+    page.unroute("**/openapi.json")
+    expect(page.get_by_role("button", name="Send")).to_be_visible()
+
+
+def test_page_skips_a_node_that_does_not_support_a_field_yet(page, site):
+    """This happens during a rolling upgrade."""
+
+    def connect(socket):
+        server = socket.connect_to_server()
+
+        def send(text):
+            [[number, operation, *_], *_] = json.loads(text)
+            if operation == "queue.list" and socket.url.endswith("node=queue1"):
+                socket.send(json.dumps([[number, 400, {"ok": False, "reason": "bad_request", "detail": "Unknown."}]]))
+            else:
+                server.send(text)
+
+        socket.on_message(send)
+
+    ask(site.port("queue1"), "/queue/push", {"queue": "upgraded", "payload": 1})
+    page.route_web_socket("**/stream*", connect)
+
+    page.goto("/#/queues?contains=upgraded")
+
+    expect(page.get_by_role("link", name="upgraded")).to_be_visible()
