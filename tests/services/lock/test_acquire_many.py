@@ -56,6 +56,15 @@ def test_cancellation_ends_the_holds_of_other_keys_from_version_8_on(version, le
     assert log.machine.inner.statistics().holds == left
 
 
+def test_second_request_for_the_same_locks_joins_the_wait(driver):
+    driver.acquire("a", key="x")
+    driver.acquire_many("b", "XY", wait_ms=1_000)
+
+    again = AcquireMany((("y", True), ("x", True)), "b", wait_ms=1_000, waiter="again")
+
+    assert driver.apply(again) == {"waiting": True, "waiter": "b"}
+
+
 def test_retry_gets_the_same_locks():
     log = LockLog()
     command = AcquireMany((("x", True), ("y", True)), "a", wait_ms=1_000, waiter="1")

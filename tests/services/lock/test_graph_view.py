@@ -9,7 +9,6 @@ from mufakat_server.services.lock.replicated import graph_view, wait_lists
 from tests.services.lock.driver import in_line
 from tests.services.lock.reference_model import ReferenceLocks
 from tests.services.lock.test_machine_random import Comparison, crowded
-from tests.services.tiers import seeds
 
 OWNERS, KEYS = "abcdef", ("k1", "k2", "k3")
 
@@ -45,8 +44,8 @@ def twin_around(twin: ReferenceLocks, key: str, owner: str) -> set[tuple]:
         locks = further
 
 
-@pytest.mark.parametrize("swept_max", [1, 1_000])
-@seeds(2, nightly=6)
+@pytest.mark.parametrize("swept_max", [1, pytest.param(1_000, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("seed", range(8))
 def test_graph_shows_exactly_the_connected_edges(seed, swept_max, monkeypatch):
     """The run includes unswept expired holds and snapshot restores."""
     monkeypatch.setattr(wait_lists, "SWEPT_PER_ENTRY_MAX", swept_max)

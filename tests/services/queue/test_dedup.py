@@ -2,11 +2,35 @@
 
 from typing import Any
 
-from mufakat_server.services.queue.replicated.commands import Ack, Configure, Delete, Dequeue, Enqueue
+import pytest
+
+from mufakat_server.services.queue.replicated.commands import Ack, Cancel, Configure, Delete, Dequeue, Enqueue, Nack
 
 
 def once(payload: bytes = b"1", *, until_done: bool = True, **more: Any) -> Enqueue:
     return Enqueue("q", payload, dedup_id="order-1", until_done=until_done, **more)
+
+
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["running", "restarted"])
+@pytest.mark.parametrize("is_with_consumer", [False, True])
+def test_undeliverable_message_releases_its_dedup_id(queue, is_with_consumer, is_restarted):
+    """The first message expires while delayed, or is cancelled in flight. The second message must not be lost too."""
+    queue(Configure("q", message_ttl_ms=10_000))
+    queue(once(b"1", delay_ms=0 if is_with_consumer else 60_000))
+    if is_with_consumer:
+        queue(Dequeue("q"))
+        queue(Cancel((1,)))
+    else:
+        queue.advance(20_000)
+
+    second = queue(once(b"2"))
+    if is_restarted:
+        queue = queue.restored()
+    queue(Nack(1))
+
+    assert second == {"ok": True, "msg_id": "2"}
+    assert queue(once()) == {"ok": True, "msg_id": "2", "duplicate": True}
+    assert [each["payload"] for each in queue(Dequeue("q", 9))["messages"]] == [b"2"]
 
 
 def test_dedup_id_stays_reserved_for_the_window_even_after_an_ack(queue):

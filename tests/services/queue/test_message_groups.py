@@ -33,6 +33,22 @@ def test_delayed_message_blocks_its_group_in_a_fifo_queue_of_a_new_log_version(q
     assert payloads(queue(Dequeue("orders.fifo"))["messages"]) == delivered
 
 
+@pytest.mark.parametrize(
+    ("name", "groups", "delays_ms", "first", "later"),
+    [("q", "aba", (9_000, 0, 0), [1, 2], [0]), ("q.fifo", "aaaab", (0, 9_000, 1_000, 0, 0), [0, 4], [1, 2, 3])],
+)
+def test_delayed_message_in_a_batch_does_not_change_the_order(queue, name, groups, delays_ms, first, later):
+    """The message does not move its message group forward. In a FIFO queue, it blocks only later messages."""
+    messages = tuple((name, b"%d" % place, 0, delay_ms, 0) for place, delay_ms in enumerate(delays_ms))
+    queue(EnqueueBatch(messages, tuple((group, "", False, b"") for group in groups)))
+
+    for expected, after_ms in ((first, 0), (later, 9_000)):
+        delivered = queue(Dequeue(name, 9, several=True), after_ms)["messages"]
+        assert payloads(delivered) == expected
+        for each in delivered:
+            queue(Ack(int(each["msg_id"])))
+
+
 def test_consumer_blocked_by_a_message_group_gets_no_in_flight_limit_error(queue):
     queue.machine.limits.set([("in_flight_per_queue_max", 1)])
     put_in(queue, "a", "a")

@@ -217,6 +217,7 @@ async def test_search_is_paginated(served):
     _, first = await served.get("peek", queue="q", contains='"b"', limit=2)
     _, second = await served.get("peek", queue="q", contains='"b"', limit=2, after=first["next"])
     status, refused = await served.get("peek", queue="q", state="dead", after=first["next"])
+    assert (await served.get("peek", queue="q", after="no cursor"))[0] == 400
 
     assert [each["payload"]["invoice"] for each in first["messages"] + second["messages"]] == [1, 3, 5]
     assert second["next"] is None
