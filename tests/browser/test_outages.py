@@ -1,4 +1,4 @@
-"""Tests the web page while nodes fail or run different releases."""
+"""Tests the web pages while nodes fail or run different releases, and behind a proxy."""
 
 import json
 import os
@@ -109,3 +109,21 @@ def test_page_skips_a_node_that_does_not_support_a_field_yet(page, site):
     page.goto("/#/queues?contains=upgraded")
 
     expect(page.get_by_role("link", name="upgraded")).to_be_visible()
+
+
+def test_documented_operation_can_be_tried_behind_a_proxy_with_a_path_prefix(page):
+    """All URLs that `/docs` requests must be relative."""
+    page.route("**/some/path/**", lambda route: route.continue_(url=route.request.url.replace("/some/path/", "/")))
+    asked: list[str] = []
+    page.on("request", lambda request: asked.append(request.url))
+    page.goto("/some/path/docs")
+    operation = page.locator(".opblock", has_text="/lock/release")
+
+    operation.locator(".opblock-summary-control").click()
+    operation.get_by_role("button", name="Try it out").click()
+    operation.get_by_role("textbox").last.fill(json.dumps({"key": "tried", "client_id": "a page"}))
+    operation.get_by_role("button", name="Execute").click()
+
+    expect(operation.locator(".live-responses-table")).to_contain_text('"reason": "not_held"')
+    assert [url for url in asked if "/some/path/" not in url and not url.startswith("data:")] == []
+    page.unroute_all()

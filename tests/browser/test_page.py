@@ -1,6 +1,5 @@
 """Tests a node's web page in a browser: what it shows, and what its buttons do."""
 
-import json
 import re
 import urllib.request
 
@@ -226,21 +225,3 @@ def test_page_offers_only_the_actions_that_the_role_allows(page, role, offered):
 
     found = set(page.locator("section.details").get_by_role("button").all_inner_texts())
     assert found - {"Close", "Next page"} == offered
-
-
-def test_documented_operation_can_be_tried_behind_a_proxy_with_a_path_prefix(page):
-    """All URLs that `/docs` requests must be relative."""
-    page.route("**/some/path/**", lambda route: route.continue_(url=route.request.url.replace("/some/path/", "/")))
-    asked: list[str] = []
-    page.on("request", lambda request: asked.append(request.url))
-    page.goto("/some/path/docs")
-    operation = page.locator(".opblock", has_text="/lock/release")
-
-    operation.locator(".opblock-summary-control").click()
-    operation.get_by_role("button", name="Try it out").click()
-    operation.get_by_role("textbox").last.fill(json.dumps({"key": "tried", "client_id": "a page"}))
-    operation.get_by_role("button", name="Execute").click()
-
-    expect(operation.locator(".live-responses-table")).to_contain_text('"reason": "not_held"')
-    assert [url for url in asked if "/some/path/" not in url and not url.startswith("data:")] == []
-    page.unroute_all()
