@@ -4,7 +4,6 @@ import asyncio
 from dataclasses import dataclass
 from datetime import UTC, datetime
 
-import msgspec
 import pytest
 
 import mufakat
@@ -104,13 +103,14 @@ async def test_options_of_a_message_reach_the_cluster():
     options = {"priority": 3, "group": "customer-7", "headers": {"trace": "4bf9"}}
     at = datetime(2100, 1, 1, tzinfo=UTC)
     async with scripted(queue_enq_batch={"msg_ids": ["1"]}) as (client, node):
-        await client.queue("q").send(1, **options)
-        await client.queue("q").send_many([1], **options)
-        draft = client.queue("q").draft(1, **options)
+        await client.queue("q").send(1, at=at, **options)
+        await client.queue("q").send_many([1], at=at, **options)
+        draft = client.queue("q").draft(1, at=at, **options)
 
     (batched,) = node.asked[1].body["messages"]
     for body in (node.asked[0].body, batched, draft.body):
-        assert {name: body[name] for name in options} == msgspec.to_builtins(options)
+        assert {name: body[name] for name in options} == options
+        assert body["not_before"] == at.isoformat()
 
 
 async def test_options_of_a_schedule_reach_the_cluster(mk, key):
@@ -159,6 +159,6 @@ async def test_date_in_the_past_causes_a_warning_and_no_delay(mk, key, caplog):
     logged = [each.getMessage() for each in caplog.records if each.name == "mufakat"]
     assert logged == [f"queue {key!r}: {warning}"] * 2
 
-    assert await (await queue.take()).ack(then=[queue.draft(4, at=past), queue.draft(5)])
+    assert await (await queue.take()).ack(then=[queue.draft(4, at=past), queue.draft(5, delay=60)])
     assert caplog.text.count(warning) == 3
-    assert await has_stats(queue, ready=4)
+    assert await has_stats(queue, ready=3, delayed=1)
