@@ -84,6 +84,19 @@ async def test_cancelled_caller_never_leaks_the_fill_lease(mk, other, key):
             assert await other.cache().get_or_set(name, load) == 1
 
 
+async def test_commit_applies_all_changes_or_none(mk, key):
+    cache = mk.cache(prefix=f"{key}:")
+    version = await cache.put("stock", 3)
+
+    sold = await cache.commit({"stock": 2, "sold": 1}, if_versions={"stock": version, "closed": 0})
+    with pytest.raises(mufakat.VersionMismatch):
+        await cache.commit({"sold": 2}, delete=["stock"], if_versions={"stock": version})
+
+    assert await cache.get_many(["stock", "sold"]) == {"stock": 2, "sold": 1}
+    assert await cache.commit(delete=["stock", "sold"], if_versions={"stock": sold, "sold": sold}) > sold
+    assert await cache.get_many(["stock", "sold"]) == {}
+
+
 async def test_watch_reports_a_gap_for_missed_changes(mk, key):
     """The watch resumes from a position that the cluster has not reached."""
     async for change in mk.cache().watch(key, since="999999999"):
