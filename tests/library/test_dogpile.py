@@ -262,3 +262,5 @@ async def test_value_is_stored_if_only_the_lock_service_is_unavailable():
             assert 7 == await asyncio.to_thread(cached.get_or_create, "a", lambda: 7)
 
         assert as_bytes(node.of("cache.put")[-1].body["val"]).endswith(pickle.dumps(7))
+        # Otherwise the scripted node would wait for the open connection when it stops.
+        await asyncio.to_thread(cached.backend._close)
