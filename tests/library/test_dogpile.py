@@ -1,6 +1,7 @@
 """Tests the dogpile.cache backend. One caller computes a value, even if processes die or the cluster is down."""
 
 import asyncio
+import atexit
 import os
 import pickle
 from collections.abc import Iterator
@@ -264,3 +265,4 @@ async def test_value_is_stored_if_only_the_lock_service_is_unavailable():
         assert as_bytes(node.of("cache.put")[-1].body["val"]).endswith(pickle.dumps(7))
         # Otherwise the scripted node would wait for the open connection when it stops.
         await asyncio.to_thread(cached.backend._close)
+        atexit.unregister(cached.backend._close)
