@@ -1,6 +1,5 @@
 """Helpers that call operations without a server. The test decides when the client disconnects."""
 
-from collections.abc import Awaitable
 from typing import Any
 
 from mufakat_server.services.api.call import Call
@@ -28,11 +27,3 @@ class FakeCall(Call):
 
     def is_disconnected(self) -> bool:
         return self.gone
-
-
-async def told(call: FakeCall, answer: Awaitable[Any]) -> Any:
-    """Awaits the response, and runs the undo hook if the client has disconnected, like `services.http.routes`."""
-    answered = await answer
-    if call.gone and call.undo is not None:
-        call.undo()
-    return answered

@@ -50,9 +50,7 @@ def make_node(
 
 def make_app(*nodes, **overrides) -> web.Application:
     groups = ",".join(node.group for node in nodes)
-    settings = load_settings(
-        {}, {"cluster": CLUSTER, "cluster_secret": "sixteen letters!", "groups": groups, **overrides}
-    )
+    settings = load_settings({}, {"cluster": CLUSTER, "cluster_secret": "x" * 16, "groups": groups, **overrides})
     metrics = Metrics()
     context = NodeContext(settings=settings, metrics=metrics, boot="b", nodes={node.group: node for node in nodes})
     app = application(context, OPERATIONS)
@@ -67,24 +65,18 @@ async def get_json(app: web.Application, path: str, **headers: str):
         return response.status, await response.json()
 
 
-async def test_health_shows_a_group_at_the_top_level_and_under_groups():
+async def test_health_shows_the_first_configured_group_at_the_top_level_and_all_under_groups():
     """Existing clients depend on these field names and types."""
-    status, answer = await get_json(make_app(make_node("lock", role=Role.LEADER, leader="node1")), "/health")
+    app = make_app(make_node("queue", role=Role.LEADER, leader="node1"), make_node("lock", term=9))
 
-    flat = {
+    status, answer = await get_json(app, "/health")
+
+    first = {
         "ok": True, "status": "ok", "id": "node1", "node": "node1", "role": 2, "role_name": "leader", "term": 7,
         "leader": "node1", "commit_index": 120, "applied_index": 119,
     }  # fmt: skip
-    assert (status, answer) == (200, {**flat, "cluster": None, "groups": {"lock": flat}})
-
-
-async def test_health_shows_the_first_configured_group_at_the_top_level():
-    app = make_app(make_node("queue", term=9), make_node("lock", role=Role.LEADER, leader="node1"))
-
-    _, answer = await get_json(app, "/health")
-
-    assert (answer["role"], answer["term"]) == (0, 9)
-    assert {group: each["role"] for group, each in answer["groups"].items()} == {"queue": 0, "lock": 2}
+    second = {**first, "role": 0, "role_name": "follower", "term": 9, "leader": "node2"}
+    assert (status, answer) == (200, {**first, "cluster": None, "groups": {"queue": first, "lock": second}})
 
 
 @pytest.mark.parametrize("role", [Role.CANDIDATE, Role.PRE_CANDIDATE])
@@ -183,7 +175,6 @@ PROMETHEUS, OPEN_METRICS = "text/plain", "application/openmetrics-text"
 
 async def test_metrics_are_text_by_default():
     """The default is Prometheus text, even for a malformed `Accept` header. OpenMetrics must be requested."""
-    found = {}
     asked = {
         ("", "*/*"): PROMETHEUS,
         ("", ""): PROMETHEUS,
@@ -200,14 +191,12 @@ async def test_metrics_are_text_by_default():
         ("?format=openmetrics", "*/*"): OPEN_METRICS,
     }
     async with serving(make_app(make_node("lock"))) as client:
-        for query, accept in asked:
+        for (query, accept), kind in asked.items():
             response = await client.get(f"/metrics{query}", headers={"Accept": accept})
             text = await response.text()
-            found[query, accept] = response.content_type
+            assert response.content_type == kind, (query, accept)
             assert (response.status, "# TYPE rpc_latency_seconds histogram" in text) == (200, True)
             assert text.endswith("# EOF\n") == (response.content_type == OPEN_METRICS)
-
-    assert found == asked
 
 
 async def test_an_unknown_metrics_format_is_rejected():

@@ -40,7 +40,7 @@ def make_app(**overrides) -> web.Application:
 
 @pytest.fixture
 async def open_client():
-    async with serving(make_app()) as client:
+    async with serving(make_app(allowed_hosts="LB.example.com")) as client:
         yield client
 
 
@@ -109,31 +109,30 @@ async def test_unknown_routes_also_require_a_token(closed_client, method, path, 
     assert (await closed_client.request(method, path)).status == status
 
 
-@pytest.mark.parametrize(
-    "headers",
-    [
-        *({"Host": host} for host in (
-            "localhost", "LOCALHOST:8000", "app.localhost:1", "127.0.0.1:8000", "[::1]:8000", "192.168.7.9:8000",
-            "host.docker.internal:8001", "host.containers.internal",
-            "node2:8001", "10.0.0.1", "db.internal", "db.internal.:8001", "lb.example.com:443",
-        )),
-        {"Origin": "http://localhost:3000", "Host": "localhost:8000"},
-        {"Origin": "http://127.0.0.1:8001", "Host": "127.0.0.1:8002"},
-        {"Origin": "http://[::1]:8001", "Host": "localhost:8002"},
-        {"Origin": "https://node2", "Host": "node1:8000"},
-        {"Origin": "http://10.0.0.1:8000", "Host": "db.internal:8001"},
-        {"Origin": "http://host.docker.internal:8001", "Host": "host.docker.internal:8001"},
-        {"Origin": "http://192.168.7.9:8000", "Host": "192.168.7.9:8001"},
-        *({"Sec-Fetch-Site": site} for site in ("same-origin", "same-site", "none")),
-    ],
-)  # fmt: skip
-async def test_trusted_hosts_and_origins_are_accepted(headers):
+TRUSTED = [
+    *({"Host": host} for host in (
+        "localhost", "LOCALHOST:8000", "app.localhost:1", "127.0.0.1:8000", "[::1]:8000", "192.168.7.9:8000",
+        "host.docker.internal:8001", "host.containers.internal",
+        "node2:8001", "10.0.0.1", "db.internal", "db.internal.:8001", "lb.example.com:443",
+    )),
+    {"Origin": "http://localhost:3000", "Host": "localhost:8000"},
+    {"Origin": "http://127.0.0.1:8001", "Host": "127.0.0.1:8002"},
+    {"Origin": "http://[::1]:8001", "Host": "localhost:8002"},
+    {"Origin": "https://node2", "Host": "node1:8000"},
+    {"Origin": "http://10.0.0.1:8000", "Host": "db.internal:8001"},
+    {"Origin": "http://host.docker.internal:8001", "Host": "host.docker.internal:8001"},
+    {"Origin": "http://192.168.7.9:8000", "Host": "192.168.7.9:8001"},
+    *({"Sec-Fetch-Site": site} for site in ("same-origin", "same-site", "none")),
+]  # fmt: skip
+
+
+async def test_trusted_hosts_and_origins_are_accepted(open_client):
     """Trusted hosts are loopback names, IP literals, the cluster's node ids and hosts, and `allowed_hosts`. A page
     that was served by a cluster node or by localhost may call any node."""
-    async with serving(make_app(allowed_hosts="LB.example.com")) as client:
-        statuses = [(await client.request(*each, headers=headers)).status for each in (GET_VALUE, ACQUIRE)]
+    for headers in TRUSTED:
+        statuses = [(await open_client.request(*each, headers=headers)).status for each in (GET_VALUE, ACQUIRE)]
 
-    assert statuses == [200, 200]
+        assert statuses == [200, 200], headers
 
 
 @pytest.mark.parametrize(

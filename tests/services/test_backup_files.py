@@ -15,12 +15,6 @@ from mufakat_server.services.launcher.lifecycle import LauncherContext
 from tests.services.backups import backup_of
 
 
-def pieces() -> Iterator[bytes]:
-    whole = backup_of("lock")
-    yield whole[:100]
-    yield whole[100:]
-
-
 def interrupted() -> Iterator[bytes]:
     yield backup_of("lock")[:100]
     raise KeyboardInterrupt
@@ -29,18 +23,6 @@ def interrupted() -> Iterator[bytes]:
 def never() -> Iterator[bytes]:
     raise AssertionError("the backup was requested before the target file was checked")
     yield b""
-
-
-def folder(path: Path) -> None:
-    path.mkdir()
-
-
-def link(path: Path) -> None:
-    path.symlink_to(path.with_name("elsewhere"))
-
-
-def named_socket(path: Path) -> None:
-    socket.socket(socket.AF_UNIX).bind(str(path))
 
 
 def device(path: Path) -> None:
@@ -54,20 +36,18 @@ def device(path: Path) -> None:
 @pytest.mark.parametrize(
     ("make", "kind"),
     [
-        (folder, "a folder"),
+        (os.mkdir, "a folder"),
         (os.mkfifo, "a named pipe"),
-        (link, "a symbolic link"),
-        (named_socket, "a socket"),
+        (lambda path: path.symlink_to("elsewhere"), "a symbolic link"),
+        (lambda path: socket.socket(socket.AF_UNIX).bind(str(path)), "a socket"),
         (device, "a device"),
     ],
 )
-def test_a_target_that_is_not_a_regular_file_is_rejected_before_any_request(
-    make: object, kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_target_that_is_not_a_regular_file_is_rejected_before_any_request(make, kind, tmp_path, monkeypatch):
     """A backup to /dev/null must not replace the device."""
     monkeypatch.chdir(tmp_path)
     file = Path("file")
-    make(file)  # type: ignore[operator]
+    make(file)
     before = os.lstat(file)
     nobody = LauncherContext(Home(tmp_path / "home"), {})
 
@@ -79,7 +59,7 @@ def test_a_target_that_is_not_a_regular_file_is_rejected_before_any_request(
     assert [path.name for path in tmp_path.iterdir()] == ["file"]
 
 
-def test_an_invalid_target_path_gives_a_short_error(tmp_path: Path) -> None:
+def test_an_invalid_target_path_gives_a_short_error(tmp_path):
     (tmp_path / "file").touch()
 
     with pytest.raises(UsageError, match=r"There is no folder .*/missing\. Make it first, or name another FILE\."):
@@ -90,15 +70,13 @@ def test_an_invalid_target_path_gives_a_short_error(tmp_path: Path) -> None:
         check_target(tmp_path / ("x" * 300))
 
 
-def test_an_unwritable_folder_is_reported_before_any_request(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_unwritable_folder_is_reported_before_any_request(tmp_path, monkeypatch):
     real = os.open
 
     def refuse(path: object, *rest: object) -> int:
         if str(path).endswith(".partial"):
             raise PermissionError(13, "Permission denied", str(path))
-        return real(path, *rest)  # type: ignore[arg-type]
+        return real(path, *rest)
 
     monkeypatch.setattr(os, "open", refuse)
     with pytest.raises(ClusterError) as refused:
@@ -108,25 +86,17 @@ def test_an_unwritable_folder_is_reported_before_any_request(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_an_interrupted_or_truncated_backup_keeps_the_old_file(tmp_path: Path) -> None:
-    file = tmp_path / "lock.backup"
+def test_only_a_complete_backup_replaces_the_old_file_and_it_gets_mode_600(tmp_path):
+    file, whole = tmp_path / "lock.backup", backup_of("lock")
     file.write_bytes(b"the last good one")
 
     with pytest.raises(KeyboardInterrupt):
         write_backup(file, interrupted())
     with pytest.raises(ClusterError, match="is incomplete"):
-        write_backup(file, [backup_of("lock")[:-1]])
+        write_backup(file, [whole[:-1]])
+    assert (list(tmp_path.iterdir()), file.read_bytes()) == ([file], b"the last good one")
 
-    assert [path.name for path in tmp_path.iterdir()] == ["lock.backup"]
-    assert file.read_bytes() == b"the last good one"
+    backup = write_backup(file, iter([whole[:100], whole[100:]]))
 
-
-def test_a_complete_backup_replaces_a_regular_file_with_mode_600(tmp_path: Path) -> None:
-    file = tmp_path / "lock.backup"
-    file.write_bytes(b"the last good one")
-
-    backup = write_backup(file, pieces())
-
-    assert (backup.path, backup.head.group) == (file, "lock")
-    assert file.read_bytes() == backup_of("lock")
+    assert (backup.path, backup.head.group, file.read_bytes()) == (file, "lock", whole)
     assert file.stat().st_mode & 0o777 == 0o600

@@ -34,26 +34,20 @@ def shake_hands(client: ssl.SSLContext, server: ssl.SSLContext, name: str) -> No
     asking.do_handshake()
 
 
-def test_generated_certificates_load_and_keys_have_mode_600(tmp_path: Path) -> None:
+def test_generated_certificates_pass_strict_verification_and_keys_have_mode_600(tmp_path):
+    """Python 3.13 (by default) and browsers verify certificates strictly, according to RFC 5280."""
     make_certificates(tmp_path, {"node1": ["10.0.0.1", "db1.example.org"], "node_2": []}, days=30)
+    client = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+    client.verify_flags |= ssl.VERIFY_X509_STRICT
 
     for node in ("node1", "node_2"):
         Tls(files_of(tmp_path, node), mutual_name=node)
+    shake_hands(client, Tls(files_of(tmp_path, "node1")).server, "10.0.0.1")
 
     assert {0o600} == {stat.S_IMODE(key.stat().st_mode) for key in tmp_path.glob("*.key")}
 
 
-def test_certificates_pass_strict_verification(tmp_path: Path) -> None:
-    """Python 3.13 (by default) and browsers verify certificates strictly, according to RFC 5280."""
-    make_certificates(tmp_path, {"node1": ["10.0.0.1"]}, days=30)
-    files = files_of(tmp_path, "node1")
-    client = ssl.create_default_context(cafile=files.ca)
-    client.verify_flags |= ssl.VERIFY_X509_STRICT
-
-    shake_hands(client, Tls(files).server, "10.0.0.1")
-
-
-def test_a_ca_without_key_usage_is_accepted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_ca_without_key_usage_is_accepted(tmp_path, monkeypatch):
     """`openssl req -x509` sets no key usage, but Python 3.13 requires the extension by default."""
     authority = Authority(tmp_path)
     files = authority.issue("node1")
@@ -76,39 +70,23 @@ def test_a_ca_without_key_usage_is_accepted(tmp_path: Path, monkeypatch: pytest.
         shake_hands(create_strict(cafile=files.ca), Tls(files).server, "node1")
 
 
-def test_a_second_run_keeps_the_ca(tmp_path: Path) -> None:
-    """Clients that trust the CA need no change when node certificates are renewed."""
+def test_the_ca_is_never_overwritten(tmp_path):
+    """A new CA would invalidate all certificates that the old CA has signed, and clients would need the new one."""
     make_certificates(tmp_path, {"node1": []}, days=30)
-    before = {path.name: path.read_bytes() for path in tmp_path.iterdir()}
+    before = {path: path.read_bytes() for path in tmp_path.iterdir()}
 
     make_certificates(tmp_path, {"node1": []}, days=30)
-
-    kept = {name for name, text in before.items() if text == (tmp_path / name).read_bytes()}
-    assert kept == {"ca.pem", "ca.key"}
-
-
-def test_a_ca_with_a_missing_key_is_not_overwritten(tmp_path: Path) -> None:
-    """A new CA would invalidate all certificates that the old CA has signed."""
-    make_certificates(tmp_path, {}, days=30)
-    (tmp_path / "ca.key").unlink()
-
-    with pytest.raises(UsageError, match="but not the other CA file"):
-        make_certificates(tmp_path, {}, days=30)
-
-
-def test_the_node_name_ca_is_rejected(tmp_path: Path) -> None:
-    """The files of a node named `ca` would overwrite the CA."""
-    make_certificates(tmp_path, {}, days=30)
-    before = (tmp_path / "ca.pem").read_text()
-
     for name in ("ca", "CA"):
         with pytest.raises(UsageError, match="reserved for the CA"):
             make_certificates(tmp_path, {name: []}, days=30)
 
-    assert before == (tmp_path / "ca.pem").read_text()
+    assert {path.name for path, text in before.items() if text == path.read_bytes()} == {"ca.pem", "ca.key"}
+    (tmp_path / "ca.key").unlink()
+    with pytest.raises(UsageError, match="but not the other CA file"):
+        make_certificates(tmp_path, {}, days=30)
 
 
-def test_a_missing_package_gives_an_install_hint(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_missing_package_gives_an_install_hint(tmp_path, monkeypatch):
     """Nodes do not need the package, so `make up` does not install it."""
     monkeypatch.setitem(sys.modules, "mufakat_server.services.launcher.certificates", None)
 
@@ -120,7 +98,7 @@ def test_a_missing_package_gives_an_install_hint(tmp_path: Path, monkeypatch: py
 # Warnings of a node
 
 
-def test_a_node_warns_about_an_expiring_certificate(tmp_path: Path) -> None:
+def test_a_node_warns_about_an_expiring_certificate(tmp_path):
     files = Authority(tmp_path).issue("node1")
     used = encryption(load_settings({**environ_of(files), **environ_of(files, "MUFAKAT_PEER_TLS_")}))
     assert used.clients is not None
@@ -133,7 +111,7 @@ def test_a_node_warns_about_an_expiring_certificate(tmp_path: Path) -> None:
     assert "the certificate for peers has expired" in told[-1][1]
 
 
-def test_a_node_warns_while_tls_is_optional(tmp_path: Path) -> None:
+def test_a_node_warns_while_tls_is_optional(tmp_path):
     """The setting is meant to be temporary, and it is easy to forget."""
     files = Authority(tmp_path).issue("node1")
     used = encryption(load_settings({**environ_of(files), "MUFAKAT_TLS_OPTIONAL": "true"}))

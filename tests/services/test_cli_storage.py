@@ -24,7 +24,7 @@ def told(result: Result) -> str:
     return " ".join(result.output.split())
 
 
-def test_a_repaired_node_verifies_as_clean(tmp_path: Path) -> None:
+def test_a_repaired_node_verifies_as_clean(tmp_path):
     """The folder that the repair moved aside is mentioned, but it is checked only if its own path is given."""
     filled(tmp_path / "a node" / "lock")
     filled(tmp_path / "a node" / "queue")
@@ -42,7 +42,7 @@ def test_a_repaired_node_verifies_as_clean(tmp_path: Path) -> None:
         assert f"note: skipped, because no node uses it: '{aside}'" in told(result)
 
 
-def test_the_error_names_a_moved_aside_folder_if_no_other_data_exists(tmp_path: Path) -> None:
+def test_the_error_names_a_moved_aside_folder_if_no_other_data_exists(tmp_path):
     filled(tmp_path / "lock")
     aside = put_aside(tmp_path / "lock", DAMAGED_SUFFIX)
 
@@ -53,15 +53,13 @@ def test_the_error_names_a_moved_aside_folder_if_no_other_data_exists(tmp_path: 
 
 
 @pytest.mark.parametrize("command", ["verify", "dump"])
-def test_an_unreadable_file_gives_a_short_error(
-    command: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    filled(tmp_path / "lock")
-
+def test_an_unreadable_file_gives_a_short_error(command, tmp_path, monkeypatch):
     def refuse(self: RealFiles, path: Path) -> None:
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(path))
 
+    filled(tmp_path / "lock")
     monkeypatch.setattr(RealFiles, "open_readonly", refuse)
+
     result = run("wal", command, tmp_path)
 
     assert result.exit_code == 1
@@ -69,7 +67,8 @@ def test_an_unreadable_file_gives_a_short_error(
     assert told(result).endswith("cannot be read: permission denied.")
 
 
-def test_a_segment_that_is_a_folder_gives_a_short_error(tmp_path: Path) -> None:
+def test_a_segment_that_is_a_folder_gives_a_short_error(tmp_path):
+    """Opening a folder for reading succeeds. Only the read fails, and its OS error has no file name."""
     filled(tmp_path / "lock")
     last = segments(tmp_path / "lock")[-1]
     last.unlink()

@@ -23,18 +23,21 @@ def content_of(root: Path) -> dict[str, bytes]:
     return {str(path): path.read_bytes() for path in sorted(root.rglob("*")) if path.is_file()}
 
 
-@pytest.mark.parametrize("group", ["lock", "queue", "cache"])
-@pytest.mark.parametrize("snapshot_at", [0, 4, -1], ids=["log alone", "snapshot and log", "snapshot of all"])
-def test_the_backup_includes_the_snapshot_and_all_later_entries(group: str, snapshot_at: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize(("group", "snapshot_at"), [("lock", 0), ("lock", -1), ("queue", 4), ("cache", 2)])
+def test_the_backup_includes_the_snapshot_and_all_later_entries(group, snapshot_at, tmp_path):
+    """The backup has the time of the last write. A restore advances counters by the age of the backup, because the
+    group may have continued after this disk."""
     entries = entries_of(group)
     data, file = tmp_path / "data", tmp_path / "a.backup"
     write_disk(data / group, group, snapshot_at=snapshot_at % (len(entries) + 1))
+    for path in (data / group).iterdir():
+        os.utime(path, (1_600_000_000, 1_600_000_000))
     before = content_of(data)
 
     backup = back_up_disk(data, "", file)
 
     assert content_of(data) == before
-    assert (backup.head.group, backup.head.node) == (group, "offline")
+    assert (backup.head.group, backup.head.node, backup.head.taken_ms) == (group, "offline", 1_600_000_000_000)
     assert backup == verify_backup(file)
     last = entries[-1]
     assert backup.meta == SnapshotMeta(last.index, TERM, last.time_ms, MEMBERS)
@@ -43,7 +46,7 @@ def test_the_backup_includes_the_snapshot_and_all_later_entries(group: str, snap
     assert load_backup(file).index > last.index
 
 
-def test_the_output_names_the_node_and_warns_that_only_one_disk_was_read(tmp_path: Path) -> None:
+def test_the_output_names_the_node_and_warns_that_only_one_disk_was_read(tmp_path):
     """The node id comes from the PROCESS file or from `--id`."""
     write_disk(tmp_path / "data" / "lock", "lock")
     index = entries_of("lock")[-1].index
@@ -61,18 +64,7 @@ def test_the_output_names_the_node_and_warns_that_only_one_disk_was_read(tmp_pat
         assert "It is the state of one disk, not of the group: a write that only other nodes" in told(result)
 
 
-def test_the_backup_time_is_the_time_of_the_last_write(tmp_path: Path) -> None:
-    """A restore advances counters by the age of the backup, because the group may have continued after this disk."""
-    write_disk(tmp_path / "lock", "lock")
-    for path in (tmp_path / "lock").iterdir():
-        os.utime(path, (1_600_000_000, 1_600_000_000))
-
-    old = back_up_disk(tmp_path / "lock", "", tmp_path / "old.backup")
-
-    assert old.head.taken_ms == 1_600_000_000_000
-
-
-def test_an_ambiguous_or_wrong_group_is_a_usage_error(tmp_path: Path) -> None:
+def test_an_ambiguous_or_wrong_group_is_a_usage_error(tmp_path):
     data, file = tmp_path / "data", tmp_path / "a.backup"
     for group in ("lock", "queue"):
         write_disk(data / group, group)
@@ -96,30 +88,26 @@ def test_an_ambiguous_or_wrong_group_is_a_usage_error(tmp_path: Path) -> None:
     assert back_up_disk(data / "queue.damaged-20260131T120000", "", file).head.group == "queue"
 
 
-def test_an_entry_from_a_newer_release_is_reported(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("command", "problem"),
+    [
+        (pack(["later", [], None, None]), "holds the command .later.*use the version that wrote it"),
+        (b"no command", "cannot be carried out"),
+    ],
+    ids=["from a newer release", "malformed"],
+)
+def test_an_entry_that_cannot_be_applied_is_reported(command, problem, tmp_path):
     write_disk(tmp_path / "lock", "lock")
     storage, recovered = open_storage(tmp_path / "lock")
     index = recovered.entries[-1].index + 1
-    unknown = Entry(index, TERM, 99_000, EntryKind.COMMAND, pack(["later", [], None, None]))
-    storage.write([Persist(HardState(TERM), (unknown,))])
+    storage.write([Persist(HardState(TERM), (Entry(index, TERM, 99_000, EntryKind.COMMAND, command),))])
     storage.close()
 
-    with pytest.raises(ClusterError, match=rf"entry {index} holds the command .later.*use the version that wrote it"):
+    with pytest.raises(ClusterError, match=f"entry {index} {problem}"):
         back_up_disk(tmp_path / "lock", "", tmp_path / "a.backup")
 
 
-def test_a_malformed_entry_is_reported(tmp_path: Path) -> None:
-    write_disk(tmp_path / "lock", "lock")
-    storage, recovered = open_storage(tmp_path / "lock")
-    index = recovered.entries[-1].index + 1
-    storage.write([Persist(HardState(TERM), (Entry(index, TERM, 99_000, EntryKind.COMMAND, b"no command"),))])
-    storage.close()
-
-    with pytest.raises(ClusterError, match=f"entry {index} cannot be carried out"):
-        back_up_disk(tmp_path / "lock", "", tmp_path / "a.backup")
-
-
-def test_a_target_inside_the_data_directory_is_rejected(tmp_path: Path) -> None:
+def test_a_target_inside_the_data_directory_is_rejected(tmp_path):
     """A log segment is a regular file, so the backup could otherwise replace it."""
     write_disk(tmp_path / "data" / "lock", "lock")
     before = content_of(tmp_path)
@@ -140,7 +128,7 @@ def test_a_target_inside_the_data_directory_is_rejected(tmp_path: Path) -> None:
         (["--data-dir", ".", "--id", "no id", "/tmp/x.backup"], "--id: 'no id' is not a node id"),
     ],
 )
-def test_invalid_option_combinations_are_rejected(arguments: list[str], problem: str) -> None:
+def test_invalid_option_combinations_are_rejected(arguments, problem):
     result = run("backup", *arguments)
 
     assert result.exit_code == 2

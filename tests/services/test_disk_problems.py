@@ -10,7 +10,7 @@ from mufakat_server.common.disk_space import watch_disk
 from mufakat_server.services.app import TASKS
 from mufakat_server.services.node import data_watch
 from tests.helpers import eventually, serving
-from tests.services.test_maintenance import node_app, ready
+from tests.services.test_maintenance import node_app, ready, ready_node
 
 
 @pytest.fixture(autouse=True)
@@ -37,8 +37,7 @@ async def test_a_node_exits_when_its_directory_is_removed(tmp_path, gone):
 async def test_a_damaged_snapshot_is_moved_aside_logged_and_counted(tmp_path):
     """The node can start without the snapshot, but the operator must learn that the disk may be faulty."""
     folder = tmp_path / "data" / "lock"
-    async with serving(node_app(tmp_path, snapshot_entries="10")) as client:
-        await ready(client)
+    async with ready_node(tmp_path, groups="lock", snapshot_entries="10") as client:
 
         async def two_snapshots() -> bool:
             await client.post("/lock/acquire", json={"key": "a", "client_id": "me"})
@@ -53,8 +52,7 @@ async def test_a_damaged_snapshot_is_moved_aside_logged_and_counted(tmp_path):
     newest.write_bytes(content)
 
     with capture_logs() as lines:
-        async with serving(node_app(tmp_path)) as client:
-            await ready(client)
+        async with ready_node(tmp_path, groups="lock") as client:
             page = await (await client.get("/metrics")).text()
 
     told = [line for line in lines if "using an older snapshot and the log" in line["event"]]

@@ -23,7 +23,7 @@ def told(world: World, node: str) -> list[dict[str, Any]]:
     return answer["groups"]["lock"]["elections"]
 
 
-def test_surviving_nodes_report_the_election_after_the_leader_is_killed() -> None:
+def test_surviving_nodes_report_the_election_after_the_leader_is_killed():
     with mufakat_world(seed=5, groups=("lock",)) as world:
         leader = world.leader("lock")
         assert leader is not None
@@ -42,7 +42,7 @@ def test_surviving_nodes_report_the_election_after_the_leader_is_killed() -> Non
     assert 0 < winner["steps"][-1]["after_ms"] < 1_000
 
 
-async def test_monotonic_times_are_reported_as_wall_clock_times() -> None:
+async def test_monotonic_times_are_reported_as_wall_clock_times():
     record = ElectionRecord(90_000, "node1", 25)
     record.add(Step("leader_lost", 90_000, 4, "node1"))
     record.add(Step("pre_vote", 90_012, 4, "node2"))

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 from structlog.testing import capture_logs
@@ -27,10 +28,8 @@ WALL_US = 1_893_456_000_000_000
 
 
 def settings_of(folder: Path, **values: str) -> Settings:
-    address = f"127.0.0.1:{free_node_port()}"
-    return load_settings(
-        {}, {"data_dir": str(folder / "data"), "cluster": f"node1={address}", "cluster_id": "c-1", **values}
-    )
+    cluster = f"node1=127.0.0.1:{free_node_port()}"
+    return load_settings({}, {"data_dir": str(folder / "data"), "cluster": cluster, "cluster_id": "c-1", **values})
 
 
 @pytest.fixture
@@ -93,18 +92,13 @@ async def test_group_identities_and_backups_use_the_injected_wall_clock(tmp_path
 
 async def test_the_open_file_limit_is_read_once(tmp_path, outside):
     """The client port and the peer port must compute their quotas from the same value."""
-    asked: list[int] = []
-
-    def open_files_max() -> int:
-        asked.append(1_000)
-        return 1_000
-
+    open_files_max = Mock(return_value=1_000)
     app = create_app(settings_of(tmp_path), replace(outside, open_files_max=open_files_max))
-    async with serving(app):
-        pass
 
-    assert asked == [1_000]
-    assert 0 < app[QUOTAS].clients < 1_000
+    async with serving(app):
+        assert 0 < app[QUOTAS].clients < 1_000
+
+    open_files_max.assert_called_once()
 
 
 async def test_a_node_without_peers_logs_that_it_is_a_cluster_of_one(tmp_path, outside):
@@ -124,8 +118,6 @@ async def test_serve_returns_the_first_fatal_error_of_a_background_task(tmp_path
         on_fatal(error)
         on_fatal(OSError("a second one counts for nothing"))
 
-    settings = settings_of(tmp_path, groups="lock")
-    assert (
-        await asyncio.wait_for(serve(settings, outside, asyncio.Event(), extra_tasks={"beside": extra_tasks}), 30)
-        is error
-    )
+    served = serve(settings_of(tmp_path, groups="lock"), outside, asyncio.Event(), extra_tasks={"x": extra_tasks})
+
+    assert await asyncio.wait_for(served, 30) is error

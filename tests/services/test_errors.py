@@ -56,11 +56,7 @@ def test_not_done_and_outcome_unknown_have_different_statuses(kind):
     assert (error.status == 504) == issubclass(kind, OutcomeUnknown)
 
 
-@pytest.mark.parametrize(("kind", "reason"), [(Novel, "outcome_unknown"), (NoLeaderInSight, "no_leader")])
-def test_an_unmapped_error_uses_its_parents_reason_or_outcome_unknown(kind, reason):
-    assert from_raft(kind()).reason == reason
-
-
-def test_other_exceptions_are_not_mapped_to_cluster_errors():
-    """The client receives `internal` for them."""
+def test_an_unmapped_raft_error_uses_its_parents_reason_or_outcome_unknown():
+    """Other exceptions are not mapped, so the client receives `internal` for them."""
+    assert (from_raft(NoLeaderInSight()).reason, from_raft(Novel()).reason) == ("no_leader", "outcome_unknown")
     assert from_raft(KeyError()) is None

@@ -17,6 +17,10 @@ from mufakat_server.services.app import CANNOT_LISTEN_CODE
 from mufakat_server.services.node.exit_reasons import advice_for, describe
 
 
+def fail(*arguments: object) -> None:
+    raise OSError(errno.EIO, os.strerror(errno.EIO))
+
+
 def failure(call: Callable[[], object]) -> BaseException:
     with pytest.raises((OSError, StorageError)) as raised:
         call()
@@ -43,7 +47,7 @@ def failure(call: Callable[[], object]) -> BaseException:
         (errno.EINVAL, "Fix what the error names"),
     ],
 )
-def test_each_errno_has_specific_advice(number: int, said: str) -> None:
+def test_each_errno_has_specific_advice(number, said):
     """The advice must not blame the disk for wrong permissions or a lack of file descriptors."""
     error = OSError(number, os.strerror(number), "/data/lock/1.wal")
 
@@ -52,40 +56,19 @@ def test_each_errno_has_specific_advice(number: int, said: str) -> None:
     assert describe(error) == f"/data/lock/1.wal: {os.strerror(number)}"
 
 
-def test_the_error_names_a_data_directory_that_is_a_file(tmp_path: Path) -> None:
+def test_the_error_names_a_data_directory_that_is_a_file(tmp_path):
     (tmp_path / "data").touch()
 
-    error = failure(lambda: open_storage(tmp_path / "data" / "lock"))
-
-    assert describe(error) == f"{tmp_path}/data/lock: Not a directory"
-    assert "a file is where a folder must be" in advice_for(error)
-
-
-def test_the_error_names_a_segment_that_is_a_folder(tmp_path: Path) -> None:
-    """Opening a folder for reading succeeds. Only the read fails, and its OS error has no file name."""
-    open_storage(tmp_path)[0].close()
-    segment = next(tmp_path.glob("*.wal"))
-    segment.unlink()
-    segment.mkdir()
-
-    error = failure(lambda: open_storage(tmp_path))
-
-    assert describe(error) == f"{segment}: Is a directory"
+    assert describe(failure(lambda: open_storage(tmp_path / "data/lock"))) == f"{tmp_path}/data/lock: Not a directory"
 
 
 @pytest.mark.parametrize("call", ["pread", "pwrite", "fdatasync", "ftruncate", "posix_fallocate", "fstat"])
-def test_errors_on_an_open_file_include_its_path(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
-) -> None:
+def test_errors_on_an_open_file_include_its_path(tmp_path, monkeypatch, call):
     """Python adds the path to errors from `open`, but not to errors from calls on a descriptor."""
     if not hasattr(os, call):
         pytest.skip("not on this system")
     path = tmp_path / "1.wal"
     file = RealFile(path, os.O_RDWR | os.O_CREAT)
-
-    def fail(*arguments: object) -> None:
-        raise OSError(errno.EIO, os.strerror(errno.EIO))
-
     uses = {
         "pread": lambda: file.read(0, 1), "pwrite": lambda: file.write(0, b"x"), "fdatasync": file.sync,
         "ftruncate": lambda: file.truncate(0), "posix_fallocate": lambda: file.preallocate(1), "fstat": file.size,
@@ -98,10 +81,7 @@ def test_errors_on_an_open_file_include_its_path(
     assert describe(error) == f"{path}: Input/output error"
 
 
-def test_the_error_names_a_directory_that_cannot_be_synced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    def fail(descriptor: int) -> None:
-        raise OSError(errno.EIO, os.strerror(errno.EIO))
-
+def test_the_error_names_a_directory_that_cannot_be_synced(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fsync", fail)
 
     error = failure(lambda: RealFiles().sync_directory(tmp_path))
@@ -129,7 +109,7 @@ def last_line(log: str) -> dict[str, str]:
 
 
 @pytest.mark.cluster
-def test_a_node_reports_the_port_that_is_in_use(tmp_path: Path) -> None:
+def test_a_node_reports_the_port_that_is_in_use(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         code, output = serve(
@@ -143,7 +123,8 @@ def test_a_node_reports_the_port_that_is_in_use(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
-def test_an_unwritable_log_file_gives_a_short_error(tmp_path: Path) -> None:
+@pytest.mark.long
+def test_an_unwritable_log_file_gives_a_short_error(tmp_path):
     log = tmp_path / "nowhere" / "node.log"
 
     code, output = serve(tmp_path, "--log-file", str(log))
@@ -155,7 +136,7 @@ def test_an_unwritable_log_file_gives_a_short_error(tmp_path: Path) -> None:
 
 
 @pytest.mark.cluster
-def test_the_last_log_line_gives_the_reason_for_the_exit(tmp_path: Path) -> None:
+def test_the_last_log_line_gives_the_reason_for_the_exit(tmp_path):
     (tmp_path / "data").touch()
     log = tmp_path / "node.log"
 

@@ -32,7 +32,7 @@ async def ask(url: str, path: str, body: dict[str, Any] | None = None) -> dict[s
             return told
 
 
-def test_history_has_recent_samples_and_a_gap_while_the_node_was_frozen() -> None:
+def test_history_has_recent_samples_and_a_gap_while_the_node_was_frozen():
     """The node records the samples itself, so the web page has data without Prometheus."""
     with mufakat_world(seed=11, nodes=1) as world:
         url = world.url("n1")
@@ -65,7 +65,7 @@ def test_history_has_recent_samples_and_a_gap_while_the_node_was_frozen() -> Non
     assert held[-1] == 5
 
 
-def test_http_and_stream_requests_are_counted_per_group() -> None:
+def test_http_and_stream_requests_are_counted_per_group():
     """Requests of disconnected clients and event streams, which have no bounded duration, are not counted."""
     metrics = Metrics()
     requests = Requests(metrics, OPERATIONS)

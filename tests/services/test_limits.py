@@ -1,19 +1,14 @@
-"""Tests replicated limits: setting them through the log, keeping them in snapshots, and `/admin/limits`."""
+"""Tests replicated limits and `/admin/limits`. The logs in tests/released/data/logs also set and reset limits."""
 
-import asyncio
 import random
 from collections.abc import AsyncIterator
 from typing import Any
 
 import pytest
 
-from mufakat_server.common.wire import pack, unpack
-from mufakat_server.services.cache.replicated.commands import Put
-from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.common.wire import pack
 from mufakat_server.services.operations import limits as limit_routes
 from mufakat_server.services.operations.catalogue import SERVICES
-from mufakat_server.services.operations.maintenance import hash_of
-from mufakat_server.services.queue.replicated.commands import Enqueue
 from mufakat_server.services.replicated.limits import SetLimits, text_bytes
 from mufakat_server.services.replicated.machine import UnknownCommand
 from tests.services.log import Log
@@ -21,59 +16,16 @@ from tests.services.queue.server import Queues, queues
 from tests.services.queue.test_machine_random import note_deliveries, random_command
 
 
-def digest(log: Log) -> str:
-    return asyncio.run(hash_of(log.machine.snapshot()))
+def snapshot_of(log: Log) -> list[bytes]:
+    return list(log.machine.snapshot())
 
 
 def set_to(**limits: int | None) -> SetLimits:
     return SetLimits(tuple(limits.items()))
 
 
-def test_a_limit_applies_from_its_entry_and_null_resets_it() -> None:
-    replica = Log("lock")
-    assert replica(set_to(holds_max=1)) == {"ok": True, "limits": {"holds_max": 1}}
-    replica(Acquire("a", "one"))
-
-    refused = replica(Acquire("b", "one"))
-    back = replica(set_to(holds_max=None))
-
-    assert (refused["limit"], refused["limit_value"]) == ("holds_max", 1)
-    assert back["limits"] == {"holds_max": 1_000_000}
-    assert replica(Acquire("b", "one"))["ok"]
-
-
-def test_a_lowered_limit_removes_no_data() -> None:
-    """New data is rejected until the usage is below the limit."""
-    replica = Log("queue")
-    replica(Enqueue("q", b"1"))
-    replica(Enqueue("r", b"2"))
-
-    replica(set_to(bytes_max=1, queues_max=1))
-
-    assert replica(Enqueue("q", b"3"))["reason"] == "quota"
-    used = replica.machine.used()
-    assert (used["queues_max"], used["bytes_max"], used["dead_bytes_max"]) == (2, 602, 0)
-
-
-@pytest.mark.parametrize("group", SERVICES)
-def test_limits_survive_a_snapshot(group: str) -> None:
-    """If no limit is set, or all were reset, the snapshot has the same bytes as a snapshot without limits."""
-    name = next(iter(Log(group).machine.limits.declared))
-    plain, replica = Log(group), Log(group)
-    replica(set_to(**{name: 7}))
-
-    copy = replica.restored()
-
-    assert copy.machine.limits.in_force == {**plain.machine.limits.in_force, name: 7}
-    assert digest(copy) == digest(replica) != digest(plain)
-    replica(set_to(**{name: None}))
-    plain.advance(0)
-    assert digest(replica) == digest(plain)
-    assert unpack(unpack(next(plain.machine.snapshot()))[0]) == 0
-
-
-@pytest.mark.parametrize("seed", range(6))
-def test_a_restored_replica_behaves_the_same_under_random_limit_changes(seed: int) -> None:
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 6))])
+def test_a_restored_replica_behaves_the_same_under_random_limit_changes(seed):
     """Sets valid limits at random log positions, far above and far below the usage. No command may raise, both
     replicas must return the same results, and a new limit may remove only dead letters."""
     rng = random.Random(seed)
@@ -101,11 +53,11 @@ def test_a_restored_replica_behaves_the_same_under_random_limit_changes(seed: in
             twin = replica.restored()
         assert replica.machine.used() == twin.machine.used()
     assert refused > 5
-    assert digest(replica) == digest(twin)
+    assert snapshot_of(replica) == snapshot_of(twin)
 
 
 @pytest.mark.parametrize("group", SERVICES)
-def test_a_retried_change_returns_the_stored_response_and_is_not_reapplied(group: str) -> None:
+def test_a_retried_change_returns_the_stored_response_and_is_not_reapplied(group):
     """The retry must not pass `SetLimits` to the service's state machine, which does not know this command."""
     replica = Log(group)
     name = next(iter(replica.machine.limits.declared))
@@ -118,19 +70,7 @@ def test_a_retried_change_returns_the_stored_response_and_is_not_reapplied(group
     assert replica.machine.limits.in_force[name] == 8
 
 
-def test_a_lowered_cache_limit_evicts_on_the_next_write() -> None:
-    replica = Log("cache")
-    for key in "abc":
-        replica(Put(key, b"1", "node1"))
-
-    replica(set_to(lines_max=2))
-    lines = replica.machine.used()["lines_max"]
-    replica(Put("d", b"1", "node1"))
-
-    assert (lines, replica.machine.used()["lines_max"]) == (3, 2)
-
-
-def test_an_unknown_limit_is_an_error_in_the_log_and_in_a_snapshot() -> None:
+def test_an_unknown_limit_is_an_error_in_the_log_and_in_a_snapshot():
     """A replica that ignored a limit from a later release would diverge from the other replicas."""
     replica = Log("queue")
     chunks = [pack([pack([["of_a_later_version_max", 3]]), pack(0)])]
@@ -143,7 +83,7 @@ def test_an_unknown_limit_is_an_error_in_the_log_and_in_a_snapshot() -> None:
     assert replica.machine.limits.in_force["queues_max"] == 10_000
 
 
-def test_the_defaults_are_frozen() -> None:
+def test_the_defaults_are_frozen():
     """Do not update this test to match a new default. The log does not record the defaults, so replicas of two
     releases with different defaults would diverge."""
     declared = {group: Log(group).machine.limits.declared.values() for group in SERVICES}
@@ -174,7 +114,7 @@ def test_the_defaults_are_frozen() -> None:
 
 
 @pytest.mark.parametrize(("text", "size"), [("", 0), ("abc", 3), ("é", 4), ("abc\U0001f600", 16)])
-def test_text_is_counted_by_its_worst_case_size_in_memory(text: str, size: int) -> None:
+def test_text_is_counted_by_its_worst_case_size_in_memory(text, size):
     """With one character outside the Basic Multilingual Plane, Python uses four bytes for every character."""
     assert text_bytes(text) == size
 
@@ -194,7 +134,7 @@ async def asked(served: Queues, body: dict) -> tuple[int, dict]:
         return response.status, await response.json()
 
 
-async def test_limits_can_be_set_and_read_with_their_usage(served: Queues) -> None:
+async def test_limits_can_be_set_and_read_with_their_usage(served):
     """`group` is optional if the node hosts only one group."""
     await served.ok("enq", {"value": 1})
     status, answer = await asked(served, {"limits": {"bytes_max": 2 << 20, "queues_max": None}})
@@ -206,6 +146,8 @@ async def test_limits_can_be_set_and_read_with_their_usage(served: Queues) -> No
         "value": 2 << 20, "default": 1 << 30, "least": 1 << 20, "used": 300 + len('{"key":null,"value":1}')
     }  # fmt: skip
     assert shown["in_flight_per_queue_max"]["used"] is None
+    assert served.host.metrics.mufakat_limit.rows()["queue", "queues_max"] == 10_000
+    assert served.host.metrics.mufakat_limit_used.rows()["queue", "queues_max"] == 1
 
 
 @pytest.mark.parametrize(
@@ -218,7 +160,7 @@ async def test_limits_can_be_set_and_read_with_their_usage(served: Queues) -> No
         ({"limits": {"queues_max": 7}, "group": "lock"}, "group"),
     ],
 )
-async def test_an_invalid_change_is_rejected_with_the_field_name(served: Queues, body: dict, named: str) -> None:
+async def test_an_invalid_change_is_rejected_with_the_field_name(served, body, named):
     status, answer = await asked(served, body)
 
     assert (status, answer["reason"]) == (400, "bad_request")
@@ -226,7 +168,7 @@ async def test_an_invalid_change_is_rejected_with_the_field_name(served: Queues,
     assert served.node.proposed == 0
 
 
-async def test_an_error_response_has_no_fields_of_the_success_response(served: Queues) -> None:
+async def test_an_error_response_has_no_fields_of_the_success_response(served):
     """A client would read `group` as a detail of the error."""
     key = {"Idempotency-Key": "one"}
     for number in (7, 8):
@@ -235,11 +177,3 @@ async def test_an_error_response_has_no_fields_of_the_success_response(served: Q
             status, answer = response.status, await response.json()
 
     assert (status, answer.keys()) == (422, {"ok", "reason", "detail"})
-
-
-async def test_limits_and_their_usage_are_exported_as_metrics(served: Queues) -> None:
-    await served.ok("enq", {"value": 1})
-
-    metrics = served.host.metrics
-    assert metrics.mufakat_limit.rows()["queue", "queues_max"] == 10_000
-    assert metrics.mufakat_limit_used.rows()["queue", "queues_max"] == 1

@@ -3,7 +3,6 @@
 import asyncio
 import errno
 import ssl
-from collections.abc import Callable, Coroutine
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -17,7 +16,8 @@ from mufakat_server.services.node.exit_reasons import CannotListen
 from tests.helpers import eventually
 from tests.tls import Authority
 
-LOOPS = (asyncio.new_event_loop, uvloop.new_event_loop)
+#: uvloop has its own server and TLS code.
+each_loop = pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 
 
 class Greeter(asyncio.Protocol):
@@ -50,13 +50,6 @@ class Greeters:
         return Greeter(b"use TLS")
 
 
-def run_in_both_loops(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-    """Runs `work` on asyncio and on uvloop, which has its own server and TLS code."""
-    for make in LOOPS:
-        with asyncio.Runner(loop_factory=make) as runner:
-            runner.run(work())
-
-
 def port_of(opened: OpenPort) -> int:
     (listening,) = opened.sockets
     return int(listening.getsockname()[1])
@@ -76,7 +69,8 @@ def tls(tmp_path_factory: pytest.TempPathFactory) -> Tls:
     return Tls(Authority(folder).issue("127.0.0.1"))
 
 
-def test_a_port_serves_any_protocol_until_it_is_closed() -> None:
+@each_loop
+def test_a_port_serves_any_protocol_until_it_is_closed(run):
     async def work() -> None:
         opened = await listen_to(Greeters(), "127.0.0.1", 0, backlog=2)
         port = port_of(opened)
@@ -88,10 +82,11 @@ def test_a_port_serves_any_protocol_until_it_is_closed() -> None:
         with pytest.raises(ConnectionRefusedError):
             await say_hello(port)
 
-    run_in_both_loops(work)
+    run(work())
 
 
-def test_a_tls_port_sends_an_error_to_a_plaintext_client(tls: Tls) -> None:
+@each_loop
+def test_a_tls_port_sends_an_error_to_a_plaintext_client(run, tls):
     """The protocol writes the error itself, in a format that its clients understand."""
 
     async def work() -> None:
@@ -102,10 +97,10 @@ def test_a_tls_port_sends_an_error_to_a_plaintext_client(tls: Tls) -> None:
 
         opened.close()
 
-    run_in_both_loops(work)
+    run(work())
 
 
-async def test_optional_tls_serves_both_tls_and_plaintext(tls: Tls) -> None:
+async def test_optional_tls_serves_both_tls_and_plaintext(tls):
     opened = await listen_to(Greeters(), "127.0.0.1", 0, backlog=2, tls=tls, is_plain_served=True)
 
     assert [b"served hello"] * 2 == [await say_hello(port_of(opened), context) for context in (tls.client, None)]
@@ -113,7 +108,7 @@ async def test_optional_tls_serves_both_tls_and_plaintext(tls: Tls) -> None:
     opened.close()
 
 
-async def test_a_failed_handshake_is_counted(tls: Tls) -> None:
+async def test_a_failed_handshake_is_counted(tls):
     listener = Greeters()
     opened = await listen_to(listener, "127.0.0.1", 0, backlog=2, tls=tls)
 
@@ -125,7 +120,7 @@ async def test_a_failed_handshake_is_counted(tls: Tls) -> None:
 
 
 @pytest.mark.parametrize("has_tls", [False, True])
-async def test_the_error_names_an_address_that_is_in_use(tls: Tls, *, has_tls: bool) -> None:
+async def test_the_error_names_an_address_that_is_in_use(tls, has_tls):
     """The node continues without this port, so its log must name the port."""
     taken = await listen_to(Greeters(), "127.0.0.1", 0, backlog=2)
     port = port_of(taken)

@@ -3,21 +3,25 @@
 import asyncio
 import errno
 import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
+from unittest.mock import AsyncMock
 
-import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient
 
 from mufakat_server.common.config import load_settings
-from mufakat_server.raft.errors import NoLeader, RaftError, Stopping
+from mufakat_server.raft.errors import NoLeader, Stopping
 from mufakat_server.raft.membership import Membership
-from mufakat_server.raft.peer_messages import MemberChange
 from mufakat_server.raft.storage import open_storage
-from mufakat_server.raft.storage.backup import verify_backup
+from mufakat_server.raft.storage.backup import backup_chunks, verify_backup
 from mufakat_server.services.app import create_app
 from mufakat_server.services.operations import maintenance
+from mufakat_server.services.replicated.versions import KNOWN
 from tests.helpers import eventually, serving
+from tests.services.test_replicated_snapshots import restored
 
 
 def node_app(folder: Path, **overrides: str) -> web.Application:
@@ -39,11 +43,31 @@ async def ready(client: TestClient, **headers: str) -> None:
     await eventually(is_ready)
 
 
-async def test_a_backup_includes_all_acknowledged_writes(tmp_path: Path) -> None:
-    path = tmp_path / "queue.backup"
-    async with serving(node_app(tmp_path)) as client:
+@asynccontextmanager
+async def ready_node(folder: Path, **overrides: str) -> AsyncIterator[TestClient]:
+    async with serving(node_app(folder, **overrides)) as client:
         await ready(client)
-        for number in range(50):
+        yield client
+
+
+async def get(client: TestClient, path: str) -> Any:
+    return await (await client.get(path)).json()
+
+
+async def why_lock_is_not_ready(client: TestClient) -> str:
+    """Waits until all other groups are ready, and returns the reason that `/readyz` gives for `lock`."""
+
+    async def reason() -> str:
+        reasons = (await get(client, "/readyz"))["reasons"]
+        return reasons["lock"] if set(reasons) == {"lock"} else ""
+
+    return await eventually(reason)
+
+
+async def test_a_backup_includes_all_acknowledged_writes(tmp_path):
+    path = tmp_path / "queue.backup"
+    async with ready_node(tmp_path, groups="queue") as client:
+        for number in range(10):
             await client.post("/queue/push", json={"queue": "q", "payload": number})
 
         response = await client.get("/admin/backup?group=queue")
@@ -53,48 +77,32 @@ async def test_a_backup_includes_all_acknowledged_writes(tmp_path: Path) -> None
     assert response.status == 200
     assert response.content_type == "application/vnd.mufakat.backup"
     assert (backup.head.group, backup.head.node) == ("queue", "node1")
-    assert backup.meta.index >= 50
+    assert restored("queue", backup_chunks(path)).inner.store.queues["q"].ready == 10
 
 
-async def test_the_hash_changes_on_a_write_but_not_on_a_restart(tmp_path: Path) -> None:
-    hashes = []
-    async with serving(node_app(tmp_path)) as client:
-        await ready(client)
+async def test_the_hash_changes_on_a_write_but_not_on_a_restart(tmp_path):
+    """A new group first raises its log version, which changes the hash. The status and the metrics report that."""
+    async with ready_node(tmp_path) as client:
 
         async def is_raised() -> bool:
-            group = (await (await client.get("/status")).json())["groups"]["lock"]
-            return group["version"] == group["known"]
+            groups = (await get(client, "/status"))["groups"].values()
+            return {(each["version"], each["known"]) for each in groups} == {(KNOWN, KNOWN)}
 
-        # A new group raises its log version automatically, which changes the hash.
         await eventually(is_raised)
-        for _ in range(2):
-            hashes.append((await (await client.get("/admin/hash?group=lock")).json())["hash"])
+        assert f'mufakat_log_version{{group="lock"}} {float(KNOWN)}' in await (await client.get("/metrics")).text()
+        first, second = [await get(client, "/admin/hash?group=lock") for _ in range(2)]
         await client.post("/lock/acquire", json={"key": "a", "client_id": "me"})
-        hashes.append((await (await client.get("/admin/hash?group=lock")).json())["hash"])
-    async with serving(node_app(tmp_path)) as client:
-        await ready(client)
+        written = await get(client, "/admin/hash?group=lock")
+    async with ready_node(tmp_path) as client:
         await client.get("/lock/status?key=a")
-        again = await (await client.get("/admin/hash?group=lock")).json()
+        restarted = await get(client, "/admin/hash?group=lock")
 
-    assert hashes[0] == hashes[1] != hashes[2]
-    assert again["hash"] == hashes[2]
-
-
-@pytest.mark.parametrize("path", ["/admin/backup", "/admin/hash"])
-async def test_a_missing_or_unknown_group_is_rejected(tmp_path: Path, path: str) -> None:
-    async with serving(node_app(tmp_path)) as client:
-        missing = await client.get(path)
-        unknown = await client.get(f"{path}?group=locks")
-        text = (await unknown.json())["detail"]
-
-    assert (missing.status, unknown.status) == (400, 400)
-    assert "lock, queue, cache" in text
+    assert first["hash"] == second["hash"] != written["hash"] == restarted["hash"]
 
 
-async def test_concurrent_copies_of_the_state_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_concurrent_copies_of_the_state_are_limited(tmp_path, monkeypatch):
     """Each copy uses memory while it is being read."""
     monkeypatch.setattr(maintenance, "COPIES_MAX", 1)
-    app = node_app(tmp_path)
     begun, blocked = asyncio.Event(), asyncio.Event()
 
     async def slow_hash(chunks) -> str:
@@ -103,8 +111,7 @@ async def test_concurrent_copies_of_the_state_are_limited(tmp_path: Path, monkey
         return ""
 
     monkeypatch.setattr(maintenance, "hash_of", slow_hash)
-    async with serving(app) as client:
-        await ready(client)
+    async with ready_node(tmp_path, groups="lock") as client:
         first = asyncio.ensure_future(client.get("/admin/hash?group=lock"))
         await begun.wait()
         second = await client.get("/admin/hash?group=lock")
@@ -115,17 +122,14 @@ async def test_concurrent_copies_of_the_state_are_limited(tmp_path: Path, monkey
         assert (second.status, reason) == (429, "overloaded")
 
 
-async def test_a_damaged_group_is_unavailable_and_repair_moves_its_data_aside(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_damaged_group_is_unavailable_and_repair_moves_its_data_aside(tmp_path, monkeypatch):
     """The other groups keep serving, and no data is deleted. A failed rename gives a clear error."""
 
     def refuse(old: object, new: object) -> None:
         raise OSError(errno.EROFS, os.strerror(errno.EROFS), str(old), None, str(new))
 
     folder = tmp_path / "data" / "lock"
-    async with serving(node_app(tmp_path)) as client:
-        await ready(client)
+    async with ready_node(tmp_path) as client:
         sound = await client.post("/admin/repair", json={})
     segment = min(folder.glob("*.wal"))
     content = bytearray(segment.read_bytes())
@@ -133,13 +137,7 @@ async def test_a_damaged_group_is_unavailable_and_repair_moves_its_data_aside(
     segment.write_bytes(content)
 
     async with serving(node_app(tmp_path)) as client:
-
-        async def only_lock_is_not_ready() -> bool:
-            answer = await (await client.get("/readyz")).json()
-            return set(answer.get("reasons", ())) == {"lock"}
-
-        await eventually(only_lock_is_not_ready)
-        reason = (await (await client.get("/readyz")).json())["reasons"]["lock"]
+        reason = await why_lock_is_not_ready(client)
         refused = await client.post("/lock/acquire", json={"key": "a", "client_id": "me"})
         served = await client.post("/cache/put", json={"key": "a", "val": 1})
         with monkeypatch.context() as patched:
@@ -164,39 +162,28 @@ async def test_a_damaged_group_is_unavailable_and_repair_moves_its_data_aside(
     assert recovered.fresh
 
 
-async def test_backup_and_hash_reject_head_and_cross_origin_requests(tmp_path: Path) -> None:
+async def test_backup_and_hash_reject_a_wrong_group_head_and_cross_origin_requests(tmp_path):
     """HEAD would produce a whole backup, and four image tags on another website could use up all backup slots."""
-    found = {}
-    async with serving(node_app(tmp_path)) as client:
-        await ready(client)
-        for path in ("/admin/backup?group=lock", "/admin/hash?group=lock"):
-            head = await client.head(path)
+    async with ready_node(tmp_path) as client:
+        for path in ("/admin/backup", "/admin/hash"):
+            missing, unknown = await client.get(path), await client.get(f"{path}?group=locks")
+            assert (missing.status, unknown.status) == (400, 400)
+            assert "lock, queue, cache" in (await unknown.json())["detail"]
+
+            head = await client.head(f"{path}?group=lock")
             assert (head.status, head.headers["Allow"], await head.read()) == (405, "GET", b"")
-            for site in ("cross-site", "same-site", "same-origin", "none"):
-                response = await client.get(path, headers={"Sec-Fetch-Site": site})
-                found.setdefault(site, set()).add(response.status)
 
-    assert found == {"cross-site": {403}, "same-site": {403}, "same-origin": {200}, "none": {200}}
+            for site, status in {"cross-site": 403, "same-site": 403, "same-origin": 200, "none": 200}.items():
+                assert (await client.get(f"{path}?group=lock", headers={"Sec-Fetch-Site": site})).status == status
 
 
-@pytest.mark.parametrize("error", [Stopping("stops"), NoLeader("none")])
-async def test_a_partly_applied_membership_change_returns_outcome_unknown(
-    error: RaftError, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_partly_applied_membership_change_returns_outcome_unknown(tmp_path, monkeypatch):
     """The change succeeds in the first group. Then the node stops, or the second group has no leader."""
-    asked: list[str] = []
+    async with ready_node(tmp_path) as client:
+        for error in (Stopping("stops"), NoLeader("none")):
+            monkeypatch.setattr(Membership, "change", AsyncMock(side_effect=[True, error]))
 
-    async def change(self: Membership, change: MemberChange) -> bool:
-        asked.append(self._node.group)
-        if len(asked) == 2:
-            raise error
-        return True
+            response = await client.post("/admin/members", json={"remove": {"id": "node9"}})
 
-    monkeypatch.setattr(Membership, "change", change)
-    async with serving(node_app(tmp_path)) as client:
-        await ready(client)
-        response = await client.post("/admin/members", json={"remove": {"id": "node9"}})
-        told = await response.json()
-
-    assert (response.status, told["reason"]) == (504, "outcome_unknown")
-    assert len(asked) == 2
+            assert (response.status, (await response.json())["reason"]) == (504, "outcome_unknown")
+            assert Membership.change.call_count == 2

@@ -13,11 +13,12 @@ from mufakat_server.common.config import load_settings
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.services.api.answers import Answer
 from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.operation import BY_STREAM, GET, POST, Operation, Operations, Text, post
+from mufakat_server.services.api.operation import BY_STREAM, GET, POST, Operations, Text, post
 from mufakat_server.services.api.table import Table
 from mufakat_server.services.app import create_app
 from mufakat_server.services.http import pages
 from mufakat_server.services.http.openapi import document as openapi
+from mufakat_server.services.http.routes import CONTEXT
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.sqs import route as sqs
@@ -25,10 +26,6 @@ from mufakat_server.services.web_app import application
 from tests.helpers import serving
 
 TOKENS = "reader:token-of-reader,client:token-of-client,admin:token-of-admin"
-
-
-def named(operation: Operation) -> str:
-    return operation.name
 
 
 def test_every_route_comes_from_the_table():
@@ -42,25 +39,28 @@ def test_every_route_comes_from_the_table():
     assert served == {*OPERATIONS.by_path, *((GET, each) for each in others), ("POST", sqs.ANY_OPERATION)}
 
 
-@pytest.mark.parametrize("operation", [*OPERATIONS], ids=named)
-def test_every_operation_is_described(operation):
+def test_every_operation_is_described():
     """Checks the name (`group.verb`), the summary, the example, the `ok` field of the responses and the method."""
-    family, _, verb = operation.name.partition(".")
-    assert family == (operation.group or family) and verb.replace("_", "").isalpha()
-    assert operation.sentence.endswith(".") and operation.sentence[0].isupper(), operation.sentence
-    msgspec.json.decode(msgspec.json.encode(operation.example), type=operation.body)
-    assert all(kind is Text or "ok" in kind.__struct_fields__ for kind in operation.answers)
-    assert operation.at is BY_STREAM or operation.at.method in (GET, POST)
+    for operation in OPERATIONS:
+        family, _, verb = operation.name.partition(".")
+        assert family == (operation.group or family) and verb.replace("_", "").isalpha()
+        assert operation.sentence.endswith(".") and operation.sentence[0].isupper(), operation.sentence
+        msgspec.json.decode(msgspec.json.encode(operation.example), type=operation.body)
+        assert all(kind is Text or "ok" in kind.__struct_fields__ for kind in operation.answers), operation.name
+        assert operation.at is BY_STREAM or operation.at.method in (GET, POST), operation.name
 
 
 # Operations of other groups
 
 
-async def refusal_of(path: str, method: str = "POST", **settings: Any) -> dict[str, Any]:
-    """Returns the 404 response of a node that hosts only the `lock` group."""
+def app_of(table: Table, **settings: Any) -> web.Application:
+    """Returns the application of a node that hosts only the `lock` group."""
     known = load_settings({}, {"groups": "lock", **settings})
-    context = NodeContext(settings=known, metrics=Metrics(), boot="b", nodes={})
-    async with serving(application(context, OPERATIONS)) as client, client.request(method, path) as response:
+    return application(NodeContext(settings=known, metrics=Metrics(), boot="b", nodes={}), table)
+
+
+async def refusal_of(path: str, method: str = "POST", **settings: Any) -> dict[str, Any]:
+    async with serving(app_of(OPERATIONS, **settings)) as client, client.request(method, path) as response:
         assert response.status == 404
         return await response.json()
 
@@ -120,19 +120,10 @@ async def echo(call: Call, body: EchoBody) -> Echoed:
     return Echoed(text=body.text)
 
 
-@pytest.fixture
-def toy_table() -> Table:
-    return Table([*OPERATIONS, *toys])
-
-
-def toy_app(table: Table, metrics: Metrics) -> web.Application:
-    settings = load_settings({}, {"groups": "lock", "auth_tokens": TOKENS})
-    return application(NodeContext(settings=settings, metrics=metrics, boot="b", nodes={}), table)
-
-
-async def test_a_new_operation_appears_in_routes_roles_metrics_docs_and_openapi(toy_table, monkeypatch):
-    metrics = Metrics()
-    async with serving(toy_app(toy_table, metrics)) as client:
+async def test_a_new_operation_appears_in_routes_roles_metrics_docs_and_openapi(monkeypatch):
+    toy_table = Table([*OPERATIONS, *toys])
+    app = app_of(toy_table, auth_tokens=TOKENS)
+    async with serving(app) as client:
         asked = [
             await client.post(path, json={"text": "a"}, headers={"Authorization": f"Bearer token-of-{role}"})
             for path, role in [("/lock/echo", "admin"), ("/lock/parrot", "admin"), ("/lock/echo", "client")]
@@ -145,7 +136,7 @@ async def test_a_new_operation_appears_in_routes_roles_metrics_docs_and_openapi(
     assert answers == [{"ok": True, "text": "a"}] * 2
     assert "`POST /lock/echo`" in hint
     counted = {"route": "/lock/echo", "method": "POST", "status": "200"}
-    assert metrics.registry.get_sample_value("http_request_seconds_count", counted) == 1
+    assert app[CONTEXT].metrics.registry.get_sample_value("http_request_seconds_count", counted) == 1
 
     monkeypatch.setattr(tables, "OPERATIONS", toy_table)
     row = next(line for line in tables.operations("lock") if "/lock/echo" in line)
@@ -180,22 +171,17 @@ async def test_the_undo_hook_runs_if_the_response_cannot_be_built():
         call.undo = lambda: taken_back.append(body.text)
         return msgspec.convert({"ok": True}, Counted)
 
-    settings = load_settings({}, {"groups": "lock"})
-    app = application(
-        NodeContext(settings=settings, metrics=Metrics(), boot="b", nodes={}), Table([*OPERATIONS, *failing])
-    )
-    async with serving(app) as client:
+    async with serving(app_of(Table([*OPERATIONS, *failing]))) as client:
         response = await client.post("/lock/fail", json={"text": "a"})
 
     assert (response.status, taken_back) == (500, ["a"])
 
 
-@pytest.mark.parametrize("operation", [*OPERATIONS], ids=named)
-def test_the_error_for_a_misspelled_field_knows_the_valid_fields(operation):
-    for field in operation.example:
+def test_the_error_for_a_misspelled_field_knows_the_valid_fields():
+    for operation, field in ((each, field) for each in OPERATIONS for field in each.example):
         wrong = {name if name != field else f"{name}x": value for name, value in operation.example.items()}
         with pytest.raises(msgspec.ValidationError) as refused:
             msgspec.json.decode(msgspec.json.encode(wrong), type=operation.body)
 
         sentence = parse_errors.describe_decode_error(refused.value, operation.body, text=msgspec.json.encode(wrong))
-        assert "no field is accepted here" not in sentence
+        assert "no field is accepted here" not in sentence, operation.name

@@ -21,15 +21,15 @@ async def client(tmp_path: Path) -> AsyncIterator[TestClient]:
         yield client
 
 
-@pytest.mark.parametrize("path", pages.PAGES)
-async def test_a_page_needs_no_token_and_forbids_inline_scripts(client, path):
+async def test_pages_need_no_token_and_forbid_inline_scripts(client):
     """A browser cannot send a token when it follows a link, and the link may be on another website."""
-    response = await client.get(path, headers={"Sec-Fetch-Site": "cross-site"})
+    for path in pages.PAGES:
+        response = await client.get(path, headers={"Sec-Fetch-Site": "cross-site"})
 
-    assert response.status == 200
-    assert response.content_type == "text/html"
-    assert "script-src 'self'; style-src 'self'" in response.headers["Content-Security-Policy"]
-    assert "<script>" not in await response.text()
+        assert (response.status, response.content_type) == (200, "text/html")
+        assert "script-src 'self'; style-src 'self'" in response.headers["Content-Security-Policy"]
+        assert "<script>" not in await response.text()
+    assert (await client.get("/status")).status == 401
 
 
 async def test_an_unchanged_file_returns_304(client):
@@ -39,13 +39,8 @@ async def test_an_unchanged_file_returns_304(client):
     assert (first.status, second.status) == (200, 304)
 
 
-@pytest.mark.parametrize("path", ["/web/__init__.py", "/web/..%2fapp.py", "/web//etc/passwd", "/web/page/"])
-async def test_files_outside_the_pages_are_not_served(client, path):
-    response = await client.get(path)
+async def test_files_outside_the_pages_are_not_served(client):
+    for path in ("/web/__init__.py", "/web/..%2fapp.py", "/web//etc/passwd", "/web/page/"):
+        response = await client.get(path)
 
-    assert response.status == 404
-    assert (await response.json())["reason"] == "no_such_route"
-
-
-async def test_api_routes_still_require_a_token(client):
-    assert (await client.get("/status")).status == 401
+        assert (response.status, (await response.json())["reason"]) == (404, "no_such_route"), path

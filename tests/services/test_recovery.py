@@ -6,8 +6,8 @@ The command must ask for confirmation, and it must lose no data if it is killed 
 import errno
 import os
 import shutil
-from collections.abc import Callable
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -15,7 +15,6 @@ from mufakat_server.raft.core.types import HardState
 from mufakat_server.raft.group_identity import is_restored
 from mufakat_server.raft.storage import Recovered, RecoveryUnfinished, open_storage
 from mufakat_server.raft.storage.files import RealFile
-from mufakat_server.raft.storage.incarnation import take_incarnation
 from mufakat_server.raft.storage.reading import reading
 from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError
 from mufakat_server.services.launcher.recovering import recover
@@ -40,6 +39,11 @@ def node_data(root: Path, *groups: str, node: str = "node1") -> Path:
     return data
 
 
+@pytest.fixture
+def data(tmp_path: Path) -> Path:
+    return node_data(tmp_path)
+
+
 def agreed(root: Path, group: str = "", *, node: str = "") -> None:
     recover(root, group, node=node, agree=lambda: True)
 
@@ -54,8 +58,12 @@ def opened(directory: Path) -> tuple[Recovered, ReplicatedMachine]:
     return recovered, machine
 
 
+def voters_of(directory: Path) -> tuple[str, ...]:
+    return opened(directory)[0].snapshot.configuration.voters
+
+
 @pytest.mark.parametrize("group", ["lock", "queue", "cache"])
-def test_recovery_creates_a_new_group_identity_with_one_voter(group: str, tmp_path: Path) -> None:
+def test_recovery_creates_a_new_group_identity_with_one_voter(group, tmp_path):
     """The new group has the complete state, and the old folder is kept."""
     data = node_data(tmp_path, group)
     before = content_of(data / group)
@@ -67,7 +75,6 @@ def test_recovery_creates_a_new_group_identity_with_one_voter(group: str, tmp_pa
     assert list(content_of(aside).values()) == list(before.values())
     assert sorted(path.name for path in data.iterdir()) == [group, aside.name]
     assert (recovered.hard_state, recovered.entries) == (HardState(TERM), [])
-    assert recovered.snapshot is not None
     members = recovered.snapshot.configuration
     assert (members.voters, members.learners, members.incarnations) == (("node1",), (), ())
     assert members.addresses == (("node1", "127.0.0.1:8001"),)
@@ -79,8 +86,7 @@ def test_recovery_creates_a_new_group_identity_with_one_voter(group: str, tmp_pa
     assert list(machine.snapshot()) == list(expected.snapshot())
 
 
-def test_the_output_describes_the_data_the_risk_and_the_next_steps(tmp_path: Path) -> None:
-    data = node_data(tmp_path)
+def test_the_output_describes_the_data_the_risk_and_the_next_steps(data):
     index = entries_of("lock")[-1].index
 
     result = run("recover", data, "--yes")
@@ -96,7 +102,7 @@ def test_the_output_describes_the_data_the_risk_and_the_next_steps(tmp_path: Pat
     assert "mufakat member add node3 HOST:PORT --group lock" in text
 
 
-def test_no_data_changes_without_confirmation(tmp_path: Path) -> None:
+def test_no_data_changes_without_confirmation(tmp_path):
     """Without a terminal, the command cannot ask for confirmation."""
     data = node_data(tmp_path, "lock", "queue")
     before = content_of(data)
@@ -111,8 +117,7 @@ def test_no_data_changes_without_confirmation(tmp_path: Path) -> None:
     assert sorted(path.name for path in data.iterdir()) == ["lock", "queue"]
 
 
-def test_the_directory_of_a_running_node_is_rejected(tmp_path: Path) -> None:
-    data = node_data(tmp_path)
+def test_the_directory_of_a_running_node_is_rejected(data):
     storage, _ = open_storage(data / "lock")
 
     with pytest.raises(Conflict, match=r"A node runs on it: .* Stop it first\."):
@@ -122,7 +127,7 @@ def test_the_directory_of_a_running_node_is_rejected(tmp_path: Path) -> None:
     agreed(data)
 
 
-def test_damaged_data_is_reported_and_left_unchanged(tmp_path: Path) -> None:
+def test_damaged_data_is_reported_and_left_unchanged(tmp_path):
     """The intact group is not recovered either, because the command handles all requested groups or none."""
     data = node_data(tmp_path, "lock", "queue")
     log = segments(data / "queue")[0]
@@ -137,7 +142,7 @@ def test_damaged_data_is_reported_and_left_unchanged(tmp_path: Path) -> None:
     assert sorted(path.name for path in data.iterdir()) == ["lock", "queue"]
 
 
-def test_one_group_of_several_can_be_recovered(tmp_path: Path) -> None:
+def test_one_group_of_several_can_be_recovered(tmp_path):
     data = node_data(tmp_path, "lock", "queue")
 
     agreed(data, "queue")
@@ -145,29 +150,21 @@ def test_one_group_of_several_can_be_recovered(tmp_path: Path) -> None:
     assert [path.name.partition("-")[0] for path in sorted(data.iterdir())] == ["lock", "queue", "queue.recovered"]
 
 
-def test_a_full_disk_is_reported_and_changes_no_data(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    data = node_data(tmp_path)
+def test_a_full_disk_is_reported_and_changes_no_data(data):
     before = content_of(data)
 
-    def full(self: RealFile, offset: int, data: bytes) -> None:
-        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-
-    with monkeypatch.context() as patch:
-        patch.setattr(RealFile, "write", full)
-        with pytest.raises(ClusterError, match=r"failed: no space left on device\. Repeat the command"):
-            agreed(data)
+    full = patch.object(RealFile, "write", side_effect=OSError(errno.ENOSPC, "No space left on device"))
+    with full, pytest.raises(ClusterError, match=r"failed: no space left on device\. Repeat the command"):
+        agreed(data)
 
     assert content_of(data) == before
     agreed(data)
 
 
-def test_recovery_as_root_keeps_the_file_owner(tmp_path: Path) -> None:
+def test_recovery_as_root_keeps_the_file_owner(data):
     """Otherwise the node, which runs as another user, could not open the files."""
     if os.geteuid() != 0:
         pytest.skip("only root gives files away")
-    data = node_data(tmp_path)
     for path in (data, data / "lock", *(data / "lock").iterdir()):
         os.chown(path, 12_345, 54_321)
 
@@ -191,9 +188,7 @@ def test_recovery_as_root_keeps_the_file_owner(tmp_path: Path) -> None:
     ],
     ids=["PROCESS file", "damaged PROCESS file", "path", "option wins over path", "option"],
 )
-def test_the_node_id_comes_from_the_process_file_the_option_or_the_path(
-    record: str, path: str, given: str, expected: str, tmp_path: Path
-) -> None:
+def test_the_node_id_comes_from_the_process_file_the_option_or_the_path(record, path, given, expected, tmp_path):
     data = tmp_path / path
     write_disk(data / "lock", "lock")
     if record:
@@ -201,9 +196,7 @@ def test_the_node_id_comes_from_the_process_file_the_option_or_the_path(
 
     agreed(data / "lock", node=given)
 
-    recovered, _ = opened(data / "lock")
-    assert recovered.snapshot is not None
-    assert recovered.snapshot.configuration.voters == (expected,)
+    assert voters_of(data / "lock") == (expected,)
 
 
 @pytest.mark.parametrize(
@@ -216,7 +209,7 @@ def test_the_node_id_comes_from_the_process_file_the_option_or_the_path(
         ("", "no id", "--id: 'no id' is not a node id"),
     ],
 )
-def test_an_unclear_node_id_changes_no_data(record: str, given: str, problem: str, tmp_path: Path) -> None:
+def test_an_unclear_node_id_changes_no_data(record, given, problem, tmp_path):
     write_disk(tmp_path / "lock", "lock")
     if record:
         (tmp_path / "PROCESS").write_text(record)
@@ -227,7 +220,7 @@ def test_an_unclear_node_id_changes_no_data(record: str, given: str, problem: st
     assert (tmp_path / "lock").is_dir() and not list(tmp_path.glob("lock.*"))
 
 
-def test_data_without_a_configuration_is_recovered_with_the_given_id(tmp_path: Path) -> None:
+def test_data_without_a_configuration_is_recovered_with_the_given_id(tmp_path):
     """This happens if a group stopped before it wrote its first configuration entry."""
     write_disk(tmp_path / "lock", "lock", members=None)
 
@@ -247,14 +240,14 @@ def test_data_without_a_configuration_is_recovered_with_the_given_id(tmp_path: P
     ],
     ids=["put aside", "empty", "nothing"],
 )
-def test_a_folder_without_data_is_reported(make: Callable[[Path], object], problem: str, tmp_path: Path) -> None:
+def test_a_folder_without_data_is_reported(make, problem, tmp_path):
     make(tmp_path)
 
     with pytest.raises(ClusterError, match=problem):
         agreed(tmp_path, node="node1")
 
 
-def test_a_moved_aside_folder_must_be_renamed_first(tmp_path: Path) -> None:
+def test_a_moved_aside_folder_must_be_renamed_first(tmp_path):
     aside = tmp_path / "node1" / "data" / "lock.damaged-20260131T120000"
     write_disk(aside, "lock")
 
@@ -265,36 +258,29 @@ def test_a_moved_aside_folder_must_be_renamed_first(tmp_path: Path) -> None:
 # Interrupted recovery
 
 
-def interrupt(data: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def interrupt(data: Path) -> None:
     """Injects a disk error after the old directory was moved aside and before the new directory is renamed."""
-
-    def broken(draft: Path, directory: Path) -> None:
-        raise OSError(5, "Input/output error", str(draft))
-
-    with monkeypatch.context() as patch:
-        patch.setattr(recovery, "publish", broken)
-        with pytest.raises(ClusterError, match=r"failed: input/output error\. Repeat the command"):
-            agreed(data)
+    broken = patch.object(recovery, "publish", side_effect=OSError(errno.EIO, "Input/output error"))
+    with broken, pytest.raises(ClusterError, match=r"failed: input/output error\. Repeat the command"):
+        agreed(data)
 
 
 @pytest.mark.long
-def test_a_recovery_killed_at_any_step_can_be_resumed(tmp_path: Path) -> None:
+def test_a_recovery_killed_at_any_step_can_be_resumed(tmp_path):
     """A node must never start on an empty folder while that folder is being recovered."""
     between = 0
     for step in range(STEPS_MAX):
-        data = node_data(tmp_path / str(step), "lock", "queue")
+        data = node_data(tmp_path / str(step), "lock", "cache")
         killed = is_killed_at(step, lambda data=data: agreed(data))
-        for group in ("lock", "queue"):
+        for group in ("lock", "cache"):
             if not (data / group).exists():
                 between += 1
                 with pytest.raises(RecoveryUnfinished, match=f"mufakat recover {data / group}` finishes it"):
                     open_storage(data / group)
                 assert not (data / group).exists()
         agreed(data)
-        for group in ("lock", "queue"):
-            recovered, _ = opened(data / group)
-            assert recovered.snapshot is not None
-            assert recovered.snapshot.configuration.voters == ("node1",), f"step {step}"
+        for group in ("lock", "cache"):
+            assert voters_of(data / group) == ("node1",), f"step {step}"
             assert len(list(data.glob(f"{group}.recovered-*"))) == 1, f"step {step}"
         assert not list(data.glob("*.recovering*"))
         shutil.rmtree(tmp_path / str(step))
@@ -304,62 +290,44 @@ def test_a_recovery_killed_at_any_step_can_be_resumed(tmp_path: Path) -> None:
     assert between == 2
 
 
-def test_an_interrupted_recovery_is_finished_with_the_missing_folders_path(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The node's error message suggests this command. It needs no second confirmation."""
-    data = node_data(tmp_path)
-    interrupt(data, monkeypatch)
-    missing = not (data / "lock").exists()
-    result = run("recover", data / "lock")
-
-    assert missing
-    assert result.exit_code == 0, result.output
-    assert "lock: a recovery was interrupted, and is finished now." in told(result)
-    assert "Next: start node1 alone" in told(result)
-
-
 @pytest.mark.cluster
-def test_a_node_exits_with_advice_if_its_recovery_is_unfinished(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    data = node_data(tmp_path)
-    interrupt(data, monkeypatch)
+def test_a_node_exits_if_its_recovery_is_unfinished_and_names_the_command_that_finishes_it(data, tmp_path):
+    """The command needs no second confirmation."""
+    interrupt(data)
 
     code, output = serve(tmp_path, "--groups", "lock", "--data-dir", str(data))
-
     last = last_line(output)
     assert code == 1
     assert f"`mufakat recover {data / 'lock'}` finishes it" in last["error"]
     assert last["advice"] == "finish the recovery with that command, then start the node"
     assert not (data / "lock").exists()
 
+    result = run("recover", data / "lock")
+    assert result.exit_code == 0, result.output
+    assert "lock: a recovery was interrupted, and is finished now." in told(result)
+    assert "Next: start node1 alone" in told(result)
 
-def test_a_symlinked_folder_is_recovered_at_its_target(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+
+def test_a_symlinked_folder_is_recovered_at_its_target(tmp_path):
     """The data stays on the disk that the operator chose, even after an interruption."""
     elsewhere = tmp_path / "other disk" / "locks"
     write_disk(elsewhere, "lock")
     data = tmp_path / "node1" / "data"
     data.mkdir(parents=True)
     (data / "lock").symlink_to(elsewhere)
-    interrupt(data, monkeypatch)
+    interrupt(data)
     with pytest.raises(RecoveryUnfinished):
         open_storage(data / "lock")
     agreed(data)
-    recovered, _ = opened(data / "lock")
 
     assert (data / "lock").is_symlink() and list(data.iterdir()) == [data / "lock"]
     there = [path.name.partition("-")[0] for path in sorted(elsewhere.parent.iterdir())]
     assert there == ["locks", "locks.recovered"]
-    assert recovered.snapshot is not None
-    assert recovered.snapshot.configuration.voters == ("node1",)
+    assert voters_of(data / "lock") == ("node1",)
 
 
-def test_a_temporary_folder_is_ignored_if_the_old_one_was_not_moved_aside(tmp_path: Path) -> None:
+def test_a_temporary_folder_is_ignored_if_the_old_one_was_not_moved_aside(data):
     """A recovery was killed before the move. The node then ran again, and a repair later moved its folder."""
-    data = node_data(tmp_path)
     shutil.copytree(data / "lock", data / "lock.recovering-20260131T120000")
     (data / "lock").rename(data / "lock.damaged-20260131T120000")
 
@@ -372,20 +340,16 @@ def test_a_temporary_folder_is_ignored_if_the_old_one_was_not_moved_aside(tmp_pa
     assert (data / "lock.recovering-20260131T120000").exists()
 
 
-def test_a_recovery_removes_the_temporary_folder_of_an_earlier_attempt(tmp_path: Path) -> None:
-    data = node_data(tmp_path)
-    storage, recovered = open_storage(data / "lock.recovering-20260131T120000")
-    take_incarnation(data / "lock.recovering-20260131T120000", fresh=recovered.fresh)
-    storage.close()
+def test_a_recovery_removes_the_temporary_folder_of_an_earlier_attempt(data):
+    write_disk(data / "lock.recovering-20260131T120000", "lock")
 
     agreed(data)
 
     assert not list(data.glob("*.recovering*"))
 
 
-def test_a_single_node_group_is_left_unchanged(tmp_path: Path) -> None:
+def test_a_single_node_group_is_left_unchanged(data):
     """A second run of the command must not create another group identity."""
-    data = node_data(tmp_path)
     agreed(data)
     before = content_of(data)
 

@@ -94,7 +94,7 @@ def digest(machine: ReplicatedMachine) -> str:
 
 
 @pytest.mark.parametrize("group", SAMPLE_COMMANDS)
-def test_a_restored_replica_equals_the_original_and_behaves_the_same(group: str) -> None:
+def test_a_restored_replica_equals_the_original_and_behaves_the_same(group):
     """The snapshot is read after further commands were applied, but it must show the state at its creation."""
     before, after = SAMPLE_COMMANDS[group]
     original = SERVICES[group].replicated()
@@ -111,7 +111,7 @@ def test_a_restored_replica_equals_the_original_and_behaves_the_same(group: str)
     assert digest(copy) == digest(original) != wanted
 
 
-def test_chunks_are_split_by_size(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chunks_are_split_by_size(monkeypatch):
     """Each queue record holds hundreds of messages, so a single chunk would be too large to pack."""
     monkeypatch.setattr(replicated, "CHUNK_BYTES", 4_096)
     machine = SERVICES["queue"].replicated()
@@ -126,7 +126,7 @@ def test_chunks_are_split_by_size(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("group", "command", "number"), [("lock", Acquire("new", "me"), "token"), ("queue", Enqueue("q", b"1"), "msg_id")]
 )
-def test_numbers_issued_after_a_backup_are_not_reused_after_a_restore(group: str, command: Any, number: str) -> None:
+def test_numbers_issued_after_a_backup_are_not_reused_after_a_restore(group, command, number):
     """Clients may still hold fencing tokens, message ids and receipts from before the restore."""
     machine = SERVICES[group].replicated()
     live(machine, SAMPLE_COMMANDS[group][0], first_index=1)
@@ -140,18 +140,16 @@ def test_numbers_issued_after_a_backup_are_not_reused_after_a_restore(group: str
     assert int(after_restore[number]) == int(after_backup[number]) + 1_000
 
 
-@pytest.mark.parametrize("group", SAMPLE_COMMANDS)
-def test_results_do_not_depend_on_the_hash_seed(group: str) -> None:
+@pytest.mark.long
+def test_results_do_not_depend_on_the_hash_seed():
     """Each replica process has its own hash seed, so no result may depend on the iteration order of a set."""
-    program = f"from tests.services.{group}.test_machine_random import digest; print(digest(7))"
+    program = "\n".join(
+        f"from tests.services.{group}.test_machine_random import digest; print(digest(7))" for group in SERVICES
+    )
 
-    digests = {
-        subprocess.run(
-            [sys.executable, "-c", program],
-            env={**os.environ, "PYTHONHASHSEED": hash_seed},
-            capture_output=True, text=True, check=True,
-        ).stdout.strip()
+    one, other = (
+        subprocess.check_output([sys.executable, "-c", program], env={**os.environ, "PYTHONHASHSEED": hash_seed})
         for hash_seed in ("0", "4242")
-    }  # fmt: skip
+    )
 
-    assert len(digests) == 1
+    assert one == other

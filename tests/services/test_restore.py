@@ -5,9 +5,7 @@ tests/released/data restore backups of earlier releases.
 """
 
 import os
-from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -25,7 +23,6 @@ from mufakat_server.services.offline.restore import (
     NUMBERS_MAX,
     NUMBERS_SINCE_US,
     CounterJump,
-    RestorableGroup,
     RestoreRefused,
     is_empty,
     load_backup,
@@ -42,7 +39,7 @@ SECOND_US = 1_000_000
 NOON_US = 1_800_000_000 * SECOND_US
 
 
-def test_a_restored_directory_has_the_backup_and_a_new_group_identity(tmp_path: Path) -> None:
+def test_a_restored_directory_has_the_backup_and_a_new_group_identity(tmp_path):
     """The new identity lets the group detect a node with old data from the start (see
     tests/node/test_group_identity.py)."""
     group = load_backup(backup_in(tmp_path, "lock"))
@@ -57,7 +54,7 @@ def test_a_restored_directory_has_the_backup_and_a_new_group_identity(tmp_path: 
     assert tuple(recovered.chunks()) == group.chunks
 
 
-def test_a_non_empty_directory_is_not_overwritten(tmp_path: Path) -> None:
+def test_a_non_empty_directory_is_not_overwritten(tmp_path):
     directory = tmp_path / "lock"
     storage, _ = open_storage(directory)
     storage.close()
@@ -72,7 +69,7 @@ def test_a_non_empty_directory_is_not_overwritten(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("group", ["lock", "nothing"])
-def test_a_backup_with_invalid_content_is_rejected(group: str, tmp_path: Path) -> None:
+def test_a_backup_with_invalid_content_is_rejected(group, tmp_path):
     """The checksums are valid, but the content is not a snapshot. The result must be a clear error."""
     path = tmp_path / "strange.backup"
     path.write_bytes(b"".join(BackupEncoder(BackupHead(TAKEN_MS, group, "", ""), PLACE).pieces([b"strange"])))
@@ -96,7 +93,7 @@ def leap(taken_us: int, now_us: int) -> CounterJump:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_no_order_of_backups_and_restores_reuses_a_number(seed: int) -> None:
+def test_no_order_of_backups_and_restores_reuses_a_number(seed):
     """Every group keeps issuing 500,000 numbers per second."""
     chance, now_us = Random(seed), NOON_US
     #: Pairs of (start or backup time, next number at that time).
@@ -114,7 +111,7 @@ def test_no_order_of_backups_and_restores_reuses_a_number(seed: int) -> None:
 
 @pytest.mark.parametrize("number", [5, 10**15], ids=["normal", "counter ahead of the clock"])
 @pytest.mark.parametrize("behind_us", [0, 1, 5 * SECOND_US - 3, -60 * SECOND_US])
-def test_a_slightly_slow_clock_reuses_no_number(behind_us: int, number: int) -> None:
+def test_a_slightly_slow_clock_reuses_no_number(behind_us, number):
     """On the restoring host, the time of the backup may still be in the future."""
     begins = [leap(NOON_US, NOON_US - behind_us + again)(number) for again in range(3)]
 
@@ -122,9 +119,7 @@ def test_a_slightly_slow_clock_reuses_no_number(behind_us: int, number: int) -> 
 
 
 @pytest.mark.parametrize("name", ["lock", "queue"])
-def test_a_restored_group_issues_numbers_above_the_jump(
-    name: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_a_restored_group_issues_numbers_above_the_jump(name, monkeypatch, tmp_path):
     at(monkeypatch, NOON_US)
     group = load_backup(backup_in(tmp_path, name))
     ask = Acquire("new", "me") if name == "lock" else Enqueue("new", b"1")
@@ -136,7 +131,7 @@ def test_a_restored_group_issues_numbers_above_the_jump(
     assert len(str(NUMBERS_MAX)) <= MSG_ID_DIGITS_MAX
 
 
-def test_a_clearly_wrong_clock_is_rejected(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_clearly_wrong_clock_is_rejected(monkeypatch, tmp_path):
     """The new numbers are derived from the clock, so it must not be reset to 1970 or be centuries ahead."""
     for wrong_us in (0, TAKEN_MS * 1_000 - 6 * SECOND_US, NUMBERS_MAX + NUMBERS_SINCE_US + 1):
         at(monkeypatch, wrong_us)
@@ -147,24 +142,14 @@ def test_a_clearly_wrong_clock_is_rejected(monkeypatch: pytest.MonkeyPatch, tmp_
 # All nodes of a group get the same state
 
 
-@pytest.mark.parametrize(
-    "wrong",
-    [
-        lambda _: "r0",
-        lambda _: group_identity.given_life(),
-        lambda folder: load_backup(backup_in(folder, "lock")).life,
-    ],
-    ids=["malformed", "not from a restore", "from another backup"],
-)
-def test_a_group_identity_from_another_source_is_rejected(
-    wrong: Callable[[Path], str], tmp_path: Path
-) -> None:
+def test_a_malformed_group_identity_or_one_from_another_source_is_rejected(tmp_path):
     """Two backups with one group identity would give two different states at the same index."""
-    with pytest.raises(RestoreRefused):
-        load_backup(backup_in(tmp_path, "queue"), life=wrong(tmp_path))
+    for wrong in ("r0", group_identity.given_life(), load_backup(backup_in(tmp_path, "lock")).life):
+        with pytest.raises(RestoreRefused):
+            load_backup(backup_in(tmp_path, "queue"), life=wrong)
 
 
-def test_a_group_identity_can_be_reused_for_one_day_only(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_group_identity_can_be_reused_for_one_day_only(monkeypatch, tmp_path):
     """A node that has no data after a day has lost it, including its votes and acknowledged entries."""
     path = backup_in(tmp_path, "queue")
     at(monkeypatch, NOON_US)
@@ -177,9 +162,9 @@ def test_a_group_identity_can_be_reused_for_one_day_only(monkeypatch: pytest.Mon
         load_backup(path, life=first.life)
 
 
-def test_restore_writes_all_directories_or_no_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restore_writes_all_directories_or_no_directory(tmp_path, monkeypatch):
     """The disk fills up at the third of three nodes. The first two must not be left with restored data."""
-    group: RestorableGroup = load_backup(backup_in(tmp_path, "lock"))
+    group = load_backup(backup_in(tmp_path, "lock"))
     folders = [tmp_path / name / "lock" for name in VOTERS]
     for folder in folders:
         folder.parent.mkdir()
@@ -201,7 +186,7 @@ def test_restore_writes_all_directories_or_no_directory(tmp_path: Path, monkeypa
     assert not any(map(is_empty, folders))
 
 
-def test_restored_files_keep_their_owner_on_a_root_owned_volume(tmp_path: Path) -> None:
+def test_restored_files_keep_their_owner_on_a_root_owned_volume(tmp_path):
     """A pod is not allowed to give files to root, and it could not use them afterwards."""
     volume, draft = tmp_path / "volume", tmp_path / "volume" / "lock.restoring"
     draft.mkdir(parents=True)

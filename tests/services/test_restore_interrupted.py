@@ -3,6 +3,7 @@
 import os
 import shutil
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -51,7 +52,7 @@ def snapshots(home: Path) -> set[bytes]:
     return {path.read_bytes() for folder in folders(home) for path in folder.glob("*.snapshot")}
 
 
-def interrupt(home: Path, monkeypatch: pytest.MonkeyPatch, *, after: int, file: Path | str = "lock") -> None:
+def interrupt(home: Path, *, after: int, file: Path | str = "lock") -> None:
     """Starts a restore and injects a disk error once `after` folders have their final name."""
     real, done = restore.publish, []
 
@@ -60,14 +61,12 @@ def interrupt(home: Path, monkeypatch: pytest.MonkeyPatch, *, after: int, file: 
             raise OSError(5, "Input/output error", str(draft))
         done.append(real(draft, directory))
 
-    with monkeypatch.context() as patch:
-        patch.setattr(restore, "publish", broken)
-        with pytest.raises(ClusterError, match="Repeat the command"):
-            restore_into(home, file)
+    with patch.object(restore, "publish", broken), pytest.raises(ClusterError, match="Repeat the command"):
+        restore_into(home, file)
 
 
 @pytest.mark.long
-def test_a_restore_killed_at_any_step_is_detected_and_resumed(tmp_path: Path) -> None:
+def test_a_restore_killed_at_any_step_is_detected_and_resumed(tmp_path):
     """A partly restored cluster is always detected, and all nodes end up with the same group identity."""
     resumed = 0
     for step in range(STEPS_MAX):
@@ -95,12 +94,10 @@ def test_a_restore_killed_at_any_step_is_detected_and_resumed(tmp_path: Path) ->
 
 
 @pytest.mark.long
-def test_an_abandon_killed_at_any_step_can_be_repeated(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_abandon_killed_at_any_step_can_be_repeated(tmp_path):
     for step in range(STEPS_MAX):
         home = tmp_path / str(step)
-        interrupt(home, monkeypatch, after=2)
+        interrupt(home, after=2)
         killed = is_killed_at(step, lambda home=home: abandon_restore(Home(home)))
         assert published(home) == [] or unfinished_restore(home) is not None, f"step {step}"
         abandon_restore(Home(home))
@@ -113,14 +110,12 @@ def test_an_abandon_killed_at_any_step_can_be_repeated(
     assert step > 5
 
 
-def test_an_unfinished_restore_gives_advice_and_its_journal_has_mode_600(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_unfinished_restore_gives_advice_and_its_journal_has_mode_600(tmp_path, monkeypatch):
     backup = tmp_path / "a file.backup"
     shutil.copy(FILES["lock"], backup)
     monkeypatch.chdir(tmp_path)
 
-    interrupt(tmp_path / "home", monkeypatch, after=1, file=Path(backup.name))
+    interrupt(tmp_path / "home", after=1, file=Path(backup.name))
     problem = unfinished_restore(tmp_path / "home")
 
     assert problem is not None
@@ -132,10 +127,8 @@ def test_an_unfinished_restore_gives_advice_and_its_journal_has_mode_600(
 @pytest.mark.parametrize(
     ("file", "topology"), [("queue", "combined"), ("lock", "separated")], ids=["another backup", "another topology"]
 )
-def test_a_second_restore_is_rejected_while_the_first_is_unfinished(
-    file: str, topology: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    interrupt(tmp_path, monkeypatch, after=1)
+def test_a_second_restore_is_rejected_while_the_first_is_unfinished(file, topology, tmp_path):
+    interrupt(tmp_path, after=1)
 
     with pytest.raises(Conflict, match=r"Another restore has to be finished first\. A restore of the group lock"):
         restore_into(tmp_path, file, topology)
@@ -144,16 +137,14 @@ def test_a_second_restore_is_rejected_while_the_first_is_unfinished(
     restore_into(tmp_path, file, topology)
 
 
-def test_a_symlinked_folder_is_written_and_emptied_at_its_target(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_symlinked_folder_is_written_and_emptied_at_its_target(tmp_path):
     home, elsewhere = tmp_path / "home", tmp_path / "other disk"
     elsewhere.mkdir()
     first = folders(home)[0]
     first.parent.mkdir(parents=True)
     first.symlink_to(elsewhere)
 
-    interrupt(home, monkeypatch, after=2)
+    interrupt(home, after=2)
     assert life_of(elsewhere) == life_of(first) != ""
     abandon_restore(Home(home))
     assert published(home) == [] and is_empty(elsewhere)
@@ -163,9 +154,9 @@ def test_a_symlinked_folder_is_written_and_emptied_at_its_target(
     assert sorted(path.name for path in tmp_path.iterdir()) == ["home", "other disk"]
 
 
-def test_abandon_fails_once_a_node_has_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_abandon_fails_once_a_node_has_started(tmp_path):
     """The node may have acknowledged writes. The folders of the other nodes are also kept."""
-    interrupt(tmp_path, monkeypatch, after=2)
+    interrupt(tmp_path, after=2)
     storage, recovered = open_storage(folders(tmp_path)[0])
     take_incarnation(folders(tmp_path)[0], fresh=recovered.fresh)
 
@@ -181,11 +172,9 @@ def test_abandon_fails_once_a_node_has_started(tmp_path: Path, monkeypatch: pyte
     assert len(set(map(life_of, folders(tmp_path)))) == 1
 
 
-def test_a_restore_interrupted_over_a_day_ago_must_start_over(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_restore_interrupted_over_a_day_ago_must_start_over(tmp_path, monkeypatch):
     """Its numbers may have been issued since then. However, it can still be finished if a node has started on it."""
-    interrupt(tmp_path, monkeypatch, after=1)
+    interrupt(tmp_path, after=1)
     later_us = wall_us() + restore.LIFE_AGE_US_MAX + 60_000_000
     monkeypatch.setattr(restoring, "wall_us", lambda: later_us)
     monkeypatch.setattr(restore, "wall_us", lambda: later_us)
@@ -200,7 +189,7 @@ def test_a_restore_interrupted_over_a_day_ago_must_start_over(
     assert len(set(map(life_of, folders(tmp_path)))) == 1
 
 
-def test_a_named_pipe_is_rejected_without_blocking(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_named_pipe_is_rejected_without_blocking(tmp_path, monkeypatch):
     monkeypatch.setenv("MUFAKAT_HOME", str(tmp_path / "home"))
     os.mkfifo(tmp_path / "pipe")
 
@@ -212,11 +201,9 @@ def test_a_named_pipe_is_rejected_without_blocking(tmp_path: Path, monkeypatch: 
         assert told(result) == f"{tmp_path / 'pipe'} is not a regular file. Name the file of a backup."
 
 
-def test_data_from_another_restore_is_neither_overwritten_nor_removed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_data_from_another_restore_is_neither_overwritten_nor_removed(tmp_path):
     """A folder with a different group identity does not belong to this restore."""
-    interrupt(tmp_path / "one", monkeypatch, after=1)
+    interrupt(tmp_path / "one", after=1)
     restore_into(tmp_path / "two")
     shutil.copytree(folders(tmp_path / "two")[2], folders(tmp_path / "one")[2], dirs_exist_ok=True)
     other = life_of(folders(tmp_path / "one")[2])
@@ -228,10 +215,8 @@ def test_data_from_another_restore_is_neither_overwritten_nor_removed(
     assert [life_of(folder) for folder in folders(tmp_path / "one")] == ["", "", other]
 
 
-def test_an_unreadable_journal_gives_a_short_error(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    interrupt(tmp_path, monkeypatch, after=1)
+def test_an_unreadable_journal_gives_a_short_error(tmp_path, monkeypatch):
+    interrupt(tmp_path, after=1)
     monkeypatch.setenv("MUFAKAT_HOME", str(tmp_path))
 
     for spoilt in ("{", '{"group": "lock"}', "[]"):
@@ -242,7 +227,7 @@ def test_an_unreadable_journal_gives_a_short_error(
         assert "cannot be read" in (unfinished_restore(tmp_path) or "")
 
 
-def test_the_output_shows_how_to_start_the_cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_output_shows_how_to_start_the_cluster(tmp_path, monkeypatch):
     """The restore writes the folders of local mode, so the suggested command must use that mode."""
     monkeypatch.setenv("MUFAKAT_HOME", str(tmp_path))
 
@@ -257,7 +242,7 @@ def test_the_output_shows_how_to_start_the_cluster(tmp_path: Path, monkeypatch: 
     ("arguments", "problem"),
     [([], "Name the FILE to restore from."), (["--abandon", __file__], "--abandon takes no other arguments")],
 )
-def test_invalid_arguments_are_rejected(arguments: list[str], problem: str) -> None:
+def test_invalid_arguments_are_rejected(arguments, problem):
     result = run("restore", *arguments)
 
     assert result.exit_code == 2

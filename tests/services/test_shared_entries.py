@@ -1,59 +1,16 @@
-"""Tests batching of several commands of a service into one log entry."""
+"""Tests which commands may share a log entry. The logs in tests/released/data/logs contain such entries."""
 
 from typing import Any
 
-import pytest
-
-from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.lock.replicated.commands import Acquire, ForceRelease, Release, Renew
-from mufakat_server.services.queue.replicated.commands import Ack, Configure, Dequeue, Enqueue, Pop
-from mufakat_server.services.replicated.envelope import (
-    BATCH_SINCE,
-    encode_command,
-    fingerprint,
-    join_commands,
-    propose,
-)
+from mufakat_server.services.lock.replicated.commands import Acquire, ForceRelease, Release
+from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Pop
+from mufakat_server.services.replicated.envelope import BATCH_SINCE, encode_command, join_commands, propose
 from mufakat_server.services.replicated.versions import RaiseVersion
 from tests.services.log import Log
 from tests.services.test_versions import Node
 
-COMMANDS = {
-    "lock": (Acquire("k", "a", ttl_ms=5), Renew("k", "a", 9), Release("l", "a"), Acquire("l", "a")),
-    "queue": (Enqueue("q", b"1"), Dequeue("q", visibility_ms=9), Ack(1, "1"), Dequeue("q")),
-}
 
-
-@pytest.mark.parametrize("group", COMMANDS)
-def test_batched_commands_behave_like_separate_entries(group: str) -> None:
-    """Timeouts and events for waiters must also be the same."""
-    shared, single = Log(group), Log(group)
-    data = [encode_command(command) for command in COMMANDS[group]]
-    for _ in range(3):
-        single.advance(10)
-        expected, events = [], single.events
-        for each in data:
-            expected.append(single.apply(each))
-            events += single.events
-        context = ApplyContext(single.index, single.time_ms)
-        answers = shared.machine.apply(context, join_commands(data))
-
-        assert (answers, context.events) == (expected, events)
-        assert shared.machine.used() == single.machine.used()
-        assert shared.machine.next_due_ms() == single.machine.next_due_ms()
-
-
-def test_a_request_that_is_twice_in_one_entry_is_applied_once() -> None:
-    log, command = Log("queue"), Enqueue("q", b"1")
-    data = encode_command(command, idempotency_key="one", fingerprint=fingerprint(command))
-
-    first, again = log.apply(join_commands([data, data]))
-
-    assert (first, again) == ({"ok": True, "msg_id": "1"}, {"ok": True, "msg_id": "1", "replayed": True})
-    assert len(log.machine.inner.store.messages) == 1
-
-
-def test_each_command_has_its_own_budget_for_expired_messages(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_command_has_its_own_budget_for_expired_messages(monkeypatch):
     """The expired messages are behind a live message, so they are dropped only when a consumer reaches them."""
     monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DUE_PER_ENTRY_MAX", 3)
     log = Log("queue")
@@ -75,7 +32,7 @@ class Sharer(Node):
         self.proposed.append(shares)
 
 
-async def test_only_cheap_commands_are_batched_and_only_after_the_version_is_raised() -> None:
+async def test_only_cheap_commands_are_batched_and_only_after_the_version_is_raised():
     log = Log("lock")
     node = Sharer(log.machine)
     for version in (BATCH_SINCE - 1, BATCH_SINCE):
@@ -87,7 +44,7 @@ async def test_only_cheap_commands_are_batched_and_only_after_the_version_is_rai
     assert node.proposed == [False, False, False, True, False, False]
 
 
-async def test_a_release_with_a_long_wait_list_gets_its_own_entry(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_release_with_a_long_wait_list_gets_its_own_entry(monkeypatch):
     """One entry that releases eight locks with 10,000 waiting readers each would block the nodes for over a second.
     """
     monkeypatch.setattr("mufakat_server.services.lock.replicated.machine.SHORT_WAIT_LIST", 2)

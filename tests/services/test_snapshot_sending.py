@@ -14,7 +14,7 @@ async def take_locks(url: str, count: int) -> None:
                 assert answer.status == 200
 
 
-def test_a_follower_that_loses_power_during_the_transfer_catches_up_quickly() -> None:
+def test_a_follower_that_loses_power_during_the_transfer_catches_up_quickly():
     """The reply never arrives. The leader must retry before the long timeout that it allows for slow disks."""
     with mufakat_world(seed=1, groups=("lock",), settings=SMALL_SNAPSHOTS) as world:
         leader = world.leader("lock")

@@ -1,7 +1,7 @@
 """Tests the detection of logs that only release `fc3f489` has written (log version 0), even across a crash."""
 
 from pathlib import Path
-from typing import Any
+from unittest.mock import patch
 
 import pytest
 
@@ -31,7 +31,7 @@ def begun(data_dir: Path, group: str = "lock") -> int:
     return beginning_of(data_dir / group, None)
 
 
-def test_the_first_start_after_an_upgrade_marks_existing_logs_as_version_0(tmp_path: Path) -> None:
+def test_the_first_start_after_an_upgrade_marks_existing_logs_as_version_0(tmp_path):
     write_log(tmp_path / "lock")
 
     reserve(tmp_path).close()
@@ -39,11 +39,11 @@ def test_the_first_start_after_an_upgrade_marks_existing_logs_as_version_0(tmp_p
     reserve(tmp_path).close()
 
     assert (begun(tmp_path), begun(tmp_path, "queue")) == (VERSION_0, FIRST_VERSION)
+    # A fresh log removes the marker of the previous log.
+    assert load_initial_version(tmp_path / "lock", fresh=True) == begun(tmp_path) == FIRST_VERSION
 
 
-def test_the_next_start_finishes_the_marking_after_a_crash(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_next_start_finishes_the_marking_after_a_crash(tmp_path):
     """The PROCESS file shows that a later release has used the directory, so it must be written last."""
     for group in ("cache", "lock"):
         write_log(tmp_path / group)
@@ -52,8 +52,7 @@ def test_the_next_start_finishes_the_marking_after_a_crash(
         (data_dir / "cache" / VERSION_NAME).write_text("0\n")
         raise OSError("the machine loses power")
 
-    with monkeypatch.context() as patched, pytest.raises(OSError, match="loses power"):
-        patched.setattr(process_file, "mark_version0_logs", note_one)
+    with patch.object(process_file, "mark_version0_logs", note_one), pytest.raises(OSError, match="loses power"):
         reserve(tmp_path)
     assert not (tmp_path / PROCESS_NAME).exists()
     reserve(tmp_path).close()
@@ -72,7 +71,7 @@ def met_members(data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("leave", [noted_process, met_members])
-def test_a_log_that_a6f0564_has_used_follows_the_current_rules(tmp_path: Path, leave: Any) -> None:
+def test_a_log_that_a6f0564_has_used_follows_the_current_rules(tmp_path, leave):
     write_log(tmp_path / "lock")
     leave(tmp_path)
 
@@ -82,7 +81,7 @@ def test_a_log_that_a6f0564_has_used_follows_the_current_rules(tmp_path: Path, l
     assert not (tmp_path / "lock" / VERSION_NAME).exists()
 
 
-def test_a_restored_log_that_never_ran_follows_the_current_rules(tmp_path: Path) -> None:
+def test_a_restored_log_that_never_ran_follows_the_current_rules(tmp_path):
     """No node has written a PROCESS file yet, so only the restored snapshot shows that the log is not version 0."""
     restored = Configuration(("node1",), life=LIFE.replace("g", "r", 1))
     meta = SnapshotMeta(9, 1, 1_000, restored)
@@ -93,15 +92,7 @@ def test_a_restored_log_that_never_ran_follows_the_current_rules(tmp_path: Path)
     assert beginning_of(tmp_path / "lock", meta) == FIRST_VERSION
 
 
-def test_a_fresh_log_ignores_the_version_marker_of_the_previous_log(tmp_path: Path) -> None:
-    write_log(tmp_path / "lock")
-    reserve(tmp_path).close()
-
-    assert load_initial_version(tmp_path / "lock", fresh=True) == FIRST_VERSION
-    assert begun(tmp_path) == FIRST_VERSION
-
-
-def test_offline_reading_detects_version_0_without_writing(tmp_path: Path) -> None:
+def test_offline_reading_detects_version_0_without_writing(tmp_path):
     write_log(tmp_path / "lock")
     before = sorted(path.name for path in tmp_path.rglob("*"))
 
@@ -111,7 +102,7 @@ def test_offline_reading_detects_version_0_without_writing(tmp_path: Path) -> No
     assert sorted(path.name for path in tmp_path.rglob("*")) == before
 
 
-def test_unrelated_folders_are_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unrelated_folders_are_not_read(tmp_path, monkeypatch):
     """The root of a volume has a folder lost+found, which only root may read."""
     write_log(tmp_path / "lock")
     (tmp_path / "lost+found").mkdir()

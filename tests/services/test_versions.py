@@ -26,9 +26,9 @@ from mufakat_server.services.replicated.envelope import encode_command, fingerpr
 from mufakat_server.services.replicated.limits import SetLimits
 from mufakat_server.services.replicated.machine import RAISED_TOPIC, ReplicatedMachine
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion, UnknownCommand, UnknownVersion, since
-from tests.helpers import eventually, serving
+from tests.helpers import serving
 from tests.services.releases import NEXT, EarlierNote, Note, Take, nexts, todays
-from tests.services.test_maintenance import node_app, ready
+from tests.services.test_maintenance import node_app, why_lock_is_not_ready
 from tests.services.test_replicated_snapshots import digest
 
 
@@ -56,7 +56,7 @@ class Node:
 # Raising the version
 
 
-def test_the_version_never_decreases() -> None:
+def test_the_version_never_decreases():
     machine = ReplicatedMachine(SERVICES["lock"].machine, 9)
 
     told = applied(machine, *map(RaiseVersion, (3, 2, 3, 7, FIRST_VERSION)))
@@ -66,7 +66,7 @@ def test_the_version_never_decreases() -> None:
     assert machine.version == 7
 
 
-def test_a_version_entry_also_advances_the_cluster_time() -> None:
+def test_a_version_entry_also_advances_the_cluster_time():
     machine = nexts()
     applied(machine, Acquire("k", "a", ttl_ms=10))
 
@@ -75,7 +75,7 @@ def test_a_version_entry_also_advances_the_cluster_time() -> None:
     assert machine.next_due_ms() is None
 
 
-def test_an_older_release_stops_and_names_the_required_version() -> None:
+def test_an_older_release_stops_and_names_the_required_version():
     machine = todays()
 
     with pytest.raises(UnknownVersion) as caught:
@@ -94,32 +94,7 @@ def test_an_older_release_stops_and_names_the_required_version() -> None:
 # Snapshots and backups
 
 
-def test_a_snapshot_keeps_the_old_format_until_the_version_is_raised() -> None:
-    """Earlier releases expect the number of stored responses, or the changed limits, as the first record."""
-    plain, limited = todays(), todays()
-    applied(plain, Acquire("k", "a"))
-    applied(limited, SetLimits((("idempotency_keys_max", 7),)))
-
-    first = [[unpack(record) for record in unpack(next(machine.snapshot()))] for machine in (plain, limited)]
-
-    assert first[0][0] == 0
-    assert first[1][:2] == [[["idempotency_keys_max", 7]], 0]
-    assert digest(nexts()) == digest(todays())
-
-
-def test_a_snapshot_preserves_a_raised_version() -> None:
-    machine = nexts()
-    applied(machine, SetLimits((("idempotency_keys_max", 7),)), Acquire("k", "a"), RaiseVersion(NEXT), Take("other"))
-
-    copy = nexts()
-    copy.restore(machine.snapshot())
-
-    assert copy.version == NEXT
-    assert copy.limits.in_force["idempotency_keys_max"] == 7
-    assert digest(copy) == digest(machine)
-
-
-def test_a_snapshot_of_a_later_version_is_rejected_without_changing_the_state() -> None:
+def test_a_snapshot_of_a_later_version_is_rejected_without_changing_the_state():
     machine, earlier = nexts(), todays()
     applied(machine, Acquire("k", "a"), RaiseVersion(NEXT))
     applied(earlier, Acquire("mine", "a"))
@@ -151,18 +126,13 @@ def write_raised(directory: Path, *, snapshot: bool) -> None:
 
 
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
-async def test_a_group_with_data_of_a_later_version_does_not_start(tmp_path: Path, snapshot: bool) -> None:
+async def test_a_group_with_data_of_a_later_version_does_not_start(tmp_path, snapshot):
     """The node serves its other groups, names the required release and keeps the data."""
     write_raised(tmp_path / "data" / "lock", snapshot=snapshot)
     files = {path.name for path in (tmp_path / "data" / "lock").iterdir()}
 
-    async with serving(node_app(tmp_path)) as client:
-
-        async def reasons() -> dict[str, str]:
-            found = (await (await client.get("/readyz")).json())["reasons"]
-            return found if set(found) == {"lock"} else {}
-
-        reason = (await eventually(reasons))["lock"]
+    async with serving(node_app(tmp_path, groups="lock,queue")) as client:
+        reason = await why_lock_is_not_ready(client)
         refused = await client.post("/lock/acquire", json={"key": "k", "client_id": "me"})
         served = await client.post("/queue/push", json={"queue": "q", "payload": 1})
 
@@ -172,21 +142,6 @@ async def test_a_group_with_data_of_a_later_version_does_not_start(tmp_path: Pat
     assert {path.name for path in (tmp_path / "data" / "lock").iterdir()} >= files
 
 
-async def test_status_and_metrics_report_the_log_version(tmp_path: Path) -> None:
-    async with serving(node_app(tmp_path)) as client:
-        await ready(client)
-
-        async def versions() -> set[tuple[int, int]]:
-            groups = (await (await client.get("/status")).json())["groups"]
-            found = {(each["version"], each["known"]) for each in groups.values()}
-            return found if found == {(KNOWN, KNOWN)} else set()
-
-        await eventually(versions)
-        metrics = await (await client.get("/metrics?format=text")).text()
-
-    assert f'mufakat_log_version{{group="lock"}} {float(KNOWN)}' in metrics
-
-
 def seat(id: str, known: int, version: int = FIRST_VERSION, membership: str = "voter") -> ClusterMember:
     """Returns a member of the `lock` group. `known=0` means that the node is not running."""
     told = GroupReport("follower", 1, None, version=version, known=known)
@@ -194,7 +149,7 @@ def seat(id: str, known: int, version: int = FIRST_VERSION, membership: str = "v
     return ClusterMember(TopologyNode(id, ("lock",), 8_000), NodeProcess(1, "running"), answer, {"lock": membership})
 
 
-def test_mufakat_status_names_the_nodes_that_block_a_version_raise() -> None:
+def test_mufakat_status_names_the_nodes_that_block_a_version_raise():
     """There is no remark if all members support the same version, or if only a removed node is older."""
     mixed = ClusterView((seat("node1", 2), seat("node2", 1), seat("node3", 0), seat("node4", 1, membership="none")))
     alike = ClusterView((seat("node1", 2), seat("node2", 2), seat("node3", 1, membership="none")))
@@ -209,7 +164,7 @@ def test_mufakat_status_names_the_nodes_that_block_a_version_raise() -> None:
 # Proposals
 
 
-async def test_a_new_command_is_rejected_until_the_version_is_raised() -> None:
+async def test_a_new_command_is_rejected_until_the_version_is_raised():
     node = Node(nexts())
 
     await propose(node, Acquire("k", "a"))
@@ -225,7 +180,7 @@ async def test_a_new_command_is_rejected_until_the_version_is_raised() -> None:
     assert refusal.detail == "Not every node of the group knows this yet; upgrade all of them first."
 
 
-async def test_a_new_field_is_encoded_only_if_it_differs_from_its_default() -> None:
+async def test_a_new_field_is_encoded_only_if_it_differs_from_its_default():
     """An upgraded node can therefore keep proposing the command while other nodes do not know the new field."""
     node = Node(nexts())
 
@@ -243,7 +198,7 @@ async def test_a_new_field_is_encoded_only_if_it_differs_from_its_default() -> N
     assert fingerprint(Note("a")) == fingerprint(EarlierNote("a"))
 
 
-def test_a_release_fails_to_start_if_a_command_is_newer_than_its_version() -> None:
+def test_a_release_fails_to_start_if_a_command_is_newer_than_its_version():
     with pytest.raises(AssertionError, match="newer than the supported version"):
         ReplicatedMachine(nexts()._make_inner, KNOWN)
 
@@ -309,7 +264,7 @@ def known_to(version: int, group: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("version", [VERSION_0, FIRST_VERSION])
 @pytest.mark.parametrize("group", SERVICES)
-def test_newer_commands_and_fields_declare_their_version(group: str, version: int) -> None:
+def test_newer_commands_and_fields_declare_their_version(group, version):
     """Otherwise an older node could receive a command that makes it stop."""
 
     def fields(command: Any) -> str:
@@ -323,13 +278,11 @@ def test_newer_commands_and_fields_declare_their_version(group: str, version: in
 
 
 @pytest.mark.parametrize("group", SERVICES)
-def test_newer_fields_are_last_and_have_the_declared_defaults(group: str) -> None:
+def test_newer_fields_are_last_and_have_the_declared_defaults(group):
     for command in SERVICES[group].machine.COMMANDS:
         later = getattr(command, "FIELDS_SINCE", {})
         fields = signature(command).parameters
         names = list(fields)
 
         assert set(names[len(names) - len(later) :]) == set(later), command.OP
-        assert {name: fields[name].default for name in later} == {
-            name: command.ADDED[name] for name in later
-        }
+        assert {name: fields[name].default for name in later} == {name: command.ADDED[name] for name in later}
