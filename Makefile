@@ -122,11 +122,11 @@ dashboards: $(RUN)  ## generate the Grafana dashboards from docker/monitoring/bo
 	@$(BIN)/python -m docker.monitoring.grafana
 	@$(BIN)/python -m docker.monitoring.kubernetes
 
-sim: $(DEV)  ## run the deterministic simulator: SEEDS=n SEED=first
-	@$(BIN)/python -m tests.sim --seeds $(or $(SEEDS),300) $(if $(SEED),--seed $(SEED))
+sim: $(DEV)  ## simulate groups of Raft cores: SEEDS=n SEED=first
+	@$(BIN)/python -m tests.simulation --core --seeds $(or $(SEEDS),300) $(if $(SEED),--seed $(SEED))
 
-sim-selftest: $(DEV)  ## plant known bugs and count the seeds until each is caught
-	@$(BIN)/python -m tests.sim --selftest
+sim-selftest: $(DEV)  ## plant bugs in Raft and count the seeds until each is caught
+	@$(BIN)/python -m tests.simulation --core --selftest
 
 sim-shell: $(DEV)  ## run whole nodes in a simulated world: SEEDS=n SEED=first
 	@$(BIN)/python -m tests.simulation --coverage --seeds $(or $(SEEDS),200) $(if $(SEED),--seed $(SEED))

@@ -6,8 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.planted import load_bugs
-from tests.simulation.planted import load_planted
+from tests.simulation.planted import load_bugs
 
 TESTS = Path(__file__).parent
 PAGE = (TESTS.parent / "docs" / "testing.md").read_text("utf-8")
@@ -18,10 +17,7 @@ ROWS = [
     for number, catcher in re.findall(r"^\| (\d+) \| [^|]+ \| `([^`|]+)` \|$", CHECKLIST, re.MULTILINE)
 ]
 #: Maps each planted bug to the numbers of the known bugs that it reproduces. Bugs outside the core have no numbers.
-PLANTED = {
-    **{name: () for name in load_planted()},
-    **{bug.name: bug.known for bug in load_bugs().values()},
-}
+PLANTED = {bug.name: bug.known for bug in load_bugs().values()}
 
 
 @cache

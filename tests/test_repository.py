@@ -8,8 +8,7 @@ from pathlib import Path
 import pytest
 
 import server_wheel
-from tests.sim.planted import load_bugs
-from tests.simulation.planted import load_planted
+from tests.simulation.planted import load_bugs
 
 ROOT = Path(__file__).parent.parent
 MAKEFILE = (ROOT / "Makefile").read_text("utf-8")
@@ -76,7 +75,7 @@ def test_paths_in_top_level_pages_exist(page):
 def test_planted_bugs_in_the_contributing_guide_exist() -> None:
     named = re.findall(r"--bug (\w+)", (ROOT / "CONTRIBUTING.md").read_text("utf-8"))
 
-    assert named and set(named) <= set(load_bugs()) | set(load_planted())
+    assert named and set(named) <= set(load_bugs())
 
 
 def test_the_pre_commit_hook_runs_make_lint_without_downloads():

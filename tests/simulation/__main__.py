@@ -1,79 +1,89 @@
-"""Command line of the whole-node simulation. See docs/testing.md."""
-
-from __future__ import annotations
+"""Command line of the simulations. See docs/testing.md."""
 
 import argparse
 import os
 import sys
+from dataclasses import replace
+from functools import partial
 
-from tests.sim.campaign import new_parser, print_coverage, report_campaign
-from tests.sim.selftest import SEEDS_MAX, run_selftest
+from tests.simulation.campaign import Outcome, report_campaign
+from tests.simulation.core import plan as core_plan
+from tests.simulation.core import run as core
 from tests.simulation.coverage import FAULTS, SITUATIONS
-from tests.simulation.forked import forked
-from tests.simulation.plan import draw_plan
-from tests.simulation.planted import check_planted, failure_of, load_planted
-from tests.simulation.run import Outcome, Skipped, run_seed
+from tests.simulation.plan import SERVICES, draw_plan
+from tests.simulation.planted import CORE, load_bugs
+from tests.simulation.run import Skipped, run_seed
+from tests.simulation.selftest import FIRST_SEED, SEEDS_MAX, run_selftest
 from tests.simulation.shrink import shrink
 
 
-def main() -> int:
-    parser = new_parser("python -m tests.simulation", seeds=200)
-    parser.add_argument("--shrink", action="store_true", help="find a smaller run in which this seed fails")
-    parser.add_argument("--without-faults", type=_numbers, default=frozenset(), help="numbers, by comma")
-    parser.add_argument("--without-clients", type=_numbers, default=frozenset(), help="numbers, by comma")
-    parser.add_argument("--hunt", type=int, default=SEEDS_MAX, help="with --selftest: seeds of one hunt at most")
-    arguments = parser.parse_args()
-    if arguments.shrink:
-        _print_failure(shrink(arguments.seed))
-        return 0
-    if arguments.selftest:
-        check_planted()
-        bugs = load_planted()
-        does = {name: bugs[name].does for name in arguments.bug or bugs}
-        return run_selftest(
-            failure_of, does, series=arguments.series, seeds_max=arguments.hunt, workers=arguments.workers
-        )
-    if arguments.seeds == 1:
-        return _one(arguments)
-    return report_campaign(
-        run_seed, arguments, (*FAULTS, *SITUATIONS), seeds_per_process=1, on_failure=_print_failure
-    )
+def parse_arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation")
+    add = parser.add_argument
+    add("--core", action="store_true", help="simulate only the Raft driver and core, instead of whole nodes")
+    add("--seed", type=int, help="the first seed")
+    add("--seeds", type=int, help="the number of seeds; with --selftest, the maximum for one bug")
+    add("--workers", type=int, default=0, help="the number of processes; default: one for each CPU")
+    add("--coverage", action="store_true", help="print how often each fault and situation occurred")
+    add("--trace", action="store_true", help="with --core: run one seed and print every event")
+    add("--shrink", action="store_true", help="find the fewest faults and clients with which the seed fails")
+    add("--without-faults", type=_numbers, default=frozenset(), help="skip these faults, as in 1,4,5")
+    add("--without-clients", type=_numbers, default=frozenset(), help="skip these clients")
+    add("--selftest", action="store_true", help="plant each bug and count the seeds until it is caught")
+    add("--bug", action="append", choices=load_bugs(), metavar="NAME", help="with --selftest: only this bug")
+    add("--group", choices=SERVICES, help="with --selftest: search in whole nodes that host this service")
+    return parser.parse_args()
 
 
 def _numbers(text: str) -> frozenset[int]:
     return frozenset(map(int, filter(None, text.split(","))))
 
 
-def _one(arguments: argparse.Namespace) -> int:
-    left_out = Skipped(arguments.without_faults, arguments.without_clients)
-    outcome = forked(lambda: run_seed(arguments.seed, left_out))
-    print(draw_plan(arguments.seed))
-    if outcome.failure:
-        _print_failure(outcome)
-    if arguments.coverage:
-        print_coverage(outcome.cover, FAULTS)
-    print(
-        f"seed {outcome.seed}: {'failed' if outcome.failure else 'clean'}; {outcome.events} events in "
-        f"{outcome.seconds:.1f} s of the world, digest {outcome.digest:08x}"
-    )
-    return 1 if outcome.failure else 0
+def main() -> int:
+    arguments = parse_arguments()
+    if arguments.selftest:
+        return _selftest(arguments)
+    first = 1 if arguments.seed is None else arguments.seed
+    seeds = range(first, first + (arguments.seeds or 200))
+    if arguments.trace:
+        outcome = core.run_seed(first, trace=print)
+        print(outcome.failure or f"seed {first}: clean, {outcome.events} events")
+        return 1 if outcome.failure else 0
+    if arguments.shrink:
+        _print_failure(shrink(first))
+        return 0
+    if len(seeds) == 1:
+        print((core_plan.draw_plan if arguments.core else draw_plan)(first))
+    options = {"workers": arguments.workers, "coverage": arguments.coverage, "on_failure": _print_failure}
+    report = partial(report_campaign, seeds=seeds, **options)
+    if arguments.core:
+        return report(core.run_seed, wanted=core_plan.FAULTS)
+    skipped = Skipped(arguments.without_faults, arguments.without_clients)
+    return report(partial(run_seed, left_out=skipped), wanted=(*FAULTS, *SITUATIONS), seeds_per_process=1)
+
+
+def _selftest(arguments: argparse.Namespace) -> int:
+    if arguments.bug:
+        bugs = [load_bugs()[name] for name in arguments.bug]
+    else:
+        bugs = [bug for bug in load_bugs().values() if (bug.group == CORE) == arguments.core]
+    if arguments.group:
+        bugs = [replace(bug, group=arguments.group) for bug in bugs if not bug.where.startswith("tests.")]
+    first = FIRST_SEED if arguments.seed is None else arguments.seed
+    return run_selftest(bugs, range(first, first + (arguments.seeds or SEEDS_MAX)), arguments.workers)
 
 
 def _print_failure(outcome: Outcome) -> None:
     print(f"seed {outcome.seed} failed in phase {outcome.phase}: {outcome.failure}")
     for line in outcome.story:
-        print("  | " + line)
+        print("  | " + line[:400])
     for line in outcome.detail.splitlines()[-30:]:
         print("  " + line[:300])
-    command = f"python -m tests.simulation --seeds 1 --seed {outcome.seed}"
-    for name, numbers in (("faults", outcome.left_out.faults), ("clients", outcome.left_out.clients)):
-        if numbers:
-            command += f" --without-{name} " + ",".join(map(str, sorted(numbers)))
-    print("run it again: " + command, flush=True)
+    print(f"run it again: python -m tests.simulation --seeds 1 --seed {outcome.seed}{outcome.options}", flush=True)
 
 
 if __name__ == "__main__":
-    if os.environ.get("PYTHONHASHSEED") != "0":
+    if "PYTHONHASHSEED" not in os.environ:
         # The iteration order of string sets depends on the hash seed. Fix the seed to make runs reproducible.
         command = [sys.executable, "-m", "tests.simulation", *sys.argv[1:]]
         os.execve(sys.executable, command, {**os.environ, "PYTHONHASHSEED": "0"})

@@ -25,7 +25,7 @@ from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.node import Node
 from mufakat_server.services.simulation.world import World, WorldFailed, captured_logs
-from tests.sim import campaign
+from tests.simulation import campaign
 from tests.simulation.cache_checker import check_caches
 from tests.simulation.cache_clients import CacheProbe
 from tests.simulation.cache_history import Record as CacheRecord
@@ -41,6 +41,7 @@ from tests.simulation.plan import Plan, draw_plan
 from tests.simulation.queue_clients import QueueClient, check_queues, queues_are_empty
 from tests.simulation.queue_history import Record as QueueRecord
 from tests.simulation.queue_scenarios import trials_of
+from tests.simulation.raft_invariants import replicas_checked
 from tests.simulation.redis_clients import RedisCacheClient
 from tests.simulation.reduced_limits import planned_bounds
 from tests.simulation.resend_limit import entries_counted
@@ -70,15 +71,15 @@ class Skipped:
     faults: frozenset[int] = frozenset()
     clients: frozenset[int] = frozenset()
 
+    def options(self) -> str:
+        """Returns the command line options that skip these parts."""
+        parts = {"faults": sorted(self.faults), "clients": sorted(self.clients)}
+        return "".join(f" --without-{name} {','.join(map(str, each))}" for name, each in parts.items() if each)
+
 
 @dataclass(slots=True)
 class Outcome(campaign.Outcome):
     left_out: Skipped = field(default_factory=Skipped)
-    story: list[str] = field(default_factory=list)
-    #: Simulated time that the run took.
-    seconds: float = 0.0
-    #: Checksum of the run. Identical runs have the same digest.
-    digest: int = 0
     #: Number of faults that were drawn.
     faults: int = 0
 
@@ -334,11 +335,11 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     """Runs one seed, and returns failures in the outcome instead of raising them. Call it in a throwaway process."""
     # Garbage collection costs time and would run finalizers at unpredictable moments.
     gc.disable()
-    outcome = Outcome(seed, left_out=left_out)
+    outcome = Outcome(seed, left_out.options(), left_out=left_out)
     run = Run(draw_plan(seed, group), left_out)
     world = run.world
     try:
-        with captured_logs(world), planned_bounds(run.plan), entries_counted(run):
+        with captured_logs(world), planned_bounds(run.plan), entries_counted(run), replicas_checked(run):
             run.run()
     except WorldFailed as error:
         outcome.failure = str(error)
@@ -348,7 +349,7 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     outcome.failure = run.failed or outcome.failure
     outcome.detail = run.detail or outcome.detail
     outcome.phase, outcome.events, outcome.cover = run.phase, world.loop.events, world.cover
-    outcome.seconds, outcome.faults = world.loop.now_us / 1_000_000, run.nemesis.count
+    outcome.faults = run.nemesis.count
     # Leave out the log counters, because the rate limit for similar log lines depends on real time.
     cover = sorted(each for each in world.cover.items() if not each[0].startswith("log: "))
     told = repr((run.locks.holds, run.queues, run.caches.deeds, run.caches.watches, cover))

@@ -1,4 +1,4 @@
-"""Runs the whole-node simulation, and checks that it is deterministic and finds planted bugs."""
+"""Runs both simulations, and checks that they are deterministic, cover all faults and find planted bugs."""
 
 import os
 import re
@@ -8,71 +8,92 @@ from pathlib import Path
 
 import pytest
 
-from tests.sim.planted import planted
-from tests.sim.selftest import hunt
+from tests.simulation.core import plan as core_plan
 from tests.simulation.plan import FAULT_WEIGHTS
-from tests.simulation.planted import check_planted, failure_of, load_planted
+from tests.simulation.planted import load_bugs, planted
+from tests.simulation.selftest import FIRST_SEED, hunt
 from tests.simulation.shrink import kind_of, shrink
 
-ROOT = Path(__file__).parents[2]
-#: `make test` runs the first `SEEDS_SHORT` seeds. `make test-all` also runs the rest.
-SEEDS_SHORT, SEEDS = 20, int(os.environ.get("SIM_SHELL_SEEDS", "200"))
-#: Bugs that a few seeds catch. `make sim-shell-selftest` checks all planted bugs.
-QUICK_BUGS = (
-    "link_ends_at_an_odd_error",
-    pytest.param("lock_ends_early", marks=pytest.mark.long),
-    pytest.param("write_waits_for_nobody", marks=pytest.mark.long),
-    pytest.param("told_before_it_is_synced", marks=pytest.mark.long),
-    pytest.param("delivery_to_nobody_counts", marks=pytest.mark.long),
-)
-QUICK_SEEDS_MAX = 120
+long, nightly = pytest.mark.long, pytest.mark.nightly
+WHOLE_NODE_FAULTS = [f"fault: {kind}" for kind in FAULT_WEIGHTS]
 
 
-def run_main(*arguments: str) -> str:
-    command = [sys.executable, "-m", "tests.simulation", *arguments]
-    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+def simulate(arguments: str, hash_seed: str = "0") -> str:
+    ended = subprocess.run(
+        [sys.executable, "-m", "tests.simulation", *arguments.split()], cwd=Path(__file__).parents[2],
+        env={**os.environ, "PYTHONHASHSEED": hash_seed}, capture_output=True, text=True, check=False,
+    )  # fmt: skip
     assert ended.returncode == 0, ended.stdout + ended.stderr
     return ended.stdout
 
 
-def test_first_seeds_pass_all_checks() -> None:
-    assert f"{SEEDS_SHORT} seeds from 1: 0 failed" in run_main("--seeds", str(SEEDS_SHORT))
+@pytest.mark.parametrize(
+    ("arguments", "faults"),
+    [
+        ("--core --seeds 20", ()),
+        ("--seeds 6", ()),
+        pytest.param("--core --seed 21 --seeds 280", core_plan.FAULTS, marks=long),
+        pytest.param("--seed 7 --seeds 34", (), marks=long),
+        pytest.param("--core --seed 301 --seeds 2000", core_plan.FAULTS, marks=nightly),
+        pytest.param("--seed 41 --seeds 100", WHOLE_NODE_FAULTS, marks=nightly),
+        pytest.param("--seed 141 --seeds 100", (), marks=nightly),
+    ],
+)
+def test_seeds_pass_all_checks_and_cover_the_faults(arguments, faults):
+    printed = simulate(arguments + " --coverage")
+
+    assert " 0 failed" in printed
+    occurred = re.findall(r"^ +[1-9]\d*  (.+)$", printed, re.MULTILINE)
+    assert [fault for fault in faults if fault not in occurred] == []
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("half", [0, 1])
-def test_remaining_seeds_pass_and_cover_every_kind_of_fault(half: int) -> None:
-    """The seeds are split into two tests to limit the duration. The first half alone must cover all faults."""
-    count = (SEEDS - SEEDS_SHORT) // 2
-    first = 1 + SEEDS_SHORT + half * count
-    told = run_main("--seeds", str(count), "--seed", str(first), "--coverage")
-    assert f"{count} seeds from {first}: 0 failed" in told
-    counted = {name: int(times) for times, name in re.findall(r"^ +(\d+)  (fault: .+)$", told, re.MULTILINE)}
-    if SEEDS >= 200 and not half:
-        assert [kind for kind in FAULT_WEIGHTS if not counted[f"fault: {kind}"]] == []
+@long
+def test_whole_node_seed_is_deterministic():
+    first, again, other = (re.findall(r"digest \w+", simulate(f"--seeds 1 --seed {seed}")) for seed in (5, 5, 6))
+    assert first == again != other
 
 
-@pytest.mark.long
-def test_seed_is_deterministic() -> None:
-    told = {run_main("--seeds", "1", "--seed", "5").splitlines()[-1] for _ in range(2)}
-    assert len(told) == 1
+@long
+def test_core_seed_does_not_depend_on_the_python_hash_seed():
+    first, again = (simulate("--core --trace --seed 7", hash_seed) for hash_seed in ("1", "4242"))
+    assert len(first) > 10_000
+    assert first == again
 
 
-@pytest.mark.parametrize("name", QUICK_BUGS)
-def test_a_planted_bug_is_caught(name: str) -> None:
-    assert hunt(failure_of, name, series=0, seeds_max=QUICK_SEEDS_MAX)[1]
+def test_every_planted_bug_matches_the_source():
+    assert len(load_bugs()) >= 176
+    for bug in load_bugs().values():
+        with planted(bug):
+            pass
 
 
-@pytest.mark.long
-def test_a_failing_seed_shrinks() -> None:
-    name = "link_ends_at_an_odd_error"
-    (bug,) = load_planted()[name].bugs
-    seed, failure = next((seed, failure) for seed in range(1, 40) if (failure := failure_of(name, seed, True)))
+@pytest.mark.parametrize(
+    "name",
+    [
+        "entries_acknowledged_before_fsync",
+        "vote_for_any_log",
+        "compacted_follower_is_sent_nothing",
+        "new_leader_starts_time_anew",
+        "two_changes_at_once",
+        "lease_comes_before_the_noop",
+        "link_ends_at_an_odd_error",
+        pytest.param("lock_ends_early", marks=long),
+        pytest.param("write_waits_for_nobody", marks=long),
+        pytest.param("told_before_it_is_synced", marks=long),
+        pytest.param("delivery_to_nobody_counts", marks=long),
+    ],
+)
+def test_a_planted_bug_is_caught(name):
+    """One bug for each family of checks. `make test-nightly` searches for all bugs."""
+    assert hunt(load_bugs()[name], range(FIRST_SEED, FIRST_SEED + 120))[1]
+
+
+@nightly
+def test_a_failing_seed_shrinks():
+    bug = load_bugs()["link_ends_at_an_odd_error"]
+    count, failure = hunt(bug, range(1, 40))
     with planted(bug):
-        least = shrink(seed, tell=lambda text: None)
+        least = shrink(count, tell=lambda text: None)
+
     assert kind_of(least) == failure
-    assert len(least.left_out.faults) + len(least.left_out.clients) > 0
-
-
-def test_every_planted_bug_matches_the_source() -> None:
-    check_planted()
+    assert "--without-" in least.options

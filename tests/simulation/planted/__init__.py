@@ -1,65 +1,77 @@
-"""Planted bugs (mutations) in the code around the Raft core. They prove that the simulation finds bugs. Most of
-them are bugs that this project once had. `tests.sim.planted` implements the patching."""
+"""Planted bugs (mutations), which prove that the simulations find bugs. This project or another Raft system once had
+most of them.
 
-from contextlib import ExitStack
+The product has no switches for them. A bug names a function, a piece of its source, and a replacement. `planted`
+compiles the changed source and temporarily swaps the function's code object, so every reference to the function has
+the bug. The piece must occur exactly once in the function, so the tables cannot become outdated unnoticed.
+"""
+
+import inspect
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import cache
+from importlib import import_module
+from pkgutil import iter_modules
+from textwrap import dedent
+from types import CodeType, FunctionType
 
-from tests.sim.planted import Bug, compile_bug, load_tables, planted
-from tests.simulation.forked import forked
-from tests.simulation.run import run_seed
-from tests.simulation.shrink import kind_of
+#: The `group` of the bugs that the core simulation searches for.
+CORE = "core"
+#: Matches the `def` line of a function, after its decorators.
+_DEFINITION = re.compile(r"^(async )?def ", re.MULTILINE)
 
 
 @dataclass(frozen=True, slots=True)
-class Planted:
-    """A planted bug, which consists of one or more source changes."""
-
+class Bug:
     name: str
-    #: Description of the symptom.
-    does: str
-    #: The group that the nodes host while seeds search for this bug.
-    group: str
-    #: `(module:qualified name, old, new)` of each change.
-    changes: tuple[tuple[str, str, str], ...]
-
-    @property
-    def bugs(self) -> tuple[Bug, ...]:
-        return tuple(
-            Bug(f"{self.name} {number}", (), *_as_function(*change)) for number, change in enumerate(self.changes)
-        )
-
-
-def _as_function(where: str, old: str, new: str) -> tuple[str, str, str]:
-    """Removes one level of indentation for a method, because its source is patched and compiled outside its class."""
-    if "." not in where.partition(":")[2]:
-        return where, old, new
-    return where, _out_of_class(old), _out_of_class(new)
+    #: `module:qualified name` of the function.
+    where: str
+    old: str
+    new: str
+    #: The service that whole nodes host while seeds search for this bug, or `CORE`.
+    group: str = CORE
+    symptom: str = ""
+    #: Numbers in the list of known bugs of other systems (tests/CHECKLIST.md).
+    known: tuple[int, ...] = ()
+    #: `(where, old, new)` of further changes, each in another function.
+    also: tuple[tuple[str, str, str], ...] = ()
 
 
-def _out_of_class(text: str) -> str:
-    return "".join(line[4:] if line.startswith("    ") else line for line in text.splitlines(keepends=True))
+@cache
+def load_bugs() -> dict[str, Bug]:
+    """Returns the bugs of all modules in this package, by name."""
+    tables = [import_module(f"{__name__}.{module.name}").BUGS for module in iter_modules(__path__)]
+    bugs = {bug.name: bug for table in tables for bug in table}
+    assert len(bugs) == sum(map(len, tables)), "two bugs have the same name"
+    return bugs
 
 
-def failure_of(name: str, seed: int, is_planted: bool) -> str:
-    """Runs a seed with or without the bug, and returns the kind of failure, or "" if the run is clean."""
-    bug = load_planted()[name]
-
-    def run() -> str:
-        with ExitStack() as stack:
-            for each in bug.bugs if is_planted else ():
-                stack.enter_context(planted(each))
-            outcome = run_seed(seed, group=bug.group)
-        return outcome.failure and (kind_of(outcome) or "?")
-
-    return forked(run)
+@contextmanager
+def planted(bug: Bug) -> Iterator[None]:
+    """Raises AssertionError if the bug no longer matches the source."""
+    with ExitStack() as stack:
+        for change in ((bug.where, bug.old, bug.new), *bug.also):
+            function, code = _compile(*change)
+            stack.callback(setattr, function, "__code__", function.__code__)
+            function.__code__ = code
+        yield
 
 
-def check_planted() -> None:
-    """Raises AssertionError if a bug no longer matches the source."""
-    for bug in load_planted().values():
-        for each in bug.bugs:
-            compile_bug(each)
-
-
-def load_planted() -> dict[str, Planted]:
-    return load_tables(__name__, __path__, "PLANTED")
+@cache
+def _compile(where: str, old: str, new: str) -> tuple[FunctionType, CodeType]:
+    module, _, path = where.partition(":")
+    function = import_module(module if module.startswith(("tests.", "mufakat")) else f"mufakat_server.{module}")
+    for part in path.split("."):
+        function = inspect.getattr_static(function, part)
+    function = getattr(function, "fget", function)
+    source = inspect.getsource(function)
+    assert source.count(old) == 1, f"{old!r} occurs {source.count(old)} times in {where}"
+    source = dedent(source.replace(old, new))
+    source = "from __future__ import annotations\n" + source[_DEFINITION.search(source).start() :]
+    defined: dict = {}
+    exec(compile(source, f"<planted in {where}>", "exec"), function.__globals__, defined)
+    code = defined[function.__name__].__code__
+    assert code.co_freevars == function.__code__.co_freevars, f"the change in {where} needs a closure"
+    return function, code

@@ -1,6 +1,6 @@
 """Planted bugs in the cache: read leases, invalidation, fill leases and watches."""
 
-from tests.simulation.planted import Planted
+from tests.simulation.planted import Bug
 
 _COHERENCE = "services.cache.local.coherence:Coherence"
 _INVALIDATIONS = "services.cache.local.invalidations:Invalidations"
@@ -13,214 +13,218 @@ _IS_INVALIDATING = "if transition.cause in INVALIDATING:"
 _IS_MORE = "if transition.cause in INVALIDATING - "
 _MAY_SERVE = "        if not self._node.may_serve_locally():\n            return None\n"
 
-PLANTED = [
-    Planted(
+BUGS = (
+    Bug(
         "hit_after_the_lease",
-        "a node that is cut off serves what others have replaced",
-        "cache",
-        ((f"{_COHERENCE}.hit", _MAY_SERVE, ""),),
+        f"{_COHERENCE}.hit",
+        _MAY_SERVE,
+        "",
+        group="cache",
+        symptom="a node that is cut off serves what others have replaced",
     ),
-    Planted(
+    Bug(
         "lease_is_taken_for_longer",
-        "a node serves longer than its leader waits for",
-        "cache",
-        (
-            (
-                "raft.core.lease_records:Leases.on_append_entries",
-                "replied_ms + duration_ms",
-                "replied_ms + duration_ms * 3 // 2",
-            ),
-        ),
+        "raft.core.lease_records:Leases.on_append_entries",
+        "replied_ms + duration_ms",
+        "replied_ms + duration_ms * 3 // 2",
+        group="cache",
+        symptom="a node serves longer than its leader waits for",
     ),
-    Planted(
+    Bug(
         "new_leader_waits_for_no_earlier_lease",
-        "a write is acknowledged while a node serves by the lease of the former leader",
-        "cache",
-        (
-            (
-                "raft.core.lease_records:Leases.on_elected",
-                "self._earlier_until_ms = now_ms + longest_ms",
-                "self._earlier_until_ms = 0",
-            ),
-        ),
+        "raft.core.lease_records:Leases.on_elected",
+        "self._earlier_until_ms = now_ms + longest_ms",
+        "self._earlier_until_ms = 0",
+        group="cache",
+        symptom="a write is acknowledged while a node serves by the lease of the former leader",
     ),
-    Planted(
+    Bug(
         "write_waits_for_nobody",
-        "a write is acknowledged while others serve the old value",
-        "cache",
-        ((f"{_INVALIDATIONS}.on_transitions", _IS_INVALIDATING, _IS_MORE + '{"write"}:'),),
+        f"{_INVALIDATIONS}.on_transitions",
+        _IS_INVALIDATING,
+        _IS_MORE + '{"write"}:',
+        group="cache",
+        symptom="a write is acknowledged while others serve the old value",
     ),
-    Planted(
+    Bug(
         "write_waits_for_all_but_its_own_node",
-        "a read elsewhere shows a new value while the node that took the write serves the old one",
-        "cache",
-        (
-            (
-                f"{_INVALIDATIONS}.on_transitions",
-                "if node != own:",
-                "if node != own and transition.after.state_of(node) != 'M':",
-            ),
-        ),
+        f"{_INVALIDATIONS}.on_transitions",
+        "if node != own:",
+        "if node != own and transition.after.state_of(node) != 'M':",
+        group="cache",
+        symptom="a read elsewhere shows a new value while the node that took the write serves the old one",
     ),
-    Planted(
+    Bug(
         "writer_reads_its_value_too_early",
-        "the node that took a write serves the new value while others serve the old one",
-        "cache",
-        (
-            (
-                f"{_COHERENCE}.on_transitions",
-                "            if not transition.version_after:\n",
-                "            if transition.after.state_of(self.node_id) == 'M':\n"
-                "                self.grant(transition.key, transition.version_after)\n"
-                "            if not transition.version_after:\n",
-            ),
-        ),
+        f"{_COHERENCE}.on_transitions",
+        "            if not transition.version_after:\n",
+        "            if transition.after.state_of(self.node_id) == 'M':\n"
+        "                self.grant(transition.key, transition.version_after)\n"
+        "            if not transition.version_after:\n",
+        group="cache",
+        symptom="the node that took a write serves the new value while others serve the old one",
     ),
-    Planted(
+    Bug(
         "removal_waits_for_nobody",
-        "a removal is acknowledged while others serve the value",
-        "cache",
-        ((f"{_INVALIDATIONS}.on_transitions", _IS_INVALIDATING, _IS_MORE + '{"delete"}:'),),
+        f"{_INVALIDATIONS}.on_transitions",
+        _IS_INVALIDATING,
+        _IS_MORE + '{"delete"}:',
+        group="cache",
+        symptom="a removal is acknowledged while others serve the value",
     ),
-    Planted(
+    Bug(
         "invalidation_of_a_tag_waits_for_nobody",
-        "a tag is invalidated while others serve its values",
-        "cache",
-        ((f"{_INVALIDATIONS}._add_all_pending", "in sorted({*holders, *self._unapplied}):", "in ():"),),
+        f"{_INVALIDATIONS}._add_all_pending",
+        "in sorted({*holders, *self._unapplied}):",
+        "in ():",
+        group="cache",
+        symptom="a tag is invalidated while others serve its values",
     ),
-    Planted(
+    Bug(
         "fill_waits_for_nobody",
-        "a read shows the new value while others serve the old one",
-        "cache",
-        (
-            (
-                f"{_MACHINE}.apply",
-                "        context.events.append(",
-                "        isinstance(command, (Fill, FillMany)) or context.events.append(",
-            ),
-        ),
+        f"{_MACHINE}.apply",
+        "        context.events.append(",
+        "        isinstance(command, (Fill, FillMany)) or context.events.append(",
+        group="cache",
+        symptom="a read shows the new value while others serve the old one",
     ),
-    Planted(
+    Bug(
         "repeat_waits_for_nobody",
-        "a repeated write is acknowledged while others serve the old value",
-        "cache",
-        ((f"{_MACHINE}.repeat", "context.events.append(", "("),),
+        f"{_MACHINE}.repeat",
+        "context.events.append(",
+        "(",
+        group="cache",
+        symptom="a repeated write is acknowledged while others serve the old value",
     ),
-    Planted(
+    Bug(
         "absence_is_told_too_early",
-        "a key is told to be absent while others serve its value",
-        "cache",
-        ((f"{_COHERENCE}.is_surely_absent", "self._removed.get(key, known_since_ms) <= known_since_ms", "True"),),
+        f"{_COHERENCE}.is_surely_absent",
+        "self._removed.get(key, known_since_ms) <= known_since_ms",
+        "True",
+        group="cache",
+        symptom="a key is told to be absent while others serve its value",
     ),
-    Planted(
+    Bug(
         "expired_line_is_served",
-        "a value is served past its time to live",
-        "cache",
-        (
-            (f"{_COHERENCE}.hit", "if line.expires_at is not None and", "if False and"),
+        f"{_COHERENCE}.hit",
+        "if line.expires_at is not None and",
+        "if False and",
+        group="cache",
+        symptom="a value is served past its time to live",
+        also=(
             (f"{_INVALIDATIONS}.on_transitions", _IS_INVALIDATING, _IS_MORE + '{"expire"}:'),
         ),
     ),
-    Planted(
+    Bug(
         "old_version_can_be_swapped",
-        "a swap overwrites what its client has not seen",
-        "cache",
-        (
-            (
-                f"{_MACHINE}._put",
-                "command.if_version != _version(line)",
-                "command.if_version != _version(line) and not 0 < command.if_version < _version(line)",
-            ),
-        ),
+        f"{_MACHINE}._put",
+        "command.if_version != _version(line)",
+        "command.if_version != _version(line) and not 0 < command.if_version < _version(line)",
+        group="cache",
+        symptom="a swap overwrites what its client has not seen",
     ),
-    Planted(
+    Bug(
         "commit_compares_nothing",
-        "a commit changes values although others are not as its client saw them",
-        "cache",
-        ((f"{_MACHINE}._commit", "if version != _version(line):", "if False:"),),
+        f"{_MACHINE}._commit",
+        "if version != _version(line):",
+        "if False:",
+        group="cache",
+        symptom="a commit changes values although others are not as its client saw them",
     ),
-    Planted(
+    Bug(
         "lease_goes_with_its_first_telling",
-        "a client that was told a lease cannot fill",
-        "cache",
-        ((f"{_FILLING}._fill_command", "bool(caller.claim) and", "False and"),),
+        f"{_FILLING}._fill_command",
+        "bool(caller.claim) and",
+        "False and",
+        group="cache",
+        symptom="a client that was told a lease cannot fill",
     ),
-    Planted(
+    Bug(
         "lease_that_no_caller_has_stays",
-        "nobody may fill a key until the lease of a client that has gone ends",
-        "cache",
-        (
-            (
-                f"{_FILLING}._return_if_unused",
-                "            self._to_return.add(key, (key, lease.token, grant_index))\n",
-                "            pass\n",
-            ),
-        ),
+        f"{_FILLING}._return_if_unused",
+        "            self._to_return.add(key, (key, lease.token, grant_index))\n",
+        "            pass\n",
+        group="cache",
+        symptom="nobody may fill a key until the lease of a client that has gone ends",
     ),
-    Planted(
+    Bug(
         "lease_to_nobody_counts_as_told",
-        "nobody may fill a key until the lease of a client that has gone ends",
-        "cache",
-        ((f"{_FILLING}.undo", "        if given is None or given.token != token:\n", "        if True:\n"),),
+        f"{_FILLING}.undo",
+        "        if given is None or given.token != token:\n",
+        "        if True:\n",
+        group="cache",
+        symptom="nobody may fill a key until the lease of a client that has gone ends",
     ),
-    Planted(
+    Bug(
         "write_leaves_the_lease",
-        "a value that was computed before a write replaces what was written",
-        "cache",
-        ((f"{_STORE}._write", "if key in self._fill_leases.by_key:", "if False:"),),
+        f"{_STORE}._write",
+        "if key in self._fill_leases.by_key:",
+        "if False:",
+        group="cache",
+        symptom="a value that was computed before a write replaces what was written",
     ),
-    Planted(
+    Bug(
         "invalidation_leaves_leases",
-        "a value that was computed before its tag was invalidated is stored",
-        "cache",
-        (("services.cache.replicated.fill_leases:FillLeases.on_invalidated", "if not self.by_key:", "if True:"),),
+        "services.cache.replicated.fill_leases:FillLeases.on_invalidated",
+        "if not self.by_key:",
+        "if True:",
+        group="cache",
+        symptom="a value that was computed before its tag was invalidated is stored",
     ),
-    Planted(
+    Bug(
         "end_of_a_lease_wakes_nobody",
-        "who waits for a value is not told of it",
-        "cache",
-        ((f"{_FILLING}._on_lease_ended", "if wait_list is not None:", "if False:"),),
+        f"{_FILLING}._on_lease_ended",
+        "if wait_list is not None:",
+        "if False:",
+        group="cache",
+        symptom="who waits for a value is not told of it",
     ),
-    Planted(
+    Bug(
         "forgotten_history_is_no_gap",
-        "a watcher that comes again misses changes and is not told so",
-        "cache",
-        ((f"{_CHANGES}.watch", "since is not None and since < self._kept_after", "False"),),
+        f"{_CHANGES}.watch",
+        "since is not None and since < self._kept_after",
+        "False",
+        group="cache",
+        symptom="a watcher that comes again misses changes and is not told so",
     ),
-    Planted(
+    Bug(
         "snapshot_is_no_gap",
-        "a watcher misses what a snapshot skipped and is not told so",
-        "cache",
-        ((f"{_CHANGES}._on_restored", "if watcher.after < self._kept_after:", "if False:"),),
+        f"{_CHANGES}._on_restored",
+        "if watcher.after < self._kept_after:",
+        "if False:",
+        group="cache",
+        symptom="a watcher misses what a snapshot skipped and is not told so",
     ),
-    Planted(
+    Bug(
         "watch_goes_on_from_now",
-        "a watcher that comes again misses changes",
-        "cache",
-        ((f"{_CHANGES}.watch", "in self._history:\n", "in ():\n"),),
+        f"{_CHANGES}.watch",
+        "in self._history:\n",
+        "in ():\n",
+        group="cache",
+        symptom="a watcher that comes again misses changes",
     ),
-    Planted(
+    Bug(
         "changes_of_an_entry_have_one_position",
-        "a watcher is told of one change of an entry alone",
-        "cache",
-        (("services.cache.local.changes:_changes", "(transition.index, ordinal)", "(transition.index, number)"),),
+        "services.cache.local.changes:_changes",
+        "(transition.index, ordinal)",
+        "(transition.index, number)",
+        group="cache",
+        symptom="a watcher is told of one change of an entry alone",
     ),
-    Planted(
+    Bug(
         "slow_watcher_loses_changes",
-        "a watcher that reads late misses changes and is not told so",
-        "cache",
-        ((f"{_CHANGES}._offer", '            self._lose(watcher, change.position, "slow")\n', "            pass\n"),),
+        f"{_CHANGES}._offer",
+        '            self._lose(watcher, change.position, "slow")\n',
+        "            pass\n",
+        group="cache",
+        symptom="a watcher that reads late misses changes and is not told so",
     ),
-    Planted(
+    Bug(
         "end_of_a_stream_is_not_told",
-        "a stream of changes breaks when its node stops",
-        "cache",
-        (
-            (
-                "services.cache.watching:watch_changes",
-                '        yield [Event("end", msgspec.convert({"reason": error.reason}, End))]\n',
-                "",
-            ),
-        ),
+        "services.cache.watching:watch_changes",
+        '        yield [Event("end", msgspec.convert({"reason": error.reason}, End))]\n',
+        "",
+        group="cache",
+        symptom="a stream of changes breaks when its node stops",
     ),
-]
+)

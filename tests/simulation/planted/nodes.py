@@ -1,6 +1,6 @@
 """Planted bugs in the node itself: startup, shutdown, disk threads and peer transport."""
 
-from tests.simulation.planted import Planted
+from tests.simulation.planted import Bug
 
 _SYNC_THAT_FAILS = """\
             except OSError as error:
@@ -11,119 +11,133 @@ _SYNC_THAT_FAILS = """\
             except DiskFull:
 """
 
-PLANTED = [
-    Planted(
+BUGS = (
+    Bug(
         "told_before_it_is_synced",
-        "an ok does not survive a power loss",
-        "lock",
-        (("raft.storage.wal:Wal.write", "writer.sync()", "pass"),),
+        "raft.storage.wal:Wal.write",
+        "writer.sync()",
+        "pass",
+        group="lock",
+        symptom="an ok does not survive a power loss",
     ),
-    Planted(
+    Bug(
         "failed_sync_is_taken_for_done",
-        "an ok does not survive a power loss after a failed sync",
-        "lock",
-        (("raft.disk:DiskQueue._write_batch", "            except DiskFull:\n", _SYNC_THAT_FAILS),),
+        "raft.disk:DiskQueue._write_batch",
+        "            except DiskFull:\n",
+        _SYNC_THAT_FAILS,
+        group="lock",
+        symptom="an ok does not survive a power loss after a failed sync",
     ),
-    Planted(
+    Bug(
         "transfer_of_a_snapshot_ends_untold",
-        "a follower that needs a snapshot never gets another",
-        "lock",
-        (("raft.snapshot_transfer:SnapshotSending._report", "if wanted:", "if wanted and delivered:"),),
+        "raft.snapshot_transfer:SnapshotSending._report",
+        "if wanted:",
+        "if wanted and delivered:",
+        group="lock",
+        symptom="a follower that needs a snapshot never gets another",
     ),
-    Planted(
+    Bug(
         "restored_machine_is_not_announced",
-        "a node that installed a snapshot does not go on",
-        "lock",
-        (("raft.snapshotter:Snapshotter._restore", "node.on_restored(wanted)", "node.core.applied(wanted.index)"),),
+        "raft.snapshotter:Snapshotter._restore",
+        "node.on_restored(wanted)",
+        "node.core.applied(wanted.index)",
+        group="lock",
+        symptom="a node that installed a snapshot does not go on",
     ),
-    Planted(
+    Bug(
         "link_ends_at_an_odd_error",
-        "a node ends because a peer did not answer in time",
-        "lock",
-        (
-            (
-                "raft.transport.client:PeerLink._keep_connected",
-                "except (aiohttp.ClientError, TimeoutError, OSError) as error:",
-                "except aiohttp.ClientConnectorError as error:",
-            ),
-        ),
+        "raft.transport.client:PeerLink._keep_connected",
+        "except (aiohttp.ClientError, TimeoutError, OSError) as error:",
+        "except aiohttp.ClientConnectorError as error:",
+        group="lock",
+        symptom="a node ends because a peer did not answer in time",
     ),
-    Planted(
+    Bug(
         "probe_overtakes_entries",
-        "a leader sends all that is on its way to a follower behind a thin line again and again",
-        "queue",
-        (("raft.transport.client:PeerLink.send", "if self._stream is None or may_overtake:", "if True:"),),
+        "raft.transport.client:PeerLink.send",
+        "if self._stream is None or may_overtake:",
+        "if True:",
+        group="queue",
+        symptom="a leader sends all that is on its way to a follower behind a thin line again and again",
     ),
-    Planted(
+    Bug(
         "lock_ends_early",
-        "a lock ends before its time",
-        "lock",
-        (("services.lock.replicated.tables:LockTables.has_expired", "self.time_ms", "self.time_ms + 200"),),
+        "services.lock.replicated.tables:LockTables.has_expired",
+        "self.time_ms",
+        "self.time_ms + 200",
+        group="lock",
+        symptom="a lock ends before its time",
     ),
-    Planted(
+    Bug(
         "disk_that_is_full_is_fatal",
-        "a node whose disk is full ends",
-        "lock",
-        (("raft.disk:DiskQueue._write_batch", "except DiskFull:", "except ZeroDivisionError:"),),
+        "raft.disk:DiskQueue._write_batch",
+        "except DiskFull:",
+        "except ZeroDivisionError:",
+        group="lock",
+        symptom="a node whose disk is full ends",
     ),
-    Planted(
+    Bug(
         "stop_waits_for_what_cannot_be_said",
-        "a stop hangs as long as no leader is there",
-        "lock",
-        (("raft.node:RaftNode._drain", "asyncio.timeout(DRAIN_SECONDS_MAX)", "asyncio.timeout(None)"),),
+        "raft.node:RaftNode._drain",
+        "asyncio.timeout(DRAIN_SECONDS_MAX)",
+        "asyncio.timeout(None)",
+        group="lock",
+        symptom="a stop hangs as long as no leader is there",
     ),
-    Planted(
+    Bug(
         "turn_applies_all_that_there_is",
-        "the work of a turn has no bound",
-        "lock",
-        (("raft.applier:Applier.apply", " and self.turn_work < work_max", ""),),
+        "raft.applier:Applier.apply",
+        " and self.turn_work < work_max",
+        "",
+        group="lock",
+        symptom="the work of a turn has no bound",
     ),
-    Planted(
+    Bug(
         "reads_are_answered_at_once",
-        "a read does not see what was acknowledged before it",
-        "lock",
-        (("raft.node:RaftNode.read_index", "        await future\n", ""),),
+        "raft.node:RaftNode.read_index",
+        "        await future\n",
+        "",
+        group="lock",
+        symptom="a read does not see what was acknowledged before it",
     ),
-    Planted(
+    Bug(
         "request_is_never_given_up",
-        "a node without a quorum leaves its clients without an answer",
-        "lock",
-        (
-            (
-                "raft.node:RaftNode.propose",
-                "now_ms + config.request_timeout_ms",
-                "now_ms + 3_600_000",
-            ),
-        ),
+        "raft.node:RaftNode.propose",
+        "now_ms + config.request_timeout_ms",
+        "now_ms + 3_600_000",
+        group="lock",
+        symptom="a node without a quorum leaves its clients without an answer",
     ),
-    Planted(
+    Bug(
         "proposals_are_counted_for_ever",
-        "a node refuses everything after a while",
-        "lock",
-        (("raft.proposals:Proposals._leave", "self.count -= len(proposals)", "self.count -= 0"),),
+        "raft.proposals:Proposals._leave",
+        "self.count -= len(proposals)",
+        "self.count -= 0",
+        group="lock",
+        symptom="a node refuses everything after a while",
     ),
-    Planted(
+    Bug(
         "full_disk_is_never_forgotten",
-        "a node whose disk has room again refuses writes",
-        "lock",
-        (
-            (
-                "raft.node:RaftNode.disk_full",
-                "self.is_disk_full = full",
-                "self.is_disk_full = self.is_disk_full or full",
-            ),
-        ),
+        "raft.node:RaftNode.disk_full",
+        "self.is_disk_full = full",
+        "self.is_disk_full = self.is_disk_full or full",
+        group="lock",
+        symptom="a node whose disk has room again refuses writes",
     ),
-    Planted(
+    Bug(
         "time_begins_anew_with_a_leader",
-        "locks live too long after a change of leader",
-        "lock",
-        (("raft.core.cluster_time:begin", "_paused_time_ms(raft)", "0"),),
+        "raft.core.cluster_time:begin",
+        "_paused_time_ms(raft)",
+        "0",
+        group="lock",
+        symptom="locks live too long after a change of leader",
     ),
-    Planted(
+    Bug(
         "neighbours_are_answered_alike",
-        "commands that share an entry of the log are told what became of the first",
-        "queue",
-        (("raft.proposals:Proposal.settle", "result[self.part]", "result[0]"),),
+        "raft.proposals:Proposal.settle",
+        "result[self.part]",
+        "result[0]",
+        group="queue",
+        symptom="commands that share an entry of the log are told what became of the first",
     ),
-]
+)

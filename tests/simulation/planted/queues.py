@@ -1,6 +1,6 @@
 """Planted bugs in queues: delivery, acknowledgement, ordering and waiting consumers."""
 
-from tests.simulation.planted import Planted
+from tests.simulation.planted import Bug
 
 _MACHINE = "services.queue.replicated.machine:QueueMachine"
 _STORE = "services.queue.replicated.store:QueueStore"
@@ -26,164 +26,192 @@ _DELAY_ENDED = """\
             self._announce(context, queue, message)
 """
 
-PLANTED = [
-    Planted(
+BUGS = (
+    Bug(
         "delivery_to_nobody_stays_out",
-        "a message that reached no consumer is hidden until its visibility ends",
-        "queue",
-        ((f"{_CONSUMING}:ask", "    call.undo = partial(undelivered.requeue, result)\n", ""),),
+        f"{_CONSUMING}:ask",
+        "    call.undo = partial(undelivered.requeue, result)\n",
+        "",
+        group="queue",
+        symptom="a message that reached no consumer is hidden until its visibility ends",
     ),
-    Planted(
+    Bug(
         "delivery_decided_for_nobody_stays_out",
-        "a message that is delivered after its consumer has gone is hidden until its visibility ends",
-        "queue",
-        ((f"{_CONSUMING}:ask", "    call.on_undelivered = undelivered.requeue\n", ""),),
+        f"{_CONSUMING}:ask",
+        "    call.on_undelivered = undelivered.requeue\n",
+        "",
+        group="queue",
+        symptom="a message that is delivered after its consumer has gone is hidden until its visibility ends",
     ),
-    Planted(
+    Bug(
         "delivery_to_nobody_counts",
-        "a message becomes a dead letter by deliveries that reached nobody",
-        "queue",
-        ((f"{_MACHINE}._give_back", "unseen=not command.seen", "unseen=False"),),
+        f"{_MACHINE}._give_back",
+        "unseen=not command.seen",
+        "unseen=False",
+        group="queue",
+        symptom="a message becomes a dead letter by deliveries that reached nobody",
     ),
-    Planted(
+    Bug(
         "ended_delivery_can_be_acknowledged",
-        "a consumer whose time is over takes the message from the next one",
-        "queue",
-        ((f"{_MACHINE}._current", _IS_CURRENT, "if True:"),),
+        f"{_MACHINE}._current",
+        _IS_CURRENT,
+        "if True:",
+        group="queue",
+        symptom="a consumer whose time is over takes the message from the next one",
     ),
-    Planted(
+    Bug(
         "ended_delivery_is_told_again",
-        "a request that is sent again is given a message that is another consumer's",
-        "queue",
-        ((f"{_MACHINE}.repeat", _STANDS, _IS_THERE),),
+        f"{_MACHINE}.repeat",
+        _STANDS,
+        _IS_THERE,
+        group="queue",
+        symptom="a request that is sent again is given a message that is another consumer's",
     ),
-    Planted(
+    Bug(
         "extended_visibility_stays",
-        "a message is given to another although its consumer asked for more time",
-        "queue",
-        ((f"{_MACHINE}._extend", "context.time_ms + visibility_ms,", "message.due_ms,"),),
+        f"{_MACHINE}._extend",
+        "context.time_ms + visibility_ms,",
+        "message.due_ms,",
+        group="queue",
+        symptom="a message is given to another although its consumer asked for more time",
     ),
-    Planted(
+    Bug(
         "restored_queue_knows_no_deadlines",
-        "what was delivered or delayed when a snapshot was taken never comes back",
-        "queue",
-        ((f"{_STORE}.restore", "self._set_deadlines(message_id, message)", "pass"),),
+        f"{_STORE}.restore",
+        "self._set_deadlines(message_id, message)",
+        "pass",
+        group="queue",
+        symptom="what was delivered or delayed when a snapshot was taken never comes back",
     ),
-    Planted(
+    Bug(
         "nack_forgets_its_delay",
-        "a message that was given back for later comes at once",
-        "queue",
-        ((f"{_MACHINE}._nack", "            command.delay_ms,\n", "            0,\n"),),
+        f"{_MACHINE}._nack",
+        "            command.delay_ms,\n",
+        "            0,\n",
+        group="queue",
+        symptom="a message that was given back for later comes at once",
     ),
-    Planted(
+    Bug(
         "delay_ends_early",
-        "a delayed message is delivered before its time",
-        "queue",
-        ((_NEW_MESSAGE, "now_ms + delay_ms if delay_ms else 0", "now_ms + delay_ms // 2 if delay_ms else 0"),),
+        _NEW_MESSAGE,
+        "now_ms + delay_ms if delay_ms else 0",
+        "now_ms + delay_ms // 2 if delay_ms else 0",
+        group="queue",
+        symptom="a delayed message is delivered before its time",
     ),
-    Planted(
+    Bug(
         "returned_message_goes_to_the_end",
-        "a message that came back is overtaken by later ones",
-        "queue",
-        (
-            ("services.queue.replicated.state:Queue.enter", "if message.receipt:", "if False:"),
+        "services.queue.replicated.state:Queue.enter",
+        "if message.receipt:",
+        "if False:",
+        group="queue",
+        symptom="a message that came back is overtaken by later ones",
+        also=(
             ("services.queue.replicated.state:Lane.note_removed", "if not message.receipt:", "if True:"),
         ),
     ),
-    Planted(
+    Bug(
         "dead_letter_is_lost",
-        "a message that was delivered too often is gone",
-        "queue",
-        ((f"{_STORE}.requeue", _BURY, "            self.drop(queue, message_id, message)\n"),),
+        f"{_STORE}.requeue",
+        _BURY,
+        "            self.drop(queue, message_id, message)\n",
+        group="queue",
+        symptom="a message that was delivered too often is gone",
     ),
-    Planted(
+    Bug(
         "end_of_a_visibility_is_no_delivery",
-        "a message whose consumers die is delivered for ever",
-        "queue",
-        ((f"{_STORE}.on_due", "message, is_late=True)", "message, unseen=True)"),),
+        f"{_STORE}.on_due",
+        "message, is_late=True)",
+        "message, unseen=True)",
+        group="queue",
+        symptom="a message whose consumers die is delivered for ever",
     ),
-    Planted(
+    Bug(
         "cancelled_message_comes_again",
-        "a message that was cancelled while a consumer had it is delivered to the next one",
-        "queue",
-        ((f"{_MACHINE}._cancel_one", "expires_ms=CANCELLED_MS", "expires_ms=message.expires_ms"),),
+        f"{_MACHINE}._cancel_one",
+        "expires_ms=CANCELLED_MS",
+        "expires_ms=message.expires_ms",
+        group="queue",
+        symptom="a message that was cancelled while a consumer had it is delivered to the next one",
     ),
-    Planted(
+    Bug(
         "two_of_a_group_are_under_way",
-        "a message is delivered while a consumer works on another one of its group",
-        "queue",
-        ((f"{_GROUPS}:MessageGroups.is_free", "group not in self._in_progress and ", ""),),
+        f"{_GROUPS}:MessageGroups.is_free",
+        "group not in self._in_progress and ",
+        "",
+        group="queue",
+        symptom="a message is delivered while a consumer works on another one of its group",
     ),
-    Planted(
+    Bug(
         "group_goes_on_without_what_failed",
-        "the next of a group is delivered while one that was given back waits for its delay",
-        "queue",
-        ((f"{_GROUPS}:_is_in_progress", "message.state == DELAYED and message.receipt > 0", "False"),),
+        f"{_GROUPS}:_is_in_progress",
+        "message.state == DELAYED and message.receipt > 0",
+        "False",
+        group="queue",
+        symptom="the next of a group is delivered while one that was given back waits for its delay",
     ),
-    Planted(
+    Bug(
         "restored_queue_forgets_ids",
-        "a message is put in twice after a snapshot, in spite of its dedup_id",
-        "queue",
-        (
-            (
-                "services.queue.replicated.snapshots:read_into",
-                "                    store.reserve_for_window(store.queues[name], dedup_id, Recent(*fields))\n",
-                "                    pass\n",
-            ),
-        ),
+        "services.queue.replicated.snapshots:read_into",
+        "                    store.reserve_for_window(store.queues[name], dedup_id, Recent(*fields))\n",
+        "                    pass\n",
+        group="queue",
+        symptom="a message is put in twice after a snapshot, in spite of its dedup_id",
     ),
-    Planted(
+    Bug(
         "expired_message_is_not_counted",
-        "the counters do not add up",
-        "queue",
-        ((f"{_STORE}.requeue", "            queue.counters.expired += 1\n", ""),),
+        f"{_STORE}.requeue",
+        "            queue.counters.expired += 1\n",
+        "",
+        group="queue",
+        symptom="the counters do not add up",
     ),
-    Planted(
+    Bug(
         "key_is_known_at_one_node",
-        "a message is put in twice by a repeat at another node",
-        "queue",
-        (
-            (
-                "services.api.call:Call.replicate_at",
-                "        key = self.idempotency_key\n",
-                "        key = f\"{self.idempotency_key} {self.context.node_id}\"\n",
-            ),
-        ),
+        "services.api.call:Call.replicate_at",
+        "        key = self.idempotency_key\n",
+        "        key = f\"{self.idempotency_key} {self.context.node_id}\"\n",
+        group="queue",
+        symptom="a message is put in twice by a repeat at another node",
     ),
-    Planted(
+    Bug(
         "end_of_a_visibility_wakes_nobody",
-        "a consumer sleeps on although a message came back",
-        "queue",
-        ((f"{_STORE}.requeue", _RETURNED, _RETURNED.replace("        self._announce(context, queue, back)\n", "")),),
+        f"{_STORE}.requeue",
+        _RETURNED,
+        _RETURNED.replace("        self._announce(context, queue, back)\n", ""),
+        group="queue",
+        symptom="a consumer sleeps on although a message came back",
     ),
-    Planted(
+    Bug(
         "end_of_a_delay_wakes_nobody",
-        "a consumer sleeps on although a delayed message became ready",
-        "queue",
-        (
-            (
-                f"{_STORE}.end_delay",
-                _DELAY_ENDED,
-                _DELAY_ENDED.replace("            self._announce(context, queue, message)\n", ""),
-            ),
-        ),
+        f"{_STORE}.end_delay",
+        _DELAY_ENDED,
+        _DELAY_ENDED.replace("            self._announce(context, queue, message)\n", ""),
+        group="queue",
+        symptom="a consumer sleeps on although a delayed message became ready",
     ),
-    Planted(
+    Bug(
         "end_of_a_pause_wakes_nobody",
-        "consumers sleep on although their queue is delivered from again",
-        "queue",
-        ((f"{_MACHINE}._configure", "if was_paused and queue.ready > queue.held_up:", "if False:"),),
+        f"{_MACHINE}._configure",
+        "if was_paused and queue.ready > queue.held_up:",
+        "if False:",
+        group="queue",
+        symptom="consumers sleep on although their queue is delivered from again",
     ),
-    Planted(
+    Bug(
         "wake_up_goes_with_its_consumer",
-        "a message is ready, and the next consumer in line sleeps on",
-        "queue",
-        ((f"{_WAITING}:WaitList.leave", "if was_awake:", "if False:"),),
+        f"{_WAITING}:WaitList.leave",
+        "if was_awake:",
+        "if False:",
+        group="queue",
+        symptom="a message is ready, and the next consumer in line sleeps on",
     ),
-    Planted(
+    Bug(
         "stop_wakes_no_consumer",
-        "a node that stops leaves its waiting consumers without an answer",
-        "queue",
-        ((f"{_WAITING}:WaitLists._wake_all", "in self._lists.values():", "in ():"),),
+        f"{_WAITING}:WaitLists._wake_all",
+        "in self._lists.values():",
+        "in ():",
+        group="queue",
+        symptom="a node that stops leaves its waiting consumers without an answer",
     ),
-]
+)

@@ -1,6 +1,6 @@
 """Planted bugs in lock waits, in their cancellation, and in the stored responses of idempotency keys."""
 
-from tests.simulation.planted import Planted
+from tests.simulation.planted import Bug
 
 _WAITING = "services.lock.local.waiting:LockWaits"
 _MACHINE = "services.lock.replicated.machine:LockMachine"
@@ -11,217 +11,197 @@ _IS_HELD = """\
             return {**_not_held(), "token": stored.get("token", 0)}
 """
 
-PLANTED = [
-    Planted(
+BUGS = (
+    Bug(
         "answer_of_a_cancelled_wait_is_kept",
-        "a lock with two holders by the documented retry",
-        "lock",
-        (
-            (
-                "services.replicated.idempotency:IdempotencyTable.settle",
-                "                self.forget(key)\n",
-                "                pass\n",
-            ),
+        "services.replicated.idempotency:IdempotencyTable.settle",
+        "                self.forget(key)\n",
+        "                pass\n",
+        group="lock",
+        symptom="a lock with two holders by the documented retry",
+        also=(
             (f"{_MACHINE}.repeat", _IS_HELD, "        if hold is None:\n            return stored\n"),
         ),
     ),
-    Planted(
+    Bug(
         "hold_goes_with_the_first_request",
-        "a client that was told ok loses the lock",
-        "lock",
-        ((f"{_MACHINE}._undo", "        if unheard:\n", "        if False:\n"),),
+        f"{_MACHINE}._undo",
+        "        if unheard:\n",
+        "        if False:\n",
+        group="lock",
+        symptom="a client that was told ok loses the lock",
     ),
-    Planted(
+    Bug(
         "hold_is_never_taken_back",
-        "a lock that no client knows stays for ever",
-        "lock",
-        ((f"{_MACHINE}._undo", "        self._tables.remove_hold(hold)\n", ""),),
+        f"{_MACHINE}._undo",
+        "        self._tables.remove_hold(hold)\n",
+        "",
+        group="lock",
+        symptom="a lock that no client knows stays for ever",
     ),
-    Planted(
+    Bug(
         "withdrawal_is_tried_once",
-        "a lock is granted later to a client that has gone",
-        "lock",
-        (
-            (
-                f"{_WITHDRAWALS}._cancel_all",
-                "                await asyncio.sleep(RETRY_S)\n                continue\n",
-                "                self._items.clear()\n                return\n",
-            ),
+        f"{_WITHDRAWALS}._cancel_all",
+        "                await asyncio.sleep(RETRY_S)\n                continue\n",
+        "                self._items.clear()\n                return\n",
+        group="lock",
+        symptom="a lock is granted later to a client that has gone",
+        also=(
             (f"{_WAITING}._on_outcome", 'elif event.answer["ok"] and', "elif False and"),
         ),
     ),
-    Planted(
+    Bug(
         "stop_answers_nobody_who_waits",
-        "a node that stops leaves its waiting clients without an answer",
-        "lock",
-        ((f"{_WAITING}._refuse_all", "for wait in self._waits.values():", "for wait in ():"),),
+        f"{_WAITING}._refuse_all",
+        "for wait in self._waits.values():",
+        "for wait in ():",
+        group="lock",
+        symptom="a node that stops leaves its waiting clients without an answer",
     ),
-    Planted(
+    Bug(
         "vanished_client_is_not_withdrawn",
-        "a client that leaves is granted the lock later",
-        "lock",
-        (
-            (
-                f"{_WAITING}.acquire",
-                "except (asyncio.CancelledError, OutcomeUnknown):",
-                "except OutcomeUnknown:",
-            ),
+        f"{_WAITING}.acquire",
+        "except (asyncio.CancelledError, OutcomeUnknown):",
+        "except OutcomeUnknown:",
+        group="lock",
+        symptom="a client that leaves is granted the lock later",
+        also=(
             (f"{_WAITING}._on_outcome", 'elif event.answer["ok"] and', "elif False and"),
         ),
     ),
-    Planted(
+    Bug(
         "stop_leaves_withdrawals_unsaid",
-        "a node that stops leaves locks to clients that have gone",
-        "lock",
-        (("raft.node:RaftNode.stop", "            await self._drain()\n", ""),),
+        "raft.node:RaftNode.stop",
+        "            await self._drain()\n",
+        "",
+        group="lock",
+        symptom="a node that stops leaves locks to clients that have gone",
     ),
-    Planted(
+    Bug(
         "unknown_outcome_ends_a_wait_without_withdrawal",
-        "a client that was told that the outcome is unknown holds the lock for ever",
-        "lock",
-        (
-            (
-                f"{_WAITING}.acquire",
-                "except (asyncio.CancelledError, OutcomeUnknown):",
-                "except asyncio.CancelledError:",
-            ),
+        f"{_WAITING}.acquire",
+        "except (asyncio.CancelledError, OutcomeUnknown):",
+        "except asyncio.CancelledError:",
+        group="lock",
+        symptom="a client that was told that the outcome is unknown holds the lock for ever",
+        also=(
             (f"{_WAITING}._on_outcome", 'elif event.answer["ok"] and', "elif False and"),
         ),
     ),
-    Planted(
+    Bug(
         "each_request_has_a_place_of_its_own",
-        "a deadlock that the machine does not see",
-        "lock",
-        (
-            (
-                f"{_MACHINE}._wait",
-                "waiter = self._live_waiter(context, command.key, command.owner)",
-                "waiter = None",
-            ),
-        ),
+        f"{_MACHINE}._wait",
+        "waiter = self._live_waiter(context, command.key, command.owner)",
+        "waiter = None",
+        group="lock",
+        symptom="a deadlock that the machine does not see",
     ),
-    Planted(
+    Bug(
         "cycle_over_a_place_in_line_is_not_seen",
-        "a deadlock that the machine does not see",
-        "lock",
-        (
-            (
-                "services.lock.replicated.graph:Search._blockers",
-                "for ahead in (lock.queue or {}).values():",
-                "for ahead in ():",
-            ),
-        ),
+        "services.lock.replicated.graph:Search._blockers",
+        "for ahead in (lock.queue or {}).values():",
+        "for ahead in ():",
+        group="lock",
+        symptom="a deadlock that the machine does not see",
     ),
-    Planted(
+    Bug(
         "no_request_passes",
-        "a deadlock for a lock that no client holds",
-        "lock",
-        (("services.lock.replicated.waiters:Waiters._resolve_cycle", "if order is None:", "if True:"),),
+        "services.lock.replicated.waiters:Waiters._resolve_cycle",
+        "if order is None:",
+        "if True:",
+        group="lock",
+        symptom="a deadlock for a lock that no client holds",
     ),
-    Planted(
+    Bug(
         "who_waits_does_it_again",
-        "what is to be done once in a period is done twice",
-        "lock",
-        (("services.lock.replicated.wait_lists:WaitLists._drop_done", "if waiter.period in periods]", "if False]"),),
+        "services.lock.replicated.wait_lists:WaitLists._drop_done",
+        "if waiter.period in periods]",
+        "if False]",
+        group="lock",
+        symptom="what is to be done once in a period is done twice",
     ),
-    Planted(
+    Bug(
         "who_waits_for_several_has_what_is_free",
-        "a part of the locks that are asked for together is held",
-        "lock",
-        (
-            (
-                "services.lock.replicated.multi_lock:MultiLock._wait_for_all",
-                "        return self._add_waiter(context, asked)\n",
-                "        answer = self._add_waiter(context, asked)\n"
-                "        for each in asked.per_key() if answer.get('waiting') else ():\n"
-                "            if self._tables.locks[each.key].first is None:\n"
-                "                self._tables.add_hold(each, asked.id, ())\n"
-                "        return answer\n",
-            ),
-        ),
+        "services.lock.replicated.multi_lock:MultiLock._wait_for_all",
+        "        return self._add_waiter(context, asked)\n",
+        "        answer = self._add_waiter(context, asked)\n"
+        "        for each in asked.per_key() if answer.get('waiting') else ():\n"
+        "            if self._tables.locks[each.key].first is None:\n"
+        "                self._tables.add_hold(each, asked.id, ())\n"
+        "        return answer\n",
+        group="lock",
+        symptom="a part of the locks that are asked for together is held",
     ),
-    Planted(
+    Bug(
         "slots_are_not_counted",
-        "more have a lock at one time than it has slots",
-        "lock",
-        (
-            (
-                "services.lock.replicated.records:Lock.admits",
-                "return not first.slots or self.taken + asked.take <= first.slots",
-                "return True",
-            ),
-        ),
+        "services.lock.replicated.records:Lock.admits",
+        "return not first.slots or self.taken + asked.take <= first.slots",
+        "return True",
+        group="lock",
+        symptom="more have a lock at one time than it has slots",
     ),
-    Planted(
+    Bug(
         "snapshot_tells_no_waiter",
-        "a client waits for a decision that is in a snapshot",
-        "lock",
-        ((f"{_WAITING}._on_restored", "for wait in self._waits.values():", "for wait in ():"),),
+        f"{_WAITING}._on_restored",
+        "for wait in self._waits.values():",
+        "for wait in ():",
+        group="lock",
+        symptom="a client waits for a decision that is in a snapshot",
     ),
-    Planted(
+    Bug(
         "absent_node_is_not_noticed",
-        "a lock is granted to a client whose node has died",
-        "lock",
-        (("services.lock.local.absent_nodes:absent_nodes", "if not node.leads:", "if True:"),),
+        "services.lock.local.absent_nodes:absent_nodes",
+        "if not node.leads:",
+        "if True:",
+        group="lock",
+        symptom="a lock is granted to a client whose node has died",
     ),
-    Planted(
+    Bug(
         "earlier_boots_stay_in_line",
-        "a lock is granted to a client whose node has been started anew",
-        "lock",
-        (
-            (
-                "services.lock.local.absent_nodes:drop_absent_waiters",
-                "    await _drop_own(node, DropWaiters(context.node_id, context.boot))\n",
-                "",
-            ),
-        ),
+        "services.lock.local.absent_nodes:drop_absent_waiters",
+        "    await _drop_own(node, DropWaiters(context.node_id, context.boot))\n",
+        "",
+        group="lock",
+        symptom="a lock is granted to a client whose node has been started anew",
     ),
-    Planted(
+    Bug(
         "grants_of_other_nodes_are_taken_back",
-        "a client loses a lock that it was told of",
-        "lock",
-        ((f"{_WAITING}._on_outcome", " and event.waiter.startswith(self._prefix)", ""),),
+        f"{_WAITING}._on_outcome",
+        " and event.waiter.startswith(self._prefix)",
+        "",
+        group="lock",
+        symptom="a client loses a lock that it was told of",
     ),
-    Planted(
+    Bug(
         "only_the_first_request_knows_of_a_grant",
-        "a client that was told ok loses the lock",
-        "lock",
-        (
-            (
-                "services.lock.replicated.wait_lists:WaitLists._grant",
-                "tuple(listener.id for listener in waiter.listeners)",
-                "(waiter.listeners[0].id,)",
-            ),
-        ),
+        "services.lock.replicated.wait_lists:WaitLists._grant",
+        "tuple(listener.id for listener in waiter.listeners)",
+        "(waiter.listeners[0].id,)",
+        group="lock",
+        symptom="a client that was told ok loses the lock",
     ),
-    Planted(
+    Bug(
         "answered_wait_is_remembered",
-        "a node keeps every wait that it ever had",
-        "lock",
-        ((f"{_WAITING}._acquire", "            del self._waits[asked.waiter]\n", "            pass\n"),),
+        f"{_WAITING}._acquire",
+        "            del self._waits[asked.waiter]\n",
+        "            pass\n",
+        group="lock",
+        symptom="a node keeps every wait that it ever had",
     ),
-    Planted(
+    Bug(
         "key_is_answered_whatever_is_asked",
-        "another request under a used key is told the first one's answer",
-        "lock",
-        (
-            (
-                "services.replicated.machine:ReplicatedMachine._repeat",
-                "if row.fingerprint != fingerprint:",
-                "if False:",
-            ),
-        ),
+        "services.replicated.machine:ReplicatedMachine._repeat",
+        "if row.fingerprint != fingerprint:",
+        "if False:",
+        group="lock",
+        symptom="another request under a used key is told the first one's answer",
     ),
-    Planted(
+    Bug(
         "answers_are_lost_with_a_snapshot",
-        "a request that is sent again is done again",
-        "lock",
-        (
-            (
-                "services.replicated.machine:ReplicatedMachine.restore",
-                "idempotency.restore(next(records) for _ in range(count))",
-                "[next(records) for _ in range(count)]",
-            ),
-        ),
+        "services.replicated.machine:ReplicatedMachine.restore",
+        "idempotency.restore(next(records) for _ in range(count))",
+        "[next(records) for _ in range(count)]",
+        group="lock",
+        symptom="a request that is sent again is done again",
     ),
-]
+)

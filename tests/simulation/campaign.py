@@ -1,0 +1,72 @@
+"""Runs many seeds in parallel (a campaign) and sums up the results."""
+
+import os
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from multiprocessing import get_context
+
+#: A campaign ends early after this many seeds have failed.
+FAILURES_MAX = 10
+#: A campaign with at least this many seeds fails if a required coverage counter is zero.
+SEEDS_FOR_COVERAGE = 2_000
+
+
+@dataclass(slots=True)
+class Outcome:
+    """The result of one seed. `failure` is empty if all checks passed."""
+
+    seed: int
+    #: The command line options that repeat this run, besides the seed.
+    options: str = ""
+    events: int = 0
+    #: Checksum of the run. Identical runs have the same digest.
+    digest: int = 0
+    cover: Counter[str] = field(default_factory=Counter)
+    failure: str = ""
+    phase: str = ""
+    #: The stack trace of the failure, and the last events before it.
+    detail: str = ""
+    story: list[str] = field(default_factory=list)
+
+
+def cores() -> int:
+    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+
+
+def report_campaign(
+    run_seed: Callable[[int], Outcome], seeds: range, *, wanted: Sequence[str], workers: int, coverage: bool,
+    on_failure: Callable[[Outcome], None], seeds_per_process: int | None = None,
+) -> int:  # fmt: skip
+    """Runs the seeds, prints a summary, and returns the exit code. In a long campaign, the coverage counters in
+    `wanted` must not stay at zero."""
+    began, cover = time.monotonic(), Counter[str]()
+    count = failed = events = digest = cpu_seconds = 0
+    with get_context("fork").Pool(workers or cores(), maxtasksperchild=seeds_per_process) as pool:
+        for outcome, seconds in pool.imap_unordered(partial(_timed, run_seed), seeds):
+            count, events, cpu_seconds = count + 1, events + outcome.events, cpu_seconds + seconds
+            digest ^= outcome.digest
+            cover.update(outcome.cover)
+            if outcome.failure:
+                on_failure(outcome)
+                failed += 1
+                if failed == FAILURES_MAX:
+                    break
+    if coverage:
+        for name in sorted({*cover, *wanted}):
+            print(f"  {cover[name]:>9}  {name}")
+    print(
+        f"{count} seeds from {seeds.start}: {failed} failed; {events} events, digest {digest:08x}; "
+        f"{time.monotonic() - began:.0f} s, {cpu_seconds:.1f} s of CPU time"
+    )
+    missing = [name for name in wanted if not cover[name]] if count >= SEEDS_FOR_COVERAGE else []
+    if missing:
+        print("never occurred: " + "; ".join(missing))
+    return 1 if failed or missing else 0
+
+
+def _timed(run_seed: Callable[[int], Outcome], seed: int) -> tuple[Outcome, float]:
+    began = time.process_time()
+    return run_seed(seed), time.process_time() - began

@@ -1,0 +1,1 @@
+"""The core simulation: the product's Raft driver and core, without asyncio, sockets, files or services."""

@@ -1,0 +1,115 @@
+"""Invariants of cluster time and read leases."""
+
+from mufakat_server.raft.core import election, leases
+from mufakat_server.raft.core.types import Configuration, Entry, Index, Role
+from tests.simulation.invariants.observer import Observer
+from tests.simulation.invariants.replica import Replica
+
+
+class ClusterTimeMonotone(Observer):
+    """Cluster time never decreases from one entry to the next."""
+
+    section = "design: time; known bug 77"
+
+    def on_log(self, node: Replica, first: Index, entries: list[Entry], replaced: int) -> None:
+        log = node.core.log
+        if first - 1 > log.compacted_index:
+            time_ms = log.entry(first - 1).time_ms
+        else:
+            time_ms = log.snapshot.time_ms if log.snapshot.index == first - 1 else 0
+        for entry in entries:
+            if entry.time_ms < time_ms:
+                self.fail(f"{node.id}: time falls from {time_ms} to {entry.time_ms} at {entry.index}")
+            time_ms = entry.time_ms
+
+
+class LeaseStopsFirst(Observer):
+    """A read lease expires on the holder's clock before the leader considers it expired on its own clock.
+
+    Otherwise the leader could acknowledge a write while the holder still serves the old value. The check applies to
+    the leader of the highest term, once that leader may release responses.
+    """
+
+    section = "design: the cache's coherence protocol; known bugs 69 and 70"
+
+    def on_state(self, node: Replica) -> None:
+        group, core = self.group, node.core
+        if not core.config.lease_ms:
+            return
+        if core.state.role is Role.LEADER and core.state.term >= max(group.truth.leaders, default=0):
+            for other in group.nodes.values():
+                if other is not node and other.runs:
+                    self._check(node, other)
+            return
+        leader = group.nodes.get(group.truth.leaders.get(max(group.truth.leaders, default=0), ""))
+        if leader is not None and leader is not node and leader.runs and leader.leads:
+            self._check(leader, node)
+
+    def _check(self, leader: Replica, node: Replica) -> None:
+        now_ms = node.now_ms()
+        if not leases.is_valid(node.core, now_ms):
+            return
+        core, leader_ms = leader.core, leader.now_ms()
+        if core.state.term != max(self.group.truth.leaders):
+            return
+        until_ms = core.leases.may_serve_until_ms(node.id)
+        if leader_ms >= until_ms and leases.is_open(core):
+            self.fail(
+                f"{node.id} serves by its lease, {leader.id} takes it for ended {leader_ms - until_ms} ms ago"
+            )
+
+
+class LeasesGranted(Observer):
+    """A leader grants no read lease that outlasts its own lease, and no lease to a node that lags behind.
+
+    The leader's own lease ends one lease duration after the latest heartbeat round that a quorum acknowledged.
+    After that, another leader may exist. The quorum is that of the configuration at the time of the grant. The
+    grant stays valid if the configuration changes later in the same turn: the majorities of consecutive
+    configurations overlap (thesis 4.1), so every new majority has a member that still supports this leader.
+
+    A node that had no lease for a while may have stale values. Before it gets a lease, it must have applied the
+    leader's no-op and all entries that were committed more than one lease duration plus one election timeout ago.
+    """
+
+    section = "design: the cache's coherence protocol; known bug 70"
+
+    def __init__(self, group) -> None:
+        super().__init__(group)
+        #: Latest grant seen: (leader, boot number, holder) -> (reply, duration).
+        self._seen: dict[tuple[str, int, str], tuple[int, int]] = {}
+        #: The configuration of each node at the previous check.
+        self._configurations: dict[str, Configuration] = {}
+        #: (node, boot number) -> [(local time, commit index)] for each increase of the commit index.
+        self._commits: dict[tuple[str, int], list[tuple[int, Index]]] = {}
+
+    def on_commit(self, node: Replica, before: Index, after: Index) -> None:
+        self._commits.setdefault((node.id, node.boots), []).append((node.core.now_ms, after))
+
+    def on_state(self, node: Replica) -> None:
+        core = node.core
+        if not core.config.lease_ms or core.state.role is not Role.LEADER:
+            return
+        now_ms = node.now_ms()
+        is_own = now_ms >= core.leases.valid_until_ms and leases.is_valid(core, now_ms)
+        if is_own and core.applied_index < core.term_start_index:
+            self.fail(f"{node.id} serves by its own lease, and does not know yet what was answered before it led")
+        is_changed = self._configurations.get(node.id) is not core.configuration
+        self._configurations[node.id] = core.configuration
+        for holder, grant in core.leases._grants.items():
+            place = (node.id, node.boots, holder)
+            if self._seen.get(place) == grant:
+                continue
+            self._seen[place] = grant
+            # This grant is new, so it was made at the leader's current time.
+            beyond_ms = core.now_ms + grant[1] - election.quorum_contact_ms(core) - core.config.lease_ms
+            if beyond_ms > 0 and not is_changed:
+                self.fail(f"{node.id} grants {holder} a lease that ends {beyond_ms} ms after its own")
+            needed, progress = self._needed(node), core.progress.get(holder)
+            if progress is not None and progress.applied_index < needed:
+                self.fail(f"{node.id} grants {holder} a lease, which has not applied {needed}")
+
+    def _needed(self, node: Replica) -> Index:
+        core = node.core
+        since_ms = core.now_ms - core.config.lease_ms - core.config.election_timeout_min_ms
+        commits = self._commits.get((node.id, node.boots), ())
+        return max(core.term_start_index, *(index for at_ms, index in commits if at_ms <= since_ms), 0)

@@ -1,0 +1,57 @@
+"""Planted bugs in read leases."""
+
+from tests.simulation.planted import Bug
+
+BUGS = (
+    Bug(
+        "lease_counts_from_the_newest_reply",
+        "raft.core.lease_records:Leases.on_append_entries",
+        "replied_ms + duration_ms",
+        "max(self._replied_ms.values()) + duration_ms",
+        known=(69,),
+    ),
+    Bug(
+        "lease_outlives_the_leaders_own",
+        "raft.core.leases:on_ack",
+        "election.quorum_contact_ms(raft) + lease_ms, ",
+        "raft.now_ms + lease_ms, ",
+        known=(70,),
+    ),
+    Bug(
+        "new_leader_does_not_wait_for_earlier_leases",
+        "raft.core.lease_records:Leases.on_elected",
+        "self._earlier_until_ms = now_ms + longest_ms",
+        "self._earlier_until_ms = 0",
+        known=(70,),
+    ),
+    Bug(
+        "new_leader_waits_by_its_own_setting",
+        "raft.core.leases:_longest_ms",
+        "max(raft.config.lease_ms, agreed.lease_ms)",
+        "raft.config.lease_ms",
+    ),
+    Bug(
+        "lease_leaves_out_the_drift",
+        "raft.core.leases:on_ack",
+        "drift_ms = duration_ms * raft.config.lease_drift_percent // 100 + 1",
+        "drift_ms = 0",
+    ),
+    Bug(
+        "lapsed_lease_is_given_anew_too_early",
+        "raft.core.lease_records:Leases.needed_index",
+        "max(self._commit_marks[1][0], self._barriers.get(node, 0))",
+        "0",
+    ),
+    Bug(
+        "lease_comes_before_the_noop",
+        "raft.core.leases:on_ack",
+        "raft.term_start_index, raft.leases.needed_index(node), raft.configurations.index_at(commit_index)",
+        "raft.leases.needed_index(node), 0",
+    ),
+    Bug(
+        "leader_serves_before_its_noop_is_applied",
+        "raft.core.leases:is_valid",
+        "if raft.applied_index < max(raft.term_start_index, raft.leases.needed_index(raft.id)):",
+        "if False:",
+    ),
+)

@@ -1,0 +1,123 @@
+"""Planted bugs in reads, cluster time, retries and membership changes."""
+
+from tests.simulation.planted import Bug
+
+BUGS = (
+    Bug(
+        "read_before_the_noop_is_committed",
+        "raft.core.reads:_knows_commit",
+        "raft.log.commit_index >= raft.term_start_index",
+        "True",
+        known=(66, 39),
+    ),
+    Bug(
+        "read_without_a_round",
+        "raft.core.reads:maybe_start_round",
+        "raft.last_sequence + 1",
+        "0",
+        known=(67,),
+    ),
+    Bug(
+        "read_confirmed_by_an_earlier_round",
+        "raft.core.reads:maybe_start_round",
+        "raft.last_sequence + 1",
+        "raft.last_sequence - 20 * len(raft.progress)",
+        known=(67,),
+    ),
+    Bug(
+        "read_confirmed_by_an_answer_to_an_earlier_life",
+        "raft.core.messages:sequence_before",
+        "return term % _TERMS_NUMBERED * _SEQUENCES_PER_TERM",
+        "return 0",
+    ),
+    Bug(
+        "question_for_a_read_index_taken_for_a_quorum",
+        "raft.core.reads:_are_quorum",
+        "quorum_value({raft.id: 1, asker: 1}, raft.configuration.voters) == 1",
+        "True",
+        known=(67,),
+    ),
+    Bug(
+        "read_served_before_it_is_applied",
+        "raft.read_index:ReadIndexClient.serve",
+        "if index > applied_index:",
+        "if False:",
+        known=(72,),
+    ),
+    Bug(
+        "cluster_time_is_the_leaders_clock",
+        "raft.core.raft:RaftCore.append_own",
+        "cluster_time.now(self, self.now_ms)",
+        "self.now_ms",
+        known=(77,),
+    ),
+    Bug(
+        "new_leader_starts_time_anew",
+        "raft.core.cluster_time:now",
+        "return max(raft.log.last_time_ms, raft.cluster_time.base_ms + elapsed_ms)",
+        "return elapsed_ms",
+        known=(77,),
+    ),
+    Bug(
+        "new_leader_counts_time_from_its_start",
+        "raft.core.cluster_time:begin",
+        "raft.cluster_time.since_ms = raft.now_ms",
+        "pass",
+    ),
+    Bug(
+        "apply_reads_the_local_clock",
+        "raft.applier:Applier.apply",
+        "ApplyContext(index, entry.time_ms)",
+        "ApplyContext(index, round(stopwatch_s() * 1000))",
+        known=(77,),
+    ),
+    Bug(
+        "retry_is_carried_out_twice",
+        "tests.simulation.core.machine:SimMachine.apply",
+        "if number in self.answers:",
+        "if False:",
+        known=(79,),
+    ),
+    Bug(
+        "change_before_the_noop_is_committed",
+        "raft.core.reconfiguration:propose",
+        "if raft.log.commit_index < raft.term_start_index:",
+        "if False:",
+        known=(82,),
+    ),
+    Bug(
+        "two_changes_at_once",
+        "raft.core.reconfiguration:propose",
+        "if raft.configurations.latest_index > raft.log.commit_index:",
+        "if False:",
+        known=(82,),
+    ),
+    Bug(
+        "two_voters_in_one_change",
+        "raft.core.reconfiguration:propose",
+        "len(set(current.voters) ^ set(configuration.voters)) > 1 or",
+        "",
+        known=(82,),
+    ),
+    Bug(
+        "replaced_configuration_stays",
+        "raft.core.membership:ConfigurationHistory.append",
+        "self._history.pop()",
+        "break",
+        known=(82,),
+    ),
+    Bug(
+        "removed_leader_stays",
+        "raft.core.reconfiguration:on_committed",
+        "raft.retiring = True",
+        "pass",
+        known=(82,),
+    ),
+    Bug(
+        "configuration_used_by_the_leader_alone",
+        "raft.core.reconfiguration:on_entries_appended",
+        "if not raft.configurations.append(entries) or raft.state.role is not Role.LEADER:",
+        "if raft.state.role is not Role.LEADER or not raft.configurations.append(entries):",
+        known=(82,),
+    ),
+)
