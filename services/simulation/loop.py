@@ -294,13 +294,15 @@ class WorldLoop(asyncio.AbstractEventLoop):
 
     def skip(self, by_us: int, is_postponed: Callable[[Timer], bool]) -> None:
         """Advances the time without running events. Timers that match `is_postponed` are postponed by the same
-        amount."""
+        amount. Other timers that are now overdue fire next."""
         self.now_us += by_us
         self.skipped_us += by_us
+        # Drop cancelled timers. A long timeout for each message would otherwise make every later skip slower.
+        self._queue[:] = [event for event in self._queue if event[2] != self._on_due or event[3][0].is_awaited()]
         #: The timers to postpone. `reschedule_timers` can queue a timer twice, so collect them by id.
         late: dict[int, Timer] = {}
         for index, (at_us, number, call, arguments) in enumerate(self._queue):
-            if call == self._on_due and arguments[0].is_awaited() and is_postponed(arguments[0]):
+            if call == self._on_due and is_postponed(arguments[0]):
                 late[id(arguments[0])] = arguments[0]
                 self._queue[index] = at_us + by_us, number, call, arguments
         for timer in late.values():
@@ -378,7 +380,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         return timer
 
     def _timer_handle_cancelled(self, timer: asyncio.TimerHandle) -> None:
-        """Called by asyncio for each cancelled timer. The timer stays in the queue until it is due."""
+        """Called by asyncio for each cancelled timer. The timer stays in the queue until it is due, or a skip."""
 
     def create_future(self) -> asyncio.Future[Any]:
         return WorldFuture(loop=self)

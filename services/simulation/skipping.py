@@ -23,13 +23,10 @@ if TYPE_CHECKING:
     from mufakat_server.services.simulation.world import World
 
 #: Interval between the checks for a possible skip.
-CHECK_US = 10_000
+CHECK_US = 5_000
 #: A skip ends this long before a lock, message delay or cached value expires, because the leader may notice the
 #: expiry this much later.
 BEFORE_END_US = 100_000
-#: A skip ends this long before a scheduled message (a recurring schedule, or a `not_before` date) is due. The
-#: queue's leader compares these dates with the wall clock only at about this interval.
-BEFORE_DUE_US = 600_000
 #: No time is skipped for this long after a fault or an election, so that groups elect leaders and nodes catch up.
 SETTLE_US = 5_000_000
 
@@ -49,6 +46,9 @@ TASKS = {
     "review_schedules",
     "watch_data",
 }
+#: The tasks that compare the wall clock with the due times of messages. They run right after each skip, so that a
+#: skip can end exactly at a due time.
+CLOCK_READERS = {"fire_schedules", "report_dates"}
 #: Callbacks that may also run late: timers of nodes and of the client library, and retries of a TCP connect.
 CALLS = {
     "aiohttp.helpers._weakref_handle",
@@ -129,7 +129,7 @@ class Skipping:
                 dated = store.dates.first()
                 for next_ms in (store.schedules.next_ms(), None if dated is None else dated[0]):
                     if next_ms is not None:
-                        yield self._loop.now_us + next_ms * 1000 - context.environment.wall_us() - BEFORE_DUE_US
+                        yield self._loop.now_us + next_ms * 1000 - context.environment.wall_us()
 
     def _skip(self, by_ms: int) -> None:
         for leader in self._leading():
@@ -138,7 +138,7 @@ class Skipping:
             for each in self._awake(leader.group):
                 if each.core.cluster_time.received_term == leader.core.state.term:
                     each.core.cluster_time.received_ms += by_ms
-        self._loop.skip(by_ms * 1000, self._may_be_late)
+        self._loop.skip(by_ms * 1000, lambda timer: timer.creator not in CLOCK_READERS and self._may_be_late(timer))
 
     def _awake(self, group: str) -> list[RaftNode]:
         nodes = self._world.nodes.values()

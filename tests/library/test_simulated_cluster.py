@@ -19,6 +19,7 @@ from mufakat.testing import ClusterFailed, simulated_cluster
 from mufakat_server.services.simulation.cluster import SimulatedCluster
 
 EVENING = datetime(2026, 3, 1, 22, tzinfo=UTC)
+FAULTS = ("kill", "freeze", "cut")
 
 
 @pytest.fixture
@@ -42,7 +43,7 @@ def test_message_delayed_by_ten_hours_arrives_on_time(nodes, when):
     assert timedelta(0) <= came - EVENING - timedelta(hours=10) < timedelta(seconds=0.1)
 
 
-@pytest.mark.parametrize("fault", ["none", "kill", "freeze", "cut"])
+@pytest.mark.parametrize("fault", ["none", *(pytest.param(each, marks=pytest.mark.long) for each in FAULTS)])
 def test_idle_day_needs_few_simulation_events(nodes, fault):
     """`services.simulation.skipping` must know each periodic task of a node, or that task is simulated all day."""
 
@@ -55,6 +56,29 @@ def test_idle_day_needs_few_simulation_events(nodes, fault):
     nodes.run(story())
 
     assert nodes.world.loop.events - before < 30_000
+
+
+def test_scheduled_messages_arrive_on_time_at_a_small_constant_cost(nodes):
+    """Regression: each due time simulated 0.6 s of heartbeats, and left a cancelled timer that slowed all skips."""
+    loop, late, costs = nodes.world.loop, [], []
+
+    async def story() -> None:
+        async with mufakat.connect(nodes.addresses) as mk:
+            await mk.queue("jobs").schedule("tick", cron="* * * * *", payload=1)
+            async for message in mk.queue("jobs").consume():
+                late.append(nodes.datetime.now(UTC).timestamp() % 60)
+                await message.ack()
+                if len(late) in (10, 110):
+                    costs.append((loop.events, len(loop._queue)))
+                if len(late) == 110:
+                    break
+
+    nodes.run(story())
+
+    (events_before, timers_before), (events, timers) = costs
+    assert max(late) < 0.1
+    assert events - events_before < 100 * 250
+    assert timers - timers_before < 30
 
 
 def test_renewed_lock_lasts_all_night_and_an_unrenewed_lock_expires(nodes):
@@ -121,6 +145,7 @@ def test_nodes_can_fail_and_recover(nodes):
     nodes.run(story())
 
 
+@pytest.mark.long
 def test_resumed_hosts_keep_their_timer_interval(nodes):
     """Time was skipped while the hosts were suspended. A node with late timers would not start an election."""
 
@@ -225,6 +250,7 @@ def test_using_a_closed_simulation_suggests_a_yield_fixture():
         nodes.run(asyncio.sleep(1))
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("missing", ["greenlet", "mufakat_server"])
 def test_missing_dependency_error_shows_the_install_command(missing):
     program = f"import sys, mufakat.testing\nsys.modules[{missing!r}] = None\nmufakat.testing.simulated_cluster()"
