@@ -52,7 +52,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache bench-hit-ratio
 .PHONY: chaos-library chaos-operator chaos-upgrade
-.PHONY: base-image lock clean
+.PHONY: base-image release lock clean
 
 help:  ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' Makefile
@@ -99,7 +99,7 @@ test-docker: $(DEV)  ## run the tests that need a Docker engine; starts one if p
 
 lint: $(DEV) | $(LINKS)  ## check the style and the types
 	$(BIN)/ruff check .
-	$(BIN)/mypy mufakat_server docker/monitoring clients/python/mufakat clients/python/mufakat_cli \
+	$(BIN)/mypy mufakat_server docker/monitoring docker/release clients/python/mufakat clients/python/mufakat_cli \
 		clients/python/examples/jobs bench
 
 docs: $(DEV)  ## update the generated parts of the docs and build the site in build/site
@@ -200,6 +200,11 @@ chaos-upgrade: $(DEV)  ## restart every node three times and check that no clien
 
 base-image: $(WHEELS)  ## prepare a base image and wheels for builds where Docker reaches neither the base image nor PyPI
 	@docker/base-image.sh
+
+# The first call rejects a wrong request before an engine is started.
+release: $(DEV)  ## build, test and tag a release in dist/: VERSION=1.2.3; TESTS=skip only rehearses it
+	@$(BIN)/python -m docker.release --tests "$(or $(TESTS),run)" --check "$(VERSION)"
+	@docker/with-engine.sh $(BIN)/python -m docker.release --tests "$(or $(TESTS),run)" "$(VERSION)"
 
 lock: $(DEV)  ## update the lock files from pyproject.toml; UPGRADE=all or UPGRADE=package also upgrades
 	@$(BIN)/python -c '$(BUILD_REQUIRES)' | $(COMPILE) pyproject.toml - --extra dev --output-file requirements/dev.txt \

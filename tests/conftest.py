@@ -1,5 +1,6 @@
 """Global pytest setup: test scheduling, tolerance for slow hosts, and a check for undeclared error reasons."""
 
+import gc
 import os
 import signal
 from collections.abc import Iterator
@@ -38,6 +39,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         group = "clusters" if item.get_closest_marker("cluster") else str(item.path)
         item.add_marker(pytest.mark.xdist_group(group))
+
+
+def pytest_collection_finish() -> None:
+    """Excludes the modules and the collected tests from garbage collection. Visiting them takes 0.4 s each time."""
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_runtest_setup(item: pytest.Item) -> None:

@@ -12,8 +12,8 @@ from tests.cluster.tools import NODES, kill_process_of
 
 pytestmark = pytest.mark.cluster
 
-#: Limit for the time from the kill to the next acknowledged write. It is generous to allow for busy hosts. `make
-#: bench-failover` measures the typical time.
+#: Limit for the time from the kill to the next acknowledged write. It is generous to allow for busy hosts.
+#: `make demo` shows the typical time.
 FIRST_WRITE_SECONDS_MAX = 10.0
 
 

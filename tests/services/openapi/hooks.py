@@ -5,8 +5,11 @@ clients must tolerate because later releases may add fields.
 """
 
 from typing import Any
+from urllib.parse import urlsplit
 
 import schemathesis
+
+from mufakat_server.common.parsers import parse_address
 
 #: Longer waits are shortened to this number of seconds.
 WAIT_S = 0.01
@@ -30,6 +33,17 @@ def before_call(context: Any, case: Any, kwargs: Any) -> None:
     if case.operation.definition.raw["operationId"] == "queue.enq" and isinstance(case.body, dict):
         # The OpenAPI links that follow need an explicit queue name.
         case.body.setdefault("queue", "default")
+    added = case.body.get("add") if isinstance(case.body, dict) else None
+    if isinstance(added, dict) and is_address(added.get("address")):
+        # A node connects to a new member. Use the node's own address, so that the test contacts no other host.
+        added["address"] = urlsplit(case.operation.base_url).netloc
+
+
+def is_address(value: Any) -> bool:
+    try:
+        return isinstance(value, str) and bool(parse_address(value))
+    except ValueError:
+        return False
 
 
 def whole(value: Any) -> Any:
