@@ -48,7 +48,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help
 .PHONY: up down status logs kill-leader scale dev
 .PHONY: test test-all test-nightly test-deployment test-docker lint docs demo screenshots
-.PHONY: monitoring dashboards
+.PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache bench-hit-ratio
 .PHONY: chaos-library chaos-operator chaos-upgrade
@@ -121,6 +121,9 @@ monitoring: $(RUN)  ## monitor the running cluster with the locally installed Pr
 dashboards: $(RUN)  ## generate the Grafana dashboards from docker/monitoring/boards.py, and the Kubernetes alerts
 	@$(BIN)/python -m docker.monitoring.grafana
 	@$(BIN)/python -m docker.monitoring.kubernetes
+
+dashboard-pictures: $(DEV)  ## draw the dashboards in build/dashboards from the data of `make monitoring`: PORT=n MINUTES=n
+	@$(BIN)/python -m docker.monitoring.pictures $(if $(PORT),--port $(PORT)) $(if $(MINUTES),--minutes $(MINUTES))
 
 sim: $(DEV)  ## simulate groups of Raft cores: SEEDS=n SEED=first
 	@$(BIN)/python -m tests.simulation --core --seeds $(or $(SEEDS),300) $(if $(SEED),--seed $(SEED))

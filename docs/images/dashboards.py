@@ -3,46 +3,26 @@
     python -m docs.images.dashboards   (`make screenshots`)
 """
 
-import math
-import re
 import tempfile
 import time
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from matplotlib.axes import Axes
 from matplotlib.figure import Figure
-from matplotlib.ticker import EngFormatter
 
 import mufakat.testing
-from docker.monitoring.boards import OVERVIEW, Panel
+from docker.monitoring.boards import OVERVIEW
+from docker.monitoring.pictures import draw_panel
 from docker.monitoring.server import Prometheus, prometheus, write_settings, write_targets
 from tests.cluster.tools import free_port
 from tests.monitoring.traffic import background_traffic
 
 PICTURE = Path(__file__).with_name("dashboard-overview.png")
 TITLES = ("Requests by outcome", "Time of a write", "Processor", "Memory")
-UNITS = {"reqps": "/s", "s": "s", "bytes": "B"}
 #: Duration of each phase: before the kill, while the node is down, and after its restart.
 PHASE_SECONDS = 30
 #: A rate needs earlier samples, so the load also starts this much earlier than the picture.
 RATE_SECONDS = 8
-
-
-def draw_panel(axes: Axes, panel: Panel, server: Prometheus, begin: int, end: int) -> None:
-    for legend, query in panel.queries.items():
-        expression = query.replace("@", 'job="mufakat"').replace("[rate", f"[{RATE_SECONDS}s")
-        for series in server.query_range(expression, begin, end, 1):
-            values = {at: float(value) for at, value in series["values"]}
-            label = re.sub(r"{({\w+})}", r"\1", legend).format(**series["metric"])
-            # NaN interrupts the curve while a node is down.
-            axes.plot([values.get(at, math.nan) for at in range(begin, end)], label=label)
-    if panel.unit in UNITS:
-        axes.yaxis.set_major_formatter(EngFormatter(UNITS[panel.unit]))
-    axes.set_title(panel.title, loc="left", weight="bold")
-    axes.set(xlim=(0, end - begin), ylim=(0, axes.get_ylim()[1] * 1.35))
-    axes.spines[["top", "right"]].set_visible(False)
-    axes.legend(fontsize=8, ncols=3, loc="upper center", frameon=False)
 
 
 def draw(server: Prometheus, begin: int, down: tuple[float, float], killed: str) -> None:
@@ -50,7 +30,7 @@ def draw(server: Prometheus, begin: int, down: tuple[float, float], killed: str)
     panels = {panel.title: panel for line in OVERVIEW.lines for panel in line if panel.kind != "value"}
     figure, end = Figure(figsize=(11, 6), layout="constrained"), int(time.time())
     for axes, title in zip(figure.subplots(2, 2).flat, TITLES, strict=True):
-        draw_panel(axes, panels[title], server, begin, end)
+        draw_panel(axes, panels[title], server, range(begin, end), RATE_SECONDS)
         axes.axvspan(down[0] - begin, down[1] - begin, color="black", alpha=0.07, linewidth=0)
     figure.supxlabel(f"seconds; {killed}, the leader of the locks, is down in the shaded period", fontsize=10)
     figure.savefig(PICTURE, dpi=100)

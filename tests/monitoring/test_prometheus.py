@@ -3,6 +3,8 @@
 import json
 import re
 import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
 from string import Template
 from urllib.parse import urlsplit
@@ -10,6 +12,7 @@ from urllib.parse import urlsplit
 import pytest
 
 import mufakat.testing
+from docker.monitoring.boards import BOARDS
 from docker.monitoring.grafana import FOLDER as DASHBOARDS
 from docker.monitoring.server import FOLDER, Prometheus, prometheus, write_settings, write_targets
 from tests.cluster.tools import free_port, wait_until
@@ -63,6 +66,17 @@ def test_every_query_of_every_dashboard_returns_data(cluster, watching):
             assert empty == set()
 
     assert [each["health"] for each in watching.ask("targets")["activeTargets"]] == ["up"] * 3
+
+
+@pytest.mark.nightly
+def test_dashboard_pictures_are_drawn_from_the_data(watching, tmp_path):
+    wait_until(lambda: watching.query("up"), timeout_seconds=PATIENCE_SECONDS, what="nodes are watched")
+    options = ["--port", watching.address.rpartition(":")[2], "--minutes", "1", "--to", tmp_path]
+
+    printed = subprocess.check_output([sys.executable, "-m", "docker.monitoring.pictures", *options], text=True)
+
+    assert printed.split() == [str(tmp_path / f"{name}.png") for name in BOARDS]
+    assert all(path.read_bytes().startswith(b"\x89PNG") for path in tmp_path.iterdir())
 
 
 def test_alert_fires_for_a_killed_leader_until_it_is_restarted(cluster, watching):
