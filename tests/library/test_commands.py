@@ -213,8 +213,7 @@ def test_session_prints_the_expected_output(cli, session):
 
 @pytest.mark.parametrize("output", [">/dev/full", pytest.param(">&-", marks=pytest.mark.nightly)])
 def test_lock_is_released_if_its_token_cannot_be_printed(node, cli, key, output):
-    # With buffered output, Python's last flush fails too, and changes the exit code to 120.
-    done = shell(node, f"PYTHONUNBUFFERED=1 mufakat lock acquire '{key}' {output}")
+    done = shell(node, f"PYTHONUNBUFFERED= mufakat lock acquire '{key}' {output}")
 
     assert (1, 1) == (done.returncode, done.stderr.count("\n")), done.stderr
     assert "free" == printed(cli("lock", "status", key))

@@ -70,6 +70,14 @@ def _replace_closed_streams() -> None:
             setattr(sys, name, TextIOWrapper(cast(BinaryIO, file), "utf-8", write_through=True))
 
 
+def _discard_unwritable_output() -> None:
+    """Python would retry a failed write at exit, print a second error and change the exit code to 120."""
+    try:
+        sys.stdout.flush()
+    except OSError:
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
 def _prepare(stream: TextIOWrapper) -> None:
     """Writes UTF-8 to files and pipes, also on Windows, so that `@FILE` and `-` can read the output again."""
     if not stream.isatty() and "PYTHONIOENCODING" not in os.environ:
@@ -124,6 +132,7 @@ class DataCommands(click.Group):
             # The reader closed the pipe. click exits silently in this case.
             raise
         except OSError as error:
+            _discard_unwritable_output()
             raise CommandFailed(f"{error.filename or 'The output'}: {error.strerror or error}.") from error
 
 
