@@ -196,9 +196,6 @@ class Nemesis:
 
     def _rivals_round(self, victim: SimNode, rounds: int, cut: list[tuple[str, str]]) -> None:
         world = self.world
-        if cut:
-            # The deposed leader must not confirm this read, although the victim still follows it.
-            world.clients.read_at(victim)
         world.network.cuts.difference_update(cut)
         leaders = [node for node in world.leaders() if node is not victim]
         if rounds == 0 or not leaders:
@@ -209,6 +206,9 @@ class Nemesis:
         cut = [link for link in cut if link not in world.network.cuts]
         world.network.cuts.update(cut)
         world.clients.burst(leader, world.random.randint(1, 4))
+        for permille in (700, 900, 1_150):
+            # The victim still follows this leader, which must not confirm reads once the others have a new leader.
+            world.after(world.plan.election_timeout_max_ms * permille, world.clients.read_at, victim)
         delay_us = world.plan.election_timeout_max_ms * world.random.choice((1_200, 1_800, 2_500))
         world.after(delay_us, self._unless_stopped, self._rivals_round, (victim, rounds - 1, cut))
 
