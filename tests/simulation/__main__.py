@@ -17,7 +17,7 @@ from tests.simulation.selftest import FIRST_SEED, SEEDS_MAX, run_selftest
 from tests.simulation.shrink import shrink
 
 
-def parse_arguments() -> argparse.Namespace:
+def parse_arguments(words: list[str]) -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation")
     add = parser.add_argument
     add("--core", action="store_true", help="simulate only the Raft driver and core, instead of whole nodes")
@@ -32,7 +32,16 @@ def parse_arguments() -> argparse.Namespace:
     add("--selftest", action="store_true", help="plant each bug and count the seeds until it is caught")
     add("--bug", action="append", choices=load_bugs(), metavar="NAME", help="with --selftest: only this bug")
     add("--group", choices=SERVICES, help="with --selftest: search in whole nodes that host this service")
-    return parser.parse_args()
+    arguments = parser.parse_args(words)
+    if arguments.seeds is not None and arguments.seeds < 1:
+        parser.error("--seeds must be at least 1")
+    if (arguments.bug or arguments.group) and not arguments.selftest:
+        parser.error("--bug and --group need --selftest")
+    if arguments.trace and not arguments.core:
+        parser.error("--trace needs --core")
+    if arguments.core and (arguments.shrink or arguments.without_faults or arguments.without_clients):
+        parser.error("--core cannot shrink a run or skip its faults and clients")
+    return arguments
 
 
 def _numbers(text: str) -> frozenset[int]:
@@ -40,7 +49,7 @@ def _numbers(text: str) -> frozenset[int]:
 
 
 def main() -> int:
-    arguments = parse_arguments()
+    arguments = parse_arguments(sys.argv[1:])
     if arguments.selftest:
         return _selftest(arguments)
     first = 1 if arguments.seed is None else arguments.seed
@@ -68,7 +77,10 @@ def _selftest(arguments: argparse.Namespace) -> int:
     else:
         bugs = [bug for bug in load_bugs().values() if (bug.group == CORE) == arguments.core]
     if arguments.group:
+        # Some bugs are in the core mode's own disk or state machine, which whole nodes do not use.
         bugs = [replace(bug, group=arguments.group) for bug in bugs if not bug.where.startswith("tests.")]
+    if not bugs:
+        sys.exit("These bugs exist only in the core mode.")
     first = FIRST_SEED if arguments.seed is None else arguments.seed
     return run_selftest(bugs, range(first, first + (arguments.seeds or SEEDS_MAX)), arguments.workers)
 
