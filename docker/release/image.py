@@ -43,7 +43,9 @@ def build(plan: Plan, source: Path, base: str, folder: Path) -> Path:
     if not _exists(base):
         run("docker/base-image.sh", base, cwd=source)
     if base == BASE_LOCAL or (plan.root / WHEELS).exists():
-        run("make", WHEELS, f"BIN={Path(sys.executable).parent}", cwd=source)
+        # make cannot handle a space in a path, so it reaches our environment through a relative link.
+        (source.parent / "tools").symlink_to(sys.prefix)
+        run("make", WHEELS, "BIN=../tools/bin", cwd=source)
     arguments = {
         BASE_VARIABLE: base,
         "MUFAKAT_VERSION": plan.version,
