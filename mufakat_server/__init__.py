@@ -7,5 +7,6 @@ has the three folders inside this one. A clone has them at the top of the reposi
 from pathlib import Path
 
 _FOLDER = Path(__file__).parent
+# Only a wheel has the folder `shared`.
 if not (_FOLDER / "shared").is_dir():
     __path__ = [str(_FOLDER.parent)]

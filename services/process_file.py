@@ -187,8 +187,10 @@ def probe_any_release(data_dir: Path) -> LockState:
 
 def runs_version0(data_dir: Path) -> bool:
     """Returns whether a node of the old release `fc3f489` runs on this data directory. Raises OSError."""
-    recorded = recorded_process(data_dir)
-    return recorded is not None and recorded[2] and not probe_lock(data_dir).is_held
+    if (recorded := recorded_process(data_dir)) is None:
+        return False
+    _, _, is_alive = recorded
+    return is_alive and not probe_lock(data_dir).is_held
 
 
 def _is_free(descriptor: int) -> bool:
