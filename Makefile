@@ -47,7 +47,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .DEFAULT_GOAL := help
 .PHONY: help
 .PHONY: up down status logs kill-leader scale dev
-.PHONY: test test-all test-nightly test-deployment test-docker lint docs demo screenshots
+.PHONY: test test-long test-nightly test-all test-deployment test-docker lint docs demo screenshots
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache bench-hit-ratio
@@ -81,15 +81,18 @@ dev: $(DEV)  ## run one node with all services on port 8001, and reload when a f
 		MUFAKAT_REDIS_PORT=6380 MUFAKAT_DATA_DIR=$${MUFAKAT_HOME:-.mufakat}/dev $(BIN)/adev runserver --root . --port 8001 \
 		--app-factory create_app services/app.py
 
-test: $(DEV)  ## run the main tests (about seven minutes on two processors)
+test: $(DEV)  ## run the main tests (under four minutes on two processors)
 	@$(PYTEST) -m "not long and not nightly and not docker"
 
-test-all: test  ## run all tests, including the long tests and the Docker tests
+test-long: $(DEV)  ## run the slower tests that .ci/run adds to the main tests
 	@$(PYTEST) -m "long and not nightly and not docker"
-	@$(MAKE) --no-print-directory test-docker
 
-test-nightly: $(DEV)  ## run the tests that are too slow for .ci/run, and search for all planted bugs
+test-nightly: $(DEV)  ## run what is too slow for .ci/run: more tests, the Docker tests, and all planted bugs
 	@$(PYTEST) -m "nightly and not docker"
+	@$(MAKE) --no-print-directory --jobs 1 test-docker sim-selftest sim-shell-selftest
+
+test-all:  ## run test, test-long and test-nightly
+	@$(MAKE) --no-print-directory --jobs 1 test test-long test-nightly
 
 test-deployment: $(DEV)  ## run the pods of docker/kubernetes on network namespaces, and partition zones (as root)
 	$(BIN)/python -m pytest tests/deployment/test_manifests.py tests/deployment/*_pods.py

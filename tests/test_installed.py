@@ -200,7 +200,7 @@ def test_the_command_has_the_subcommands_of_the_installed_packages(library, both
     assert f"mufakat, version {VERSION}\n" == CliRunner().invoke(main, ["--version"], prog_name="mufakat").output
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_the_public_api_of_the_library_is_fully_typed(wheels, tmp_path):
     """The type checker uses the first Python on PATH. It sees the wheel and the frameworks of the optional extras."""
     (site,) = install(tmp_path, wheels[1]).glob("lib/*/site-packages")
@@ -253,7 +253,7 @@ def test_the_installed_command_writes_a_backup_and_restores_it(both, cluster, tm
     assert b"backed-up" in b"".join(load_backup(tmp_path / "restored.backup").chunks)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_an_application_can_use_the_installed_test_clusters(both, tmp_path):
     (make_application(tmp_path) / "test_application.py").write_text(TEST)
 

@@ -24,3 +24,14 @@ jobs:
       - uses: ./.github/actions/prepare
       # Network namespaces and mounts need root. `-rfEs` makes pytest list each skipped test with its reason.
       - run: sudo env "PATH=$PATH" PYTEST_ADDOPTS=-rfEs .ci/run
+
+  # The Docker tests do not fit into the 15 minutes of .ci/run, so they run next to it.
+  docker:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+      - run: sudo env "PATH=$PATH" make test-docker

@@ -50,6 +50,7 @@ def test_names_from_users_are_rendered_as_text(page, view):
     assert "taken" not in page.title()
 
 
+@pytest.mark.nightly
 def test_numbers_are_shown_as_they_were_written(page, site):
     """Parsing these values as JavaScript numbers would change them."""
     written = f"[ 1e400, -0, 1.0, 0.30000000000000004, {2**70} ]"
@@ -65,6 +66,7 @@ def test_numbers_are_shown_as_they_were_written(page, site):
     expect(page.get_by_text(f'"number":{LARGE + 1}')).to_be_visible()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("view", ["constructor", "__proto__", "locks/x", "%E0%A4%A"])
 def test_unknown_route_shows_the_cluster_view(page, view):
     page.goto(f"/#/{view}")
@@ -86,6 +88,7 @@ def test_destructive_operation_needs_confirmation(page, site):
     expect(page.get_by_role("heading", name=re.compile("^200"))).to_be_visible()
 
 
+@pytest.mark.nightly
 def test_edit_is_rejected_if_the_value_has_changed_in_the_meantime(page, site):
     ask(site.port("cache1"), "/cache/put", {"key": "user:2", "val": 1})
     page.goto("/#/cache?key=user:2")
@@ -101,6 +104,7 @@ def test_edit_is_rejected_if_the_value_has_changed_in_the_meantime(page, site):
     expect(page.locator("pre")).to_have_text('"theirs"')
 
 
+@pytest.mark.nightly
 def test_edited_value_keeps_its_ttl_and_its_tags(page, site):
     """Otherwise the value would never expire, and `invalidate` would miss it."""
     cache = site.port("cache1")
@@ -138,6 +142,7 @@ def test_dead_letters_show_their_reason_and_are_redriven_with_counts(page, site)
     expect(page.get_by_text("2 messages sent back. Dead letters: 2 before, 0 now.")).to_be_visible()
 
 
+@pytest.mark.nightly
 def test_pausing_a_queue_needs_confirmation_but_freezing_the_page_does_not(page, site):
     """A user who only wants to freeze the page must not stop the consumers by accident."""
     queue = site.port("queue1")
@@ -155,6 +160,7 @@ def test_pausing_a_queue_needs_confirmation_but_freezing_the_page_does_not(page,
     expect(page.get_by_role("button", name="Pause queue")).to_be_visible()
 
 
+@pytest.mark.nightly
 def test_invisible_and_bidirectional_characters_in_names_are_escaped(page, site):
     """U+202E reverses the following text, and names that differ only in whitespace are different locks."""
     for name in ("\u202epayments", "night  ly", "night\u200bly"):
@@ -169,6 +175,7 @@ def test_invisible_and_bidirectional_characters_in_names_are_escaped(page, site)
     expect(page.get_by_role("dialog")).to_contain_text(r"\u202epayments is taken from 1 owner. They are not told")
 
 
+@pytest.mark.nightly
 @SCREENS
 def test_release_button_releases_the_hold_of_only_one_owner(page, site, width):
     """A forced release would take a shared lock from all its holders."""
@@ -198,6 +205,7 @@ def test_queue_can_be_sent_a_message_purged_and_deleted(page, site):
     assert listed["queues"] == []
 
 
+@pytest.mark.nightly
 def test_value_can_be_deleted_by_key_or_by_tag(page, site):
     for key in ("cup:1", "cup:2", "cup:3"):
         ask(site.port("cache1"), "/cache/put", {"key": key, "val": 1, "tags": ["cups"]})
@@ -210,6 +218,7 @@ def test_value_can_be_deleted_by_key_or_by_tag(page, site):
     expect(page.get_by_text("2 values deleted.")).to_be_visible()
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("role", "offered"),
     [

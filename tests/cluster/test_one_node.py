@@ -168,6 +168,7 @@ def has_spoken(connection: socket.socket) -> bool:
     return True
 
 
+@pytest.mark.nightly
 def test_node_reserves_file_descriptors_for_its_own_use(tmp_path):
     """Regression: 146 idle connections at `ulimit -n 150` stopped a leader with advice about its disk.
 

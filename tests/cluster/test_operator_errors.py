@@ -81,6 +81,7 @@ def cut_off(surroundings, request: Request, after: int, number: signal.Signals) 
 # Interrupted commands and lost cluster records
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(("after", "number"), [(1, signal.SIGKILL), (2, signal.SIGINT), (3, signal.SIGKILL)])
 def test_down_stops_the_nodes_of_an_interrupted_up(surroundings, request_combined, after, number):
     for node_id in NODES:
@@ -114,6 +115,7 @@ def test_up_restarts_the_nodes_left_by_an_interrupted_down(stubs, request_combin
     assert "node1 was still running and was stopped" in capsys.readouterr().out
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize("command", ["up", "start"])
 def test_nodes_that_are_shutting_down_are_restarted(stubs, request_combined, command):
     """Regression: such nodes were reported as already running, and exited a moment later."""

@@ -31,8 +31,8 @@ def test_scaling_up_and_down_loses_no_acknowledged_write(shared):
             scale(shared.surroundings, "queue", count)
 
 
+@pytest.mark.nightly
 @pytest.mark.cluster
-@pytest.mark.long
 def test_node_left_by_an_interrupted_scale_is_removed_and_stopped(combined, monkeypatch):
     """The node is running, but was not added yet, was already removed, or is a member of only some groups."""
     surroundings = combined.surroundings

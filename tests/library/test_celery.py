@@ -184,7 +184,7 @@ def test_results_and_control_replies_leave_no_queue_behind(shared_app, shared, n
     assert not [name for name in names if re.match(r"[0-9a-f]{8}-", name)]
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_worker_continues_during_a_rolling_restart(running, shared_app, shared):
     (shared / "a.go").touch()
     process = shared_app.send_task("tasks.hold", ("a",)).get(timeout=20)

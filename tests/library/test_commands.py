@@ -82,7 +82,7 @@ SESSIONS = {
         lock acquire K --slots 3 --take 2 -> \d+
         lock status K               -> (?s).*2 of 3 slots.*
         lock run --wait 0 --slots 3 --take 2 K -- true -> 124! is held by
-        lock run --wait 0 --also K-2 K -- true -> 124! is held by
+        lock run --wait 0 --also K K-2 -- true -> 124! is held by
     """,
     "an old receipt cannot acknowledge a newer delivery": r"""
         queue send K x              -> \d+

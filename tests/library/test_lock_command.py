@@ -189,6 +189,7 @@ def test_ctrl_c_reaches_a_command_once():
         assert line(process).endswith("hands on SIGTERM")
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("ends", "printed"),
     [

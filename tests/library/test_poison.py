@@ -83,6 +83,7 @@ def consume():
 PROGRAMS = {"asyncio": ASYNCIO, "sync": SYNC, "loop": LOOP, "taskiq": TASKIQ, "celery": CELERY}
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     "kind",
     [pytest.param(kind, marks=pytest.mark.long if kind == "asyncio" else pytest.mark.nightly) for kind in PROGRAMS],

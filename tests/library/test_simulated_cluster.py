@@ -250,7 +250,7 @@ def test_using_a_closed_simulation_suggests_a_yield_fixture():
         nodes.run(asyncio.sleep(1))
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 @pytest.mark.parametrize("missing", ["greenlet", "mufakat_server"])
 def test_missing_dependency_error_shows_the_install_command(missing):
     program = f"import sys, mufakat.testing\nsys.modules[{missing!r}] = None\nmufakat.testing.simulated_cluster()"
@@ -289,7 +289,7 @@ print(run(7), run(7), run(8))
 """
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_the_same_seed_gives_the_same_run():
     """Runs in a separate process, because threads left by earlier tests would share the `random` generator."""
     run = subprocess.run([sys.executable, "-c", PRINTS_DIGESTS], capture_output=True, text=True, check=True)

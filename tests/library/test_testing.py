@@ -61,7 +61,7 @@ async def test_event_loop_keeps_running_during_kill_leader():
         await nodes.start(failover.old)
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 def test_impossible_requests_fail_without_waiting():
     with mufakat.testing.cluster(nodes=1) as nodes, mufakat.sync.connect(nodes.addresses) as mk:
         mk.queue("mail").send("hello")

@@ -19,7 +19,7 @@ from tests.cluster.tools import free_port, wait_until
 from tests.monitoring.traffic import background_traffic
 
 pytestmark = [
-    pytest.mark.long,
+    pytest.mark.nightly,
     pytest.mark.cluster,
     pytest.mark.skipif(shutil.which("prometheus") is None, reason="`prometheus` is not installed"),
 ]
@@ -68,7 +68,6 @@ def test_every_query_of_every_dashboard_returns_data(cluster, watching):
     assert [each["health"] for each in watching.ask("targets")["activeTargets"]] == ["up"] * 3
 
 
-@pytest.mark.nightly
 def test_dashboard_pictures_are_drawn_from_the_data(watching, tmp_path):
     wait_until(lambda: watching.query("up"), timeout_seconds=PATIENCE_SECONDS, what="nodes are watched")
     options = ["--port", watching.address.rpartition(":")[2], "--minutes", "1", "--to", tmp_path]

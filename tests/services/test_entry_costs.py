@@ -11,11 +11,8 @@ from mufakat_server.services.replicated.versions import RaiseVersion
 COUNTED = [case for case in CASES if case.is_counted]
 
 
-def in_its_tier(case):
-    return pytest.param(case, id=case.what, marks=[getattr(pytest.mark, case.tier)] if case.tier else [])
-
-
-@pytest.mark.parametrize("case", [in_its_tier(case) for case in COUNTED if case.tier != "nightly"])
+@pytest.mark.long
+@pytest.mark.parametrize("case", [case for case in COUNTED if not case.is_slow], ids=lambda case: case.what)
 def test_the_most_expensive_entry_is_bounded(case):
     """The cost is counted in instructions, which makes it deterministic."""
     assert case.count(following_max=1).instructions < INSTRUCTIONS_MAX
@@ -36,6 +33,7 @@ def test_each_command_has_a_case():
     assert commands.isdisjoint({SetLimits, RaiseVersion})
 
 
+@pytest.mark.long
 def test_a_missing_bound_is_detected(monkeypatch):
     """Planted bug: a single entry processes the whole wait list of a lock."""
     monkeypatch.setattr(wait_lists, "STEPS_PER_ENTRY_MAX", 1 << 60)

@@ -10,6 +10,7 @@ CROWD = 2_000
 READY_MAX = 1_100
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "scenario", [each for each in loop_stall.SCENARIOS if each is not loop_stall.locks_are_listed]
 )

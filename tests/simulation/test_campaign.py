@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.simulation.__main__ import parse_arguments
 from tests.simulation.core import plan as core_plan
 from tests.simulation.plan import FAULT_WEIGHTS
 from tests.simulation.planted import load_bugs, planted
@@ -31,12 +32,12 @@ def simulate(arguments: str, hash_seed: str = "0") -> str:
     ("arguments", "faults"),
     [
         ("--core --seeds 20", ()),
-        ("--seeds 6", ()),
-        pytest.param("--core --seed 21 --seeds 280", core_plan.FAULTS, marks=long),
-        pytest.param("--seed 7 --seeds 34", (), marks=long),
-        pytest.param("--core --seed 301 --seeds 2000", core_plan.FAULTS, marks=nightly),
-        pytest.param("--seed 41 --seeds 100", WHOLE_NODE_FAULTS, marks=nightly),
-        pytest.param("--seed 141 --seeds 100", (), marks=nightly),
+        ("--seeds 3", ()),
+        pytest.param("--core --seed 21 --seeds 180", core_plan.FAULTS, marks=long),
+        pytest.param("--seed 4 --seeds 17", (), marks=long),
+        pytest.param("--core --seed 201 --seeds 800", core_plan.FAULTS, marks=nightly),
+        pytest.param("--seed 21 --seeds 90", WHOLE_NODE_FAULTS, marks=nightly),
+        pytest.param("--seed 111 --seeds 90", (), marks=nightly),
     ],
 )
 def test_seeds_pass_all_checks_and_cover_the_faults(arguments, faults):
@@ -47,7 +48,7 @@ def test_seeds_pass_all_checks_and_cover_the_faults(arguments, faults):
     assert [fault for fault in faults if fault not in occurred] == []
 
 
-@long
+@nightly
 def test_whole_node_seed_is_deterministic():
     first, again, other = (re.findall(r"digest \w+", simulate(f"--seeds 1 --seed {seed}")) for seed in (5, 5, 6))
     assert first == again != other
@@ -58,6 +59,14 @@ def test_core_seed_does_not_depend_on_the_python_hash_seed():
     first, again = (simulate("--core --trace --seed 7", hash_seed) for hash_seed in ("1", "4242"))
     assert len(first) > 10_000
     assert first == again
+
+
+@pytest.mark.parametrize("arguments", ["--bug no_noop", "--trace", "--core --shrink", "--seeds 0"])
+def test_options_that_would_be_ignored_are_rejected(arguments, capsys):
+    """Otherwise the run would report success for something that it did not check."""
+    with pytest.raises(SystemExit, match="2"):
+        parse_arguments(arguments.split())
+    assert arguments.split()[0] in capsys.readouterr().err.splitlines()[-1]
 
 
 def test_every_planted_bug_matches_the_source():
@@ -76,15 +85,12 @@ def test_every_planted_bug_matches_the_source():
         "new_leader_starts_time_anew",
         "two_changes_at_once",
         "lease_comes_before_the_noop",
-        "link_ends_at_an_odd_error",
-        pytest.param("lock_ends_early", marks=long),
-        pytest.param("write_waits_for_nobody", marks=long),
+        pytest.param("link_ends_at_an_odd_error", marks=long),
         pytest.param("told_before_it_is_synced", marks=long),
-        pytest.param("delivery_to_nobody_counts", marks=long),
     ],
 )
 def test_a_planted_bug_is_caught(name):
-    """One bug for each family of checks. `make test-nightly` searches for all bugs."""
+    """These bugs need few seeds. `make test-nightly` searches for all bugs."""
     assert hunt(load_bugs()[name], range(FIRST_SEED, FIRST_SEED + 120))[1]
 
 

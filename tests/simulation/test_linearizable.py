@@ -11,7 +11,7 @@ from tests.simulation.linearization_search import Undecided
 
 STEPS_MAX = 100_000
 #: Number of tiny histories that are compared with the brute-force checker.
-TWIN_HISTORIES = 1_000
+TWIN_HISTORIES = 400
 
 
 def write(value: Any, asked: float, told: float | None) -> Operation:

@@ -110,8 +110,8 @@ class Case:
     build: Callable[[], Ready] = field(repr=False)
     #: False if the cost lies in a single C call, such as a dict resize. Only `measure` shows such a cost.
     is_counted: bool = True
-    #: The pytest mark, "long" or "nightly", if the state takes more than a second to build.
-    tier: str = ""
+    #: True if the state takes more than a second to build. Only the nightly tests count such a case.
+    is_slow: bool = False
 
     def measure(self) -> Cost:
         """Measures the CPU time of the entry and of all follow-up entries."""

@@ -125,7 +125,7 @@ class CommitOnDurableQuorum(Observer):
             if core.state.role is Role.LEADER and node.seen_role is Role.LEADER:
                 self.fail(f"{node.id} committed {after} by an entry of an earlier term")
             return
-        # A configuration change may have been appended after the commit, in the same step.
+        # A configuration change may have been appended after the commit, in the same turn.
         latest = [configuration for _, configuration in core.configurations._history[-2:]]
         if not any(self._is_durable(one.voters, after, core.state.term) for one in latest):
             self.fail(f"{node.id} committed {after} without a quorum of durable copies of {latest}")

@@ -55,7 +55,7 @@ class OneUncommittedConfiguration(Observer):
             return
         if not any(entry.kind is EntryKind.CONFIGURATION for entry in entries):
             return
-        # Use the current commit index, because one step can commit a change and append the next one.
+        # Use the current commit index, because one turn can commit a change and append the next one.
         tail = range(max(core.log.commit_index, core.log.compacted_index) + 1, core.log.last_index + 1)
         changes = [index for index in tail if core.log.entry(index).kind is EntryKind.CONFIGURATION]
         if len(changes) > 1:
