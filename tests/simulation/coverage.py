@@ -22,6 +22,7 @@ SITUATIONS: tuple[str, ...] = (
     *(f"client {manner}" for manner in BEHAVIOURS),
     "a patient client had no answer",
     "a wait for cache was answered",
+    "a wait for lock was answered",
     "a wait for queue was answered",
     "cache: a retry kept its lease",
     "cache: a watcher reads late",

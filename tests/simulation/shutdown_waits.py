@@ -17,6 +17,7 @@ BEGUN_S = 0.1
 QUEUE, KEY = "last", "last wait"
 #: A blocking request (path and body) for each group.
 WAITS: dict[str, tuple[str, dict[str, Any]]] = {
+    "lock": ("/lock/acquire", {"key": KEY, "ttl": 2 * WAIT_S, "wait": WAIT_S}),
     "queue": ("/queue/deq", {"queue": QUEUE, "wait": WAIT_S}),
     "cache": ("/cache/get", {"key": KEY, "lease_ttl": 2 * WAIT_S, "wait": WAIT_S}),
 }
@@ -30,8 +31,9 @@ class LastWait(Client):
         self.is_fine = True
 
     async def wait(self) -> None:
+        path, body = WAITS[self.group]
         try:
-            await self.post_within(WAIT_S, *WAITS[self.group])
+            await self.post_within(WAIT_S, path, body | ({"client_id": self.node} if self.group == "lock" else {}))
             self.world.count(f"a wait for {self.group} was answered")
         except NotDone:
             # The node has no file descriptor left for this client.
@@ -41,8 +43,8 @@ class LastWait(Client):
 
 
 def begin_waits(run: Run) -> list[LastWait]:
-    """Starts a waiting request per group at each node. The first cache request takes the fill lease and blocks the
-    rest."""
+    """Starts a waiting request per group at each node. The first request takes the lock or the fill lease, and
+    blocks the rest."""
     waits = [LastWait(run, group, node) for group in WAITS if group in run.plan.groups for node in run.world.nodes]
     for each in waits:
         each.process.start(each.wait(), each.name)
