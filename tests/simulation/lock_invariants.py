@@ -63,6 +63,8 @@ class LockInvariants:
     """Checks the invariants on all nodes of a run that uses locks."""
 
     run: Run
+    #: The time at which a node that was killed after the healing counts as healed too.
+    restarted_us: int = 0
     #: Name, boot id and term of the observed leader.
     _leading: tuple[str, str, int] = ("", "", 0)
     #: The leader's clock and the cluster time at the last comparison, in milliseconds.
@@ -162,7 +164,7 @@ class LockInvariants:
         if not is_silent and node.context is not None and node.context.boot == boot[1]:
             return
         healed_us = self.run.healed_us
-        if healed_us is not None and now_us > healed_us + CLEARED_US:
+        if healed_us is not None and now_us > max(healed_us, self.restarted_us) + CLEARED_US:
             self.run.fail(f"requests wait at {boot[0]} in a boot of it that has ended")
         if node.process is not None and not is_silent:
             # The restarted node removes its old waiters itself once it reaches the leader.

@@ -33,6 +33,7 @@ from tests.simulation.cache_scenarios import TRIALS as CACHE_TRIALS
 from tests.simulation.client import Client
 from tests.simulation.lock_clients import LockClient, LockProbe, LockRecord, check_locks, locks_are_free
 from tests.simulation.lock_invariants import LockInvariants
+from tests.simulation.lock_scenarios import node_dies_while_its_client_waits
 from tests.simulation.moves import MoveClient
 from tests.simulation.nemesis import RESTART_S, STOP_US_MAX, Nemesis
 from tests.simulation.node_invariants import NodeInvariants
@@ -240,6 +241,9 @@ class Run:
             self._until_told(probe, lambda: locks_are_free(self, probe), "all locks are free", LOCKS_CLEAR_S)
             locks = LockProbe(self)
             self._until_told(locks, locks.all_take_locks, "every node takes locks", LOCKS_CLEAR_S)
+        if self.plan.groups == ("lock",):
+            self._until_told(locks, partial(node_dies_while_its_client_waits, self, locks), "a node dies")
+            self._until(self.world.all_serve, SERVE_S, "all nodes serve again")
         if "queue" in self.plan.groups:
             within_s = CLEAR_S + self.schedules.clock_spread_s()
             self._until_told(self.schedules, self.schedules.is_kept, "each due time had its message", within_s)
