@@ -59,6 +59,7 @@ def costs(group: str, there: int) -> list[float]:
         ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("group", USES)
 def test_a_request_costs_the_same_with_thousands_of_items(group):
     few, many = costs(group, 30), costs(group, MANY)

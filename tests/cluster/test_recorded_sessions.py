@@ -116,6 +116,7 @@ def test_recorded_session_works_on_the_separated_topology(tmp_path):
         play(SEPARATED_USE, port_offset=separated.port_offset)
 
 
+@pytest.mark.long
 def test_recorded_session_works_on_the_combined_topology(combined):
     play(COMBINED_USE, port_offset=combined.port_offset)
     stop_nodes(combined.surroundings, ["node2"])

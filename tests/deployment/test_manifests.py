@@ -33,6 +33,7 @@ def settings_of(manifests: tuple[Manifest, ...], name: str, number: int) -> Sett
     return load_settings(environment(manifests, template, f"{name}-{number}", namespace="apps", kept=SECRETS))
 
 
+@pytest.mark.long
 @overlays
 @pytest.mark.parametrize("version", VERSIONS)
 def test_manifests_are_valid_for_kubernetes(overlay, version):

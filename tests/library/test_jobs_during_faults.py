@@ -85,6 +85,7 @@ async def test_each_job_starts_once_despite_node_failures(cluster, mk, kind):
     assert begun == Counter(jobs)
 
 
+@pytest.mark.long
 @simulated
 async def test_job_that_finishes_during_an_outage_is_acknowledged_later(cluster, mk):
     """Regression: the client retried the ack for only ten seconds, so the job ran again after half a minute."""

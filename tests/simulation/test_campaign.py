@@ -32,9 +32,9 @@ def simulate(arguments: str, hash_seed: str = "0") -> str:
     ("arguments", "faults"),
     [
         ("--core --seeds 20", ()),
-        ("--seeds 3", ()),
+        ("--seeds 1", ()),
         pytest.param("--core --seed 21 --seeds 180", core_plan.FAULTS, marks=long),
-        pytest.param("--seed 4 --seeds 17", (), marks=long),
+        pytest.param("--seed 2 --seeds 19", (), marks=long),
         pytest.param("--core --seed 201 --seeds 800", core_plan.FAULTS, marks=nightly),
         pytest.param("--seed 21 --seeds 90", WHOLE_NODE_FAULTS, marks=nightly),
         pytest.param("--seed 111 --seeds 90", (), marks=nightly),
@@ -76,6 +76,7 @@ def test_every_planted_bug_matches_the_source():
             pass
 
 
+@long
 @pytest.mark.parametrize(
     "name",
     [
@@ -85,8 +86,8 @@ def test_every_planted_bug_matches_the_source():
         "new_leader_starts_time_anew",
         "two_changes_at_once",
         "lease_comes_before_the_noop",
-        pytest.param("link_ends_at_an_odd_error", marks=long),
-        pytest.param("told_before_it_is_synced", marks=long),
+        "link_ends_at_an_odd_error",
+        "told_before_it_is_synced",
     ],
 )
 def test_a_planted_bug_is_caught(name):

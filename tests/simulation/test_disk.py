@@ -112,6 +112,7 @@ def walk(files: Files, root: Path, seed: int) -> list[Any]:
     return told
 
 
+@pytest.mark.long
 def test_results_and_errors_match_a_real_file_system(tmp_path: Path) -> None:
     for seed in range(150):
         real, simulated = tmp_path / str(seed), DIRECTORY

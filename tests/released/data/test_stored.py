@@ -76,6 +76,7 @@ def test_current_nodes_find_all_stored_data(stored: Folder) -> None:
     check_whole(opened(folder), state)
 
 
+@pytest.mark.long
 def test_restored_backup_contains_all_stored_data(stored: Folder) -> None:
     folder, state = stored
     restored = folder / "restored"
