@@ -89,6 +89,8 @@ test-long: $(DEV)  ## run the slower tests that .ci/run adds to the main tests
 
 test-nightly: $(DEV)  ## run what is too slow for .ci/run: more tests, the Docker tests, and all planted bugs
 	@$(PYTEST) -m "nightly and not docker"
+	@$(BIN)/python -m tests.simulation --core --seed 201 --seeds 800
+	@$(BIN)/python -m tests.simulation --seed 21 --seeds 180
 	@$(MAKE) --no-print-directory --jobs 1 test-docker sim-selftest sim-shell-selftest
 
 test-all:  ## run test, test-long and test-nightly

@@ -10,7 +10,7 @@ from tests.simulation.campaign import Outcome, report_campaign
 from tests.simulation.core import plan as core_plan
 from tests.simulation.core import run as core
 from tests.simulation.coverage import FAULTS, SITUATIONS
-from tests.simulation.plan import SERVICES, draw_plan
+from tests.simulation.plan import FAULT_WEIGHTS, SERVICES, draw_plan
 from tests.simulation.planted import CORE, load_bugs
 from tests.simulation.run import Skipped, run_seed
 from tests.simulation.selftest import FIRST_SEED, SEEDS_MAX, run_selftest
@@ -66,9 +66,10 @@ def main() -> int:
     options = {"workers": arguments.workers, "coverage": arguments.coverage, "on_failure": _print_failure}
     report = partial(report_campaign, seeds=seeds, **options)
     if arguments.core:
-        return report(core.run_seed, wanted=core_plan.FAULTS)
+        return report(core.run_seed, common=core_plan.FAULTS)
     skipped = Skipped(arguments.without_faults, arguments.without_clients)
-    return report(partial(run_seed, left_out=skipped), wanted=(*FAULTS, *SITUATIONS), seeds_per_process=1)
+    common, rare = [f"fault: {kind}" for kind in FAULT_WEIGHTS], (*FAULTS, *SITUATIONS)
+    return report(partial(run_seed, left_out=skipped), common=common, rare=rare, seeds_per_process=1)
 
 
 def _selftest(arguments: argparse.Namespace) -> int:

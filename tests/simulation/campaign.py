@@ -10,8 +10,8 @@ from multiprocessing import get_context
 
 #: A campaign ends early after this many seeds have failed.
 FAILURES_MAX = 10
-#: A campaign with at least this many seeds fails if a required coverage counter is zero.
-SEEDS_FOR_COVERAGE = 2_000
+#: A campaign with at least this many seeds fails if one of its `common` or `rare` coverage counters is zero.
+SEEDS_FOR_COMMON, SEEDS_FOR_RARE = 150, 2_000
 
 
 @dataclass(slots=True)
@@ -37,11 +37,10 @@ def cores() -> int:
 
 
 def report_campaign(
-    run_seed: Callable[[int], Outcome], seeds: range, *, wanted: Sequence[str], workers: int, coverage: bool,
-    on_failure: Callable[[Outcome], None], seeds_per_process: int | None = None,
+    run_seed: Callable[[int], Outcome], seeds: range, *, common: Sequence[str], rare: Sequence[str] = (),
+    workers: int, coverage: bool, on_failure: Callable[[Outcome], None], seeds_per_process: int | None = None,
 ) -> int:  # fmt: skip
-    """Runs the seeds, prints a summary, and returns the exit code. In a long campaign, the coverage counters in
-    `wanted` must not stay at zero."""
+    """Runs the seeds, prints a summary, and returns the exit code."""
     began, cover = time.monotonic(), Counter[str]()
     count = failed = events = digest = cpu_seconds = 0
     with get_context("fork").Pool(workers or cores(), maxtasksperchild=seeds_per_process) as pool:
@@ -55,13 +54,14 @@ def report_campaign(
                 if failed == FAILURES_MAX:
                     break
     if coverage:
-        for name in sorted({*cover, *wanted}):
+        for name in sorted({*cover, *common, *rare}):
             print(f"  {cover[name]:>9}  {name}")
     print(
         f"{count} seeds from {seeds.start}: {failed} failed; {events} events, digest {digest:08x}; "
         f"{time.monotonic() - began:.0f} s, {cpu_seconds:.1f} s of CPU time"
     )
-    missing = [name for name in wanted if not cover[name]] if count >= SEEDS_FOR_COVERAGE else []
+    wanted = {*(common if count >= SEEDS_FOR_COMMON else ()), *(rare if count >= SEEDS_FOR_RARE else ())}
+    missing = sorted(name for name in wanted if not cover[name])
     if missing:
         print("never occurred: " + "; ".join(missing))
     return 1 if failed or missing else 0

@@ -9,14 +9,11 @@ from pathlib import Path
 import pytest
 
 from tests.simulation.__main__ import parse_arguments
-from tests.simulation.core import plan as core_plan
-from tests.simulation.plan import FAULT_WEIGHTS
 from tests.simulation.planted import load_bugs, planted
 from tests.simulation.selftest import FIRST_SEED, hunt
 from tests.simulation.shrink import kind_of, shrink
 
 long, nightly = pytest.mark.long, pytest.mark.nightly
-WHOLE_NODE_FAULTS = [f"fault: {kind}" for kind in FAULT_WEIGHTS]
 
 
 def simulate(arguments: str, hash_seed: str = "0") -> str:
@@ -29,23 +26,17 @@ def simulate(arguments: str, hash_seed: str = "0") -> str:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "faults"),
+    "arguments",
     [
-        ("--core --seeds 20", ()),
-        ("--seeds 1", ()),
-        pytest.param("--core --seed 21 --seeds 180", core_plan.FAULTS, marks=long),
-        pytest.param("--seed 2 --seeds 19", (), marks=long),
-        pytest.param("--core --seed 201 --seeds 800", core_plan.FAULTS, marks=nightly),
-        pytest.param("--seed 21 --seeds 90", WHOLE_NODE_FAULTS, marks=nightly),
-        pytest.param("--seed 111 --seeds 90", (), marks=nightly),
+        "--core --seeds 20",
+        "--seeds 1",
+        pytest.param("--core --seed 21 --seeds 180", marks=long),
+        pytest.param("--seed 2 --seeds 19", marks=long),
     ],
 )
-def test_seeds_pass_all_checks_and_cover_the_faults(arguments, faults):
-    printed = simulate(arguments + " --coverage")
-
-    assert " 0 failed" in printed
-    occurred = re.findall(r"^ +[1-9]\d*  (.+)$", printed, re.MULTILINE)
-    assert [fault for fault in faults if fault not in occurred] == []
+def test_seeds_pass_all_checks(arguments):
+    """`make test-nightly` runs further seeds without pytest, whose time limit they could exceed."""
+    assert " 0 failed" in simulate(arguments)
 
 
 @nightly
