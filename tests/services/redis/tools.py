@@ -23,6 +23,10 @@ class Pushed(list[Any]):
     """A RESP3 push message."""
 
 
+class Members(list[Any]):
+    """A RESP3 set."""
+
+
 def said(*words: Any) -> bytes:
     """Encodes a command as a RESP array."""
     texts = [word if isinstance(word, bytes) else str(word).encode() for word in words]
@@ -35,6 +39,8 @@ class RedisClient:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader = reader
         self.writer = writer
+        #: The result for the null array of RESP2. A test may set it to tell this reply from the null string.
+        self.null_array: Any = None
 
     @classmethod
     async def connect(cls, port: int) -> "RedisClient":
@@ -60,9 +66,10 @@ class RedisClient:
         kind, text = line[:1], line[1:-2].decode("utf-8", "replace")
         if kind == b"$":
             return None if text == "-1" else (await self.reader.readexactly(int(text) + 2))[:-2]
-        if kind in b"*>":
-            items = [await self._read() for _ in range(int(text))] if text != "-1" else None
-            return items if kind == b"*" or items is None else Pushed(items)
+        if kind in b"*>~":
+            if text == "-1":
+                return self.null_array
+            return {b"*": list, b">": Pushed, b"~": Members}[kind]([await self._read() for _ in range(int(text))])
         if kind == b"%":
             return {await self._read(): await self._read() for _ in range(int(text))}
         if kind in b"_#":
