@@ -135,6 +135,13 @@ class SortedSet(Generic[Item]):
         if item in self:
             self.remove(item)
 
+    def rank(self, item: Item) -> int:
+        """Returns the number of items that are less than `item`."""
+        index = bisect_left(self._lasts, item)
+        if index == len(self._lasts):
+            return self._length
+        return sum(map(len, self._chunks[:index])) + bisect_left(self._chunks[index], item)
+
     def first(self) -> Item | None:
         """Returns the smallest item, or None if the set is empty."""
         return self._chunks[0][0] if self._chunks else None

@@ -10,14 +10,15 @@ import time
 from contextlib import suppress
 
 import mufakat_server.services.redis.commands  # noqa: F401  # Registers the commands for scripts.
+from mufakat_server.common.config import Settings
+from mufakat_server.common.metrics import Metrics
 from mufakat_server.services.cache.replicated.scripts import digest_of
+from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.scripts.lua import Interpreter
 from mufakat_server.services.redis.staging import StagedChanges
 
 ROUNDS = 3
-NAME_BYTES_MAX = 256
-VALUE_BYTES_MAX = 1 << 20
 
 #: The statement that each script repeats. `zeros` and `digits` are 500 kB strings, and `part` is a 200 kB string.
 #: `numbers` has 2,000 numbers, `texts` has 5 copies of `part`, and `i` is the loop counter.
@@ -75,15 +76,8 @@ def measure_scripts() -> list[tuple[str, float]]:
 
 
 def _seconds(interpreter: Interpreter, text: bytes) -> float:
-    draft = StagedChanges(
-        lambda name: None,
-        now_ms=1,
-        wall_ms=1,
-        name_bytes_max=NAME_BYTES_MAX,
-        value_bytes_max=VALUE_BYTES_MAX,
-        interpreter=interpreter,
-        find_script=lambda digest: None,
-    )
+    context = NodeContext(Settings(), Metrics(), "boot", {})
+    draft = StagedChanges(context, {}.get, now_ms=1, interpreter=interpreter, find_script={}.get)
     draft.begin()
     began = time.thread_time()
     with suppress(RedisError):

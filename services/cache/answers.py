@@ -11,6 +11,7 @@ from msgspec import UNSET, Raw, Struct, UnsetType
 
 from mufakat_server.common.json import encode
 from mufakat_server.services.api.answers import Answer, NotDone
+from mufakat_server.services.cache.layouts import json_of
 from mufakat_server.services.cache.local.changes import GapReason
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.lines import LocalLine
@@ -126,9 +127,10 @@ class Items(Answer, kw_only=True):
 
 
 class Row(Struct, kw_only=True):
-    """The directory entry of one cache line."""
+    """The directory entry of one cache line. `type` is its Redis type; every JSON value is a `string`."""
 
     key: str
+    type: str
     version: int
     bytes: int
     states: dict[str, State]
@@ -187,10 +189,12 @@ _NULL = Raw(b"null")
 Found = dict[str, Any]
 
 
-def hit_of(coherence: Coherence, line: Line) -> Found:
-    """Returns the read result for a line that this node serves from its own memory (a local hit)."""
+def hit_of(coherence: Coherence, line: Line, share: int = 1) -> Found:
+    """Returns the read result for a line that this node serves from its own memory (a local hit). See `json_of` for
+    `share`."""
     state = line.directory.state_of(coherence.node_id)
-    return {"hit": True, "val": Raw(line.value), "state": state, "version": line.version, "source": "local"}
+    value = Raw(line.value if type(line.value) is bytes else json_of(line.value, share))
+    return {"hit": True, "val": value, "state": state, "version": line.version, "source": "local"}
 
 
 def get_answer_of(found: Found) -> Hit | Miss:

@@ -9,6 +9,7 @@ from msgspec import Meta, Raw, Struct, field
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.names import Name, check_name
+from mufakat_server.services.cache.databases import ESCAPE, is_escaped
 from mufakat_server.services.cache.replicated.commands import (
     KEYS_MAX,
     LEASE_MS_DEFAULT,
@@ -166,6 +167,8 @@ def commit_of(context: NodeContext, body: CommitBody) -> Commit:
 
 def key_of(context: NodeContext, key: str, field: str = "key", *, is_new: bool = False) -> str:
     """Validates a key or tag and returns it. Pass `is_new` if the request may create the key or tag."""
+    if key[:1] == ESCAPE and field not in ("tag", "tags") and is_escaped(key, context.settings.name_bytes_max):
+        return key
     return check_name(key, field, context.settings.name_bytes_max, is_new=is_new)
 
 

@@ -11,6 +11,7 @@ from mufakat_server.services.api.call import Call
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.answers import Row
 from mufakat_server.services.cache.bodies import LinesQuery
+from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.local.invalidations import pending_of
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.machine import CacheMachine
@@ -52,6 +53,7 @@ def _row(context: NodeContext, found: Line, now_ms: int) -> Row:
     nodes = sorted({*context.settings.cluster, *(node for node, _ in found.directory.holders)})
     return Row(
         key=found.key,
+        type=type_of(found.value),
         version=found.version,
         bytes=len(found.value),
         states={node: found.directory.state_of(node) for node in nodes},

@@ -10,7 +10,7 @@ Only `services.cache.local.coherence` decides whether a read is a local hit. The
 `apply`, never from a later read of the state machine.
 """
 
-from collections.abc import Collection
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
 from itertools import repeat
@@ -24,9 +24,11 @@ from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache.answers import Item, hit_of, item_of
 from mufakat_server.services.cache.bodies import KeysBody, ReadBody, key_of, lease_ms_of
+from mufakat_server.services.cache.layouts import json_of
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.filling import FillCoordinator
 from mufakat_server.services.cache.local.lines import LocalLine
+from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.node.context import NodeContext
@@ -83,10 +85,10 @@ async def read_many(call: Call, asked: KeysBody) -> list[Item]:
     keys = [key_of(context, key, "keys") for key in asked.keys]
     coherence = context.parts[Coherence]
     held = {key: coherence.may_serve(key) for key in keys}
-    found = {key: None if line is None else hit_of(coherence, line) for key, line in held.items()}
+    found = {key: None if line is None else hit_of(coherence, line, len(keys)) for key, line in held.items()}
     unknown = [key for key, result in found.items() if result is None]
     for key, result in (await _read_through_log(call, coherence, unknown)).items():
-        found[key] = _filled(coherence, key, result)
+        found[key] = _filled(coherence, key, result, len(keys))
     results = {key: result for key, result in found.items() if result is not None}
     if sum(memoryview(result["val"]).nbytes for result in results.values() if result["hit"]) > MGET_BYTES_MAX:
         detail = f"The values exceed {MGET_BYTES_MAX} bytes in total; request fewer keys."
@@ -99,7 +101,7 @@ class SupersededLine(Struct, frozen=True):
     """The value that a fill returned, if the line was changed or removed before the result arrived here. A fill
     does not return the expiry time, so this object has no `expires_at`."""
 
-    value: bytes
+    value: bytes | Collection
     version: int
     tags: tuple[str, ...] = ()
 
@@ -107,7 +109,7 @@ class SupersededLine(Struct, frozen=True):
 Row = Line | SupersededLine
 
 
-async def read_rows(call: Call, keys: Collection[str]) -> dict[str, Row | None]:
+async def read_rows(call: Call, keys: Iterable[str]) -> dict[str, Row | None]:
     """Reads each key linearizably, but not as an atomic snapshot. A missing key maps to None."""
     coherence = call.context.parts[Coherence]
     rows: dict[str, Row | None] = {key: coherence.may_serve(key) for key in keys}
@@ -204,12 +206,12 @@ async def _absent(call: Call, coherence: Coherence, keys: list[str]) -> list[str
     return [key for key in asked if coherence.is_surely_absent(key)]
 
 
-def _filled(coherence: Coherence, key: str, result: dict[str, Any]) -> dict[str, Any]:
+def _filled(coherence: Coherence, key: str, result: dict[str, Any], share: int = 1) -> dict[str, Any]:
     """Lets this node serve the version that a fill returned. Returns the result with `val` as raw JSON."""
     if not result["hit"]:
         return result
     coherence.grant(key, result["version"])
-    return {**result, "val": Raw(result["val"])}
+    return {**result, "val": Raw(json_of(result["val"], share))}
 
 
 def _count_reads(context: NodeContext, results: list[dict[str, Any]]) -> None:

@@ -144,7 +144,7 @@ def event_of(items: Change | Gap) -> Event:
         states=_states(transition.after),
         previous_states=_states(transition.before),
     )
-    return Event(transition.cause, changed, at)
+    return Event("delete" if transition.cause == "move" else transition.cause, changed, at)
 
 
 def _states(directory: Directory) -> dict[str, State]:

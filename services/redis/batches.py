@@ -14,7 +14,6 @@ it. So clients of the same node never conflict. `services.redis.retry_priority` 
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence, Set
-from contextlib import suppress
 from typing import Any
 
 from msgspec import Struct
@@ -25,7 +24,7 @@ from mufakat_server.services.api.answers import check
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import Row, read_rows
-from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Change
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX, SetSubscriptions
 from mufakat_server.services.cache.replicated.scripts import Scripts
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.call import RedisCall
@@ -34,7 +33,7 @@ from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.retry_priority import RetryPriority
 from mufakat_server.services.redis.scripts.lua import Interpreter
 from mufakat_server.services.redis.sender import Sender
-from mufakat_server.services.redis.staging import CHANGED, RowNotRead, StagedChanges
+from mufakat_server.services.redis.staging import CHANGED, NotUpgraded, RowNotRead, StagedChange, StagedChanges
 
 #: Maximum number of small commits in progress. Two keep the nodes busy; more would only make the batches smaller.
 COMMITS_MAX = 2
@@ -42,14 +41,15 @@ COMMITS_MAX = 2
 LARGE_COMMITS_MAX = 8
 #: Maximum number of retries of a command after conflicts with other nodes.
 TRIES_MAX = 200
-#: Limits of a batch: commands, bytes changed, bytes read or written, and CPU time of scripts (in steps of 0.1 us).
+#: Limits of a batch: commands, bytes changed, bytes read or written, and CPU time (in steps of 0.1 us).
 #: A command that changes more than `CHANGED_BYTES_MAX` gets its own batch.
 COMMANDS_MAX = 500
 CHANGED_BYTES_MAX = 32 << 10
 VALUES_BYTES_MAX = 512 << 10
-SCRIPT_STEPS_MAX = 100_000
+STEPS_MAX = 100_000
 
 _TOO_MANY_KEYS = RedisError(f"ERR at most {KEYS_MAX} keys can be used together; use fewer keys")
+_NOT_UPGRADED = RedisError("ERR this command works after all nodes of the cache have been upgraded")
 _OVERTAKEN = RedisError("TRYAGAIN other clients kept changing these keys; the command had no effect")
 
 #: One command, transaction or script. It may run several times.
@@ -68,11 +68,16 @@ class _Request(Struct, eq=False):
     #: For each command that has run: its reply or error, the versions that it read, and its undo log.
     outcomes: list[Any] = []
     versions: list[Mapping[str, int]] = []
-    replaced: list[list[tuple[str, Change | None]]] = []
+    replaced: list[list[tuple[str, StagedChange | None]]] = []
     #: The key that the request waits for because a pending commit changes it, or empty.
     blocked_by: str = ""
     #: True if a linearizable read has completed since the request arrived.
     has_read: bool = False
+    #: True if the request has waited for this node to catch up with the log, and the error if that has failed.
+    has_caught_up: bool = False
+    catch_up_error: RaftError | None = None
+    #: True if the request has waited for the log version that supports collections and messages.
+    has_waited: bool = False
     #: Number of failed commits.
     losses: int = 0
 
@@ -98,9 +103,11 @@ class Batches:
         #: Number of large commits in progress.
         self._large = 0
         self._waiting: dict[_Request, None] = {}
-        #: Requests that need a script which this node does not know. They wait until this node has caught up with
-        #: the log, because the script may have been loaded at another node.
+        #: Requests that wait until this node has caught up with the log. They list keys, or they need a script that
+        #: this node does not know and that may have been loaded at another node.
         self._behind: list[_Request] = []
+        #: Requests that wait for the log version. They are not in `_waiting` meanwhile.
+        self._early: list[_Request] = []
         #: Number of upcoming commands that each get their own batch. Set when a batch exceeds a storage quota.
         self._singles = 0
         self._interpreter = Interpreter(context.environment.random.getrandbits(31))
@@ -130,19 +137,31 @@ class Batches:
                 raise RowNotRead
             return rows[name]
 
-        return self._stage(find)
+        return self._stage(find, is_partial=True)
 
-    def _stage(self, find: Callable[[str], Row | None]) -> StagedChanges:
-        settings = self._context.settings
-        scripts = self._coherence.machine.scripts if self._senders[0].is_known else self._scripts
+    def peek(self, database: int, *, is_current: bool) -> StagedChanges:
+        """Returns a view of this node's replica, whose changes are never committed. Pass `is_current` right after a
+        linearizable read."""
+        staged = self._stage(None, is_partial=not is_current)
+        staged.database = database
+        return staged
+
+    def _stage(self, find: Callable[[str], Row | None] | None, *, is_partial: bool = False) -> StagedChanges:
+        """Returns a new `StagedChanges`. Without `find`, it reads this node's replica."""
+        machine, now_ms, is_known = self._coherence.machine, self._node.cluster_time_ms(), self._senders[0].is_known
+
+        def find_live(name: str) -> Row | None:
+            line = machine.line(name)
+            return None if line is None or (line.expires_at is not None and line.expires_at <= now_ms) else line
+
         return StagedChanges(
-            find,
-            now_ms=self._node.cluster_time_ms(),
-            wall_ms=self._context.environment.wall_ms(),
-            name_bytes_max=settings.name_bytes_max,
-            value_bytes_max=settings.value_bytes_max,
+            self._context,
+            find or find_live,
+            now_ms=now_ms,
             interpreter=self._interpreter,
-            find_script=scripts.get,
+            find_script=(machine.scripts if is_known else self._scripts).get,
+            is_upgraded=is_known,
+            is_partial=is_partial,
         )
 
     def _start(self) -> None:
@@ -163,6 +182,9 @@ class Batches:
                 await self._wait_started()
             while self._small <= COMMITS_MAX:
                 staged, batch = self._run(sender)
+                while self._early:
+                    del self._waiting[self._early[-1]]
+                    self._context.background.start("wait for the log version", self._wait_upgraded(self._early.pop()))
                 if self._behind:
                     await self._catch_up()
                     continue
@@ -210,22 +232,28 @@ class Batches:
     async def _catch_up(self) -> None:
         """Waits until this node has applied all entries that were committed when the `_behind` requests arrived."""
         behind, self._behind = self._behind, []
-        # Without a leader, go on and report the script as missing. Clients then send the script again.
-        with suppress(RaftError):
+        failure = None
+        try:
             await self._call.linearizable()
+        except RaftError as error:
+            failure = error
         for request in behind:
-            request.has_read = True
+            request.has_caught_up, request.catch_up_error = True, failure
+
+    async def _wait_upgraded(self, request: _Request) -> None:
+        try:
+            await self._call.wait_for_version(SetSubscriptions.SINCE)
+        except BaseException:
+            settle(request.answered, [OutcomeUnknown("this node stopped")])
+            raise
+        request.has_waited = True
+        self._waiting[request] = None
+        self._start()
 
     def _run(self, sender: Sender) -> tuple[StagedChanges, list[_Request]]:
         """Runs as many waiting commands as fit into one batch."""
-        machine, now_ms = self._coherence.machine, self._node.cluster_time_ms()
         changing = {name for each in self._senders if each is not sender for name in each.changing}
-
-        def find(name: str) -> Row | None:
-            line = machine.line(name)
-            return None if line is None or (line.expires_at is not None and line.expires_at <= now_ms) else line
-
-        staged, batch = self._stage(find), list[_Request]()
+        staged, batch = self._stage(None), list[_Request]()
         for request in self._waiting:
             if request.blocked_by in changing or (batch and request.on_done is not None):
                 continue
@@ -241,8 +269,12 @@ class Batches:
         request.blocked_by, request.outcomes, request.versions, request.replaced = "", [], [], []
         for run in request.runs:
             outcome = self._outcome(staged, run, request)
-            if staged.misses_script and not request.has_read:
+            if (staged.misses_script or staged.reads_replica) and not request.has_caught_up:
                 self._behind.append(request)
+                staged.reject()
+                return False
+            if outcome is _NOT_UPGRADED and not request.has_waited:
+                self._early += [] if request.outcomes else [request]
                 staged.reject()
                 return False
             if changing and not changing.isdisjoint(staged.versions):
@@ -264,7 +296,7 @@ class Batches:
                 is_full
                 or staged.commands >= (1 if self._singles else COMMANDS_MAX)
                 or staged.values_bytes > VALUES_BYTES_MAX
-                or staged.steps > SCRIPT_STEPS_MAX
+                or staged.steps > STEPS_MAX
             ):
                 return True
         return False
@@ -275,10 +307,14 @@ class Batches:
         if request.losses > TRIES_MAX:
             return _OVERTAKEN
         try:
-            return run(staged)
+            reply = run(staged)
+            # Without a leader, a listing fails. A missing script is still reported, so that the client sends it.
+            if staged.reads_replica and request.catch_up_error is not None:
+                raise request.catch_up_error
+            return reply
         except Exception as error:
             staged.undo()
-            return error
+            return _NOT_UPGRADED if isinstance(error, NotUpgraded) else error
 
     async def _replicate(self, sender: Sender, staged: StagedChanges, batch: list[_Request]) -> int | None:
         """Commits a batch. Returns its log index, 0 if it needed no entry, or None if the commands must run again.
@@ -286,11 +322,12 @@ class Batches:
         Raises:
             ApiError, RaftError: the commands have failed.
         """
+        subscriptions = self._coherence.machine.subscriptions.version
         if await self._priority.wait(staged.names):
             return None
         read = [versions for request in batch for versions in request.versions]
         versions = {name: version for each in read for name, version in each.items() if version != CHANGED}
-        if not staged.changes and not (staged.loaded and sender.is_known):
+        if not staged.changes and not staged.messages and not (staged.loaded and sender.is_known):
             if all(map(self._is_current, batch)):
                 return 0
             if not all(request.has_read for request in batch):
@@ -300,7 +337,10 @@ class Batches:
                     request.has_read = True
                 return None
         sent_ms = self._node.now_ms()
-        answer = await sender.send(versions, staged)
+        # `PUBLISH` has counted the subscribers in this node's replica. After a failed commit, the replica is known to
+        # be current, so a retry need not compete with a stream of new subscriptions.
+        checks_count = staged.messages and not all(request.losses for request in batch)
+        answer = await sender.send(versions, staged, subscriptions if checks_count else None)
         if answer["ok"]:
             index: int = answer["version"]
             # Old log formats have no `time_ms` in the result. Then use the time at which the commands ran.

@@ -50,7 +50,11 @@ class RedisCall(Call):
         return super().replicate(command, step=step, group=group)
 
     async def _replicate_once_known(self, command: Command) -> dict[str, Any]:
-        """Waits until the log version (the features that all nodes support) allows `command`, then replicates it.
+        await self.wait_for_version(since(command))
+        return await super().replicate(command)
+
+    async def wait_for_version(self, version: int) -> None:
+        """Waits for a limited time until the log version (the features that all nodes support) reaches `version`.
 
         A new cluster agrees on its log version shortly after it starts. Waiting is better than an early error,
         which Redis clients would not retry.
@@ -61,9 +65,8 @@ class RedisCall(Call):
         try:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self.context.settings.leader_wait_ms / 1000):
-                    while since(command) > node.machine.version:
+                    while version > node.machine.version:
                         is_raised.clear()
                         await is_raised.wait()
         finally:
             unsubscribe()
-        return await super().replicate(command)

@@ -17,7 +17,9 @@ from typing import Any, cast
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.raft.errors import OutcomeUnknown
 from mufakat_server.services.api.errors import from_raft, refused
+from mufakat_server.services.cache.databases import name_in
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.redis.errors import code_of, from_api
@@ -31,6 +33,8 @@ from mufakat_server.services.redis.values import from_json
 WRITTEN_BYTES_MAX = 64 * 1024
 #: Maximum number of commands and of reply bytes for one client before yielding to the event loop.
 COMMANDS_PER_TURN, BYTES_PER_TURN = 200, 32 * 1024
+#: While a client is blocked, the connection reads up to this many further bytes, to notice when the client leaves.
+BLOCKED_BYTES_MAX = 1 << 20
 
 TASK_NAME = "serve a client of Redis"
 
@@ -62,11 +66,15 @@ class RedisConnection(asyncio.Protocol):
         self.transport: asyncio.Transport | None = None
         #: True if `data_received` may reply to a locally cached `GET` at once, without the parser (the fast path).
         self._is_fast_path_open = False
+        #: The client's database, for the fast path.
+        self._database = 0
         #: True while a command runs. `task` is set if it runs in a task.
         self._is_serving = False
         self.task: asyncio.Task[None] | None = None
         #: `_is_eof`: the client has stopped sending. `_is_lost`: the connection was lost while a command ran.
         self._is_eof = self._is_lost = False
+        #: While a command runs, reading pauses when the client has sent this many bytes in total.
+        self._reads_until = 0
         self._replies: list[bytes] = []
         self._reply_bytes = 0
         #: Commands and reply bytes since this connection last yielded to the event loop.
@@ -107,6 +115,7 @@ class RedisConnection(asyncio.Protocol):
         if self._is_serving:
             # Delay `on_close`. As in Redis, the commands that were already received still run.
             self._is_lost = True
+            self._end_wait()
         else:
             self._on_close(self)
 
@@ -114,6 +123,7 @@ class RedisConnection(asyncio.Protocol):
         """Keeps a half-closed connection open for the pending replies. This is not possible with TLS."""
         assert self.transport is not None
         self._is_eof = self._is_serving and self.transport.get_extra_info("ssl_object") is None
+        self._end_wait()
         return self._is_eof
 
     def pause_writing(self) -> None:
@@ -130,7 +140,7 @@ class RedisConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self._is_fast_path_open and data.startswith(GET_PREFIX) and len(data) <= READ_BYTES_MAX:
-            reply = self._local_reply(key_of_read(data))
+            reply = self._local_reply(key_of_read(data, self._database))
             if reply is not None:
                 self._send(reply)
                 return
@@ -139,16 +149,33 @@ class RedisConnection(asyncio.Protocol):
             return
         self._is_fast_path_open = False
         self._requests.feed(data)
-        if self._is_serving:
-            transport.pause_reading()
-        else:
+        if not self._is_serving:
             self._begin(session, transport)
+        elif self._requests.total_bytes > self._reads_until:
+            transport.pause_reading()
 
-    def push(self, message: Any) -> None:
-        """Writes a push message after the replies to earlier commands."""
-        if self.transport is not None and self.session is not None and not self.transport.is_closing():
-            self._reply(self.session, message)
+    def send(self, encoded: bytes) -> None:
+        """Writes push messages after the replies to earlier commands."""
+        if self.transport is not None and not self.transport.is_closing():
+            self._replies.append(encoded)
             self._write()
+
+    def unsent_bytes(self) -> int:
+        return 0 if self.transport is None or self.transport.is_closing() else self.transport.get_write_buffer_size()
+
+    def on_blocked(self) -> None:
+        """Keeps reading during a blocking command. A client that has left must not take an element."""
+        assert self.transport is not None and self.session is not None
+        if self._is_eof or self._is_lost or self.session.is_ending:
+            self._end_wait()
+        elif self._requests.unparsed_bytes < BLOCKED_BYTES_MAX:
+            self._reads_until = self._requests.total_bytes + BLOCKED_BYTES_MAX - self._requests.unparsed_bytes
+            self.transport.resume_reading()
+
+    def _end_wait(self) -> None:
+        """Ends a blocking command. The connection then closes without a reply."""
+        if self.session is not None and self.session.waiter is not None:
+            self.session.waiter.end(OutcomeUnknown("the connection is closing"))
 
     def push_soon(self, build_message: Callable[[], Any]) -> None:
         """Schedules a push message. The callback builds it, or returns None to send nothing.
@@ -166,14 +193,15 @@ class RedisConnection(asyncio.Protocol):
         if self._drained is None:
             build_message, self._next_push = self._next_push, None
             message = None if build_message is None else build_message()
-            if message is not None:
-                self.push(message)
+            if message is not None and self.session is not None:
+                self.send(encode(message, self.session.protocol))
 
     def leave(self) -> None:
         """Closes the connection after the reply to the current command."""
         self._is_fast_path_open = False
         if self.session is not None:
             self.session.is_ending = True
+        self._end_wait()
         if not self._is_serving and self.transport is not None:
             self.transport.close()
 
@@ -204,6 +232,7 @@ class RedisConnection(asyncio.Protocol):
 
     def _update_fast_path(self, session: Session) -> None:
         """Decides whether the next `GET` may take the fast path. Called when no command is left."""
+        self._database = session.database
         self._is_fast_path_open = (
             not self._is_serving
             and self._drained is None
@@ -215,12 +244,12 @@ class RedisConnection(asyncio.Protocol):
     def _local_reply(self, key: str) -> bytes | None:
         """Returns the encoded reply to a `GET` if this node may serve the key from memory (a local hit), or None."""
         held = self._hit(key)
-        if held is None or held.line is None:
+        if held is None or held.line is None or not isinstance(value := held.line.value, bytes):
             return None
         self._served.cache_reads += 1
         self._hits.value += 1
         self._gets.value += 1
-        return held.redis_answer or held.keep("redis_answer", encode(from_json(held.line.value), 2))
+        return held.redis_answer or held.keep("redis_answer", encode(from_json(value), 2))
 
     def _reply_local_hits(self, session: Session, arguments: Arguments | None) -> Arguments | None:
         """Replies to consecutive `GET`s that are local hits. Stops if writing is paused or `COMMANDS_PER_TURN` is
@@ -233,10 +262,7 @@ class RedisConnection(asyncio.Protocol):
                 or self._turn_commands >= COMMANDS_PER_TURN
             ):
                 return arguments
-            try:
-                reply = self._local_reply(arguments[1].decode()) if session.can_read_directly else None
-            except UnicodeDecodeError:
-                return arguments
+            reply = self._local_reply(name_in(session.database, arguments[1])) if session.can_read_directly else None
             if reply is None:
                 return arguments
             self._replies.append(reply)
@@ -288,7 +314,7 @@ class RedisConnection(asyncio.Protocol):
         following: Arguments | None = first
         while following and len(batch) < COMMANDS_PER_TURN:
             command, count = COMMANDS.get(following[0].upper()), len(following)
-            if command is None or command.on_staged is None or not command.takes(count) or count > KEYS_MAX:
+            if command is None or command.on_session is not None or not command.takes(count) or count > KEYS_MAX:
                 break
             size += sum(map(len, following))
             if size > BYTES_PER_TURN if batch else command.is_read:

@@ -4,6 +4,8 @@ Client libraries act on these codes. After `LOADING` they retry the request. Aft
 node, which Sentinel clients find automatically.
 """
 
+from collections.abc import Mapping
+
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.services.redis.replies import RedisError
 
@@ -40,7 +42,7 @@ CODES = {
 
 _KNOWN_CODES = frozenset(
     {*CODES.values(), "EXECABORT", "NOPROTO", "NOQUORUM", "NOSCRIPT", "WRONGPASS", "WRONGTYPE"}
-)
+) | {"BUSYGROUP", "NOGROUP"}
 
 
 def from_api(error: ApiError) -> RedisError:
@@ -59,3 +61,31 @@ def syntax_error() -> RedisError:
 
 def not_an_integer() -> RedisError:
     return RedisError("ERR value is not an integer or out of range")
+
+
+def wrong_type() -> RedisError:
+    return RedisError("WRONGTYPE Operation against a key holding the wrong kind of value")
+
+
+def text_of(word: bytes) -> str:
+    """Returns an argument for use in an error message."""
+    return word[:128].decode("utf-8", "replace")
+
+
+def wrong_arguments(name: bytes) -> RedisError:
+    return RedisError(f"ERR wrong number of arguments for '{text_of(name).lower()}' command")
+
+
+def unknown_subcommand(arguments: list[bytes], problem: str = "unknown subcommand") -> RedisError:
+    return RedisError(f"ERR {problem} '{text_of(arguments[1])}'. Try {text_of(arguments[0]).upper()} HELP.")
+
+
+def subcommand_of(arguments: list[bytes], arities: Mapping[bytes, int]) -> bytes:
+    """Returns the subcommand in upper case, if it is known and has the right number of words (-n: at least n)."""
+    subcommand = arguments[1].upper()
+    arity = arities.get(subcommand)
+    if arity is None:
+        raise unknown_subcommand(arguments)
+    if len(arguments) < -arity if arity < 0 else len(arguments) != arity:
+        raise wrong_arguments(b"%b|%b" % (arguments[0], subcommand))
+    return subcommand

@@ -9,8 +9,8 @@ from typing import Any
 
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.cache.replicated.commands import Change
 from mufakat_server.services.redis.replies import OK, RedisError
+from mufakat_server.services.redis.staging import StagedChange
 
 #: A reply is late if it takes at least this long. Shorter delays are normal, even if they exceed the time to live.
 LATE_MS = 250
@@ -22,7 +22,7 @@ class LateReplies:
     """Finds the keys of one commit (a batch of writes) that expired before its commands got their replies. `index`
     is the commit's log index, and `applied_ms` is the cluster time at which it was applied."""
 
-    def __init__(self, node: RaftNode, changes: Mapping[str, Change], index: int, applied_ms: int) -> None:
+    def __init__(self, node: RaftNode, changes: Mapping[str, StagedChange], index: int, applied_ms: int) -> None:
         self._node = node
         self._changes = changes
         self._index = index

@@ -20,10 +20,12 @@ from mufakat_server.services.redis.commands.client_tracking import forget
 from mufakat_server.services.redis.commands.keyspace import Cursors
 from mufakat_server.services.redis.connection import RedisConnection
 from mufakat_server.services.redis.errors import from_api
+from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.sentinel import Sentinel
 from mufakat_server.services.redis.session import QueuedBytes, Session
 from mufakat_server.services.redis.tracking import Tracking
+from mufakat_server.services.redis.waiters import Waiters
 from mufakat_server.services.redis.watches import Watches
 
 #: Maximum time that a stopping node waits for running commands.
@@ -53,7 +55,9 @@ class RedisListener:
             bytes_per_second_min=settings.body_bytes_per_second_min,
         )
         self.context = context
-        self._channels = context.parts[Channels] = Channels()
+        self._registry = context.parts[Registry] = Registry(context)
+        self._channels = context.parts[Channels] = Channels(context, self._registry)
+        context.parts[Waiters] = Waiters(context.nodes[GROUP], self._registry)
         context.parts[Tracking] = Tracking(context.nodes[GROUP])
         context.parts[Watches] = Watches(context.nodes[GROUP])
         context.parts[Batches] = Batches(context)
@@ -78,11 +82,13 @@ class RedisListener:
         self.context.metrics.http_refused_total.labels("redis", reason).add()
 
     async def look(self) -> None:
-        """Periodically disconnects stalled clients and refreshes the Sentinel state, until cancelled."""
+        """Periodically disconnects stalled clients, refreshes the Sentinel state and retries to replicate
+        subscriptions, until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             await asyncio.sleep(CHECK_SECONDS)
             self._sentinel.look()
+            self._registry.send()
             for connection in tuple(self._open):
                 self._look_at(connection, loop.time())
 

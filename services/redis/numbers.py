@@ -1,7 +1,9 @@
 """Parses numbers and command options in the same way as Redis."""
 
 from decimal import Decimal, InvalidOperation
+from math import isinf, isnan, nan
 
+from mufakat_server.services.cache.databases import DATABASES
 from mufakat_server.services.redis.errors import not_an_integer, syntax_error
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.values import whole_number
@@ -19,13 +21,52 @@ def integer(text: bytes) -> int:
     return number
 
 
-def decimal(text: bytes) -> Decimal:
+def at_least(lowest: int, text: bytes, problem: str) -> int:
+    number = whole_number(text)
+    if number is None or number < lowest:
+        raise RedisError(f"ERR {problem}")
+    return number
+
+
+def checked_sum(number: int, by: int) -> bytes:
+    total = b"%d" % (number + by)
+    if whole_number(total) is None:
+        raise RedisError("ERR increment or decrement would overflow")
+    return total
+
+
+def cursor_of(text: bytes) -> int:
+    if not text.isdigit() or len(text) > 20:
+        raise RedisError("ERR invalid cursor")
+    return int(text)
+
+
+def database_of(text: bytes, problem: str = "value is not an integer or out of range") -> int:
+    number = whole_number(text)
+    if number is None:
+        raise RedisError(f"ERR {problem}")
+    if not 0 <= number < DATABASES:
+        raise RedisError("ERR DB index is out of range")
+    return number
+
+
+def double(text: bytes, problem: str = "value is not a valid float") -> float:
+    try:
+        number = float(text)
+    except ValueError:
+        number = nan
+    if isnan(number) or b"_" in text or text != text.strip() or (isinf(number) and b"inf" not in text.lower()):
+        raise RedisError(f"ERR {problem}")
+    return number
+
+
+def decimal(text: bytes, problem: str = "value is not a valid float") -> Decimal:
     try:
         number = Decimal(text.decode("ascii"))
     except (UnicodeDecodeError, InvalidOperation):
         number = Decimal("nan")
     if number.is_nan() or b"_" in text or text != text.strip():
-        raise RedisError("ERR value is not a valid float")
+        raise RedisError(f"ERR {problem}")
     return number
 
 
@@ -64,3 +105,21 @@ def one_of(found: dict[str, bytes], *names: str) -> str:
     if len(given) > 1:
         raise syntax_error()
     return given[0] if given else ""
+
+
+def choice(word: bytes, both: tuple[bytes, bytes]) -> bool:
+    """Returns True for the first of two keywords, and False for the second. Raises `RedisError` for other words."""
+    if word.upper() not in both:
+        raise syntax_error()
+    return word.upper() == both[0]
+
+
+def multi_pop_options(words: list[bytes], ends: tuple[bytes, bytes]) -> tuple[list[bytes], bool, int]:
+    """Parses `numkeys key ... end [COUNT count]`. Returns the keys, the `choice` of the end, and the count."""
+    end = 1 + at_least(1, words[0], "numkeys should be greater than 0")
+    if end >= len(words):
+        raise syntax_error()
+    is_first, rest = choice(words[end], ends), words[end + 1 :]
+    if rest and (len(rest) != 2 or rest[0].upper() != b"COUNT"):
+        raise syntax_error()
+    return words[1:end], is_first, at_least(1, rest[1], "count should be greater than 0") if rest else 1

@@ -9,7 +9,7 @@ from mufakat_server.services.redis.replies import RedisError
 PATTERN_BYTES_MAX = 1024
 
 
-@lru_cache(256)
+@lru_cache(4096)
 def glob(pattern: bytes) -> re.Pattern[bytes]:
     """Compiles a glob pattern to a regular expression. Raises `RedisError` if the pattern is too long.
 

@@ -10,6 +10,8 @@ using the connection.
 import shlex
 from functools import lru_cache
 
+from mufakat_server.services.cache.databases import name_in
+
 #: Memory overhead per argument: a Python object and its list slot.
 ARGUMENT_OVERHEAD_BYTES = 48
 #: Maximum length of an inline command.
@@ -71,6 +73,10 @@ class Requests:
     def has_input(self) -> bool:
         """True if the parser holds a partial command, or a command that `next` has not returned yet."""
         return self._command is not None or bool(self._waiting or self._parsed) or self._at < len(self._data)
+
+    @property
+    def unparsed_bytes(self) -> int:
+        return self._waiting + len(self._data) - self._at
 
     def feed(self, data: bytes) -> None:
         self.total_bytes += len(data)
@@ -218,14 +224,11 @@ def _split_uniform(lines: list[bytes]) -> list[list[bytes]]:
 
 
 @lru_cache(READS_MAX)
-def key_of_read(data: bytes) -> str:
-    """Returns the key if `data` is exactly one `GET`, otherwise "". Cached, because most reads repeat."""
+def key_of_read(data: bytes, database: int) -> str:
+    """Returns the cache key if `data` is exactly one `GET`, otherwise "". Cached, because most reads repeat."""
     requests = Requests(2 * READ_BYTES_MAX)
     requests.feed(data)
     command = requests.next()
     if requests.has_input or not command or len(command) != 2 or command[0] not in (b"GET", b"get"):
         return ""
-    try:
-        return command[1].decode()
-    except UnicodeDecodeError:
-        return ""
+    return name_in(database, command[1])

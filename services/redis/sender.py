@@ -1,14 +1,15 @@
 """Replicates the changes of a batch of Redis commands as one `Commit` log entry, one commit at a time."""
 
 from collections.abc import Mapping, Set
-from typing import Any
+from typing import Any, cast
 
 from mufakat_server.raft.errors import NoQuorum, OutcomeUnknown, RaftError
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.cache.replicated.commands import Commit
+from mufakat_server.services.cache.replicated.commands import KEEP_VALUE, Change, Commit, Edit
 from mufakat_server.services.cache.writing import write
 from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.redis.drafts import Draft
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.replicated.machine import machine_of
 
@@ -29,23 +30,36 @@ class Sender:
 
     @property
     def is_known(self) -> bool:
-        """True if all group members support numbered commits and replicated scripts."""
+        """True if all group members support numbered commits, replicated scripts, collections and messages."""
         return machine_of(self._node).version >= Commit.FIELDS_SINCE["sender"]
 
-    async def send(self, versions: Mapping[str, int], staged: StagedChanges) -> dict[str, Any]:
-        """Commits `staged` if the keys still have these `versions`. Returns the result, or raises `RaftError`."""
+    async def send(
+        self, versions: Mapping[str, int], staged: StagedChanges, subscriptions: int | None
+    ) -> dict[str, Any]:
+        """Commits `staged` if the keys still have these `versions`. Returns the result, or raises `RaftError`. See
+        `Commit` for `subscriptions`."""
         self.changing = staged.changes.keys()
         try:
-            return await self._send(versions, staged)
+            return await self._send(versions, staged, subscriptions)
         finally:
             self.changing = frozenset()
 
-    async def _send(self, versions: Mapping[str, int], staged: StagedChanges) -> dict[str, Any]:
-        values = tuple(versions.items()), tuple(staged.changes.values()), self._node.id
+    async def _send(
+        self, versions: Mapping[str, int], staged: StagedChanges, subscriptions: int | None
+    ) -> dict[str, Any]:
+        changes = staged.changes.values()
+        edits: tuple[Edit, ...] = ()
+        if staged.has_drafts:
+            edits = tuple(value.edit(name) for name, value, *_ in changes if isinstance(value, Draft))
+            changes = {**staged.changes, **{n: (n, KEEP_VALUE, *staged.changes[n][2:]) for n, *_ in edits}}.values()
+        values = tuple(versions.items()), cast(tuple[Change, ...], tuple(changes)), self._node.id
         if not self.is_known:
             return await write(self._call, Commit(*values))
         self._number += 1
-        command = Commit(*values, self._id, self._number, tuple(staged.loaded.values()), staged.absent_since)
+        command = Commit(
+            *values, self._id, self._number, tuple(staged.loaded.values()), staged.absent_since, edits,
+            tuple(staged.messages), subscriptions, bool(edits) and staged.uses_reserve,
+        )  # fmt: skip
         unknown: OutcomeUnknown | None = None
         for _ in range(1 + RETRIES_MAX):
             try:

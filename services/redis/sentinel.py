@@ -150,10 +150,10 @@ class Sentinel:
             if master is None:
                 continue
             if is_gone:
-                self._channels.publish(SWITCHED, f"{name} {node_text} {master}".encode())
+                self._channels.announce(SWITCHED, f"{name} {node_text} {master}".encode())
             if master.node != node:
                 about = "slave {}:{} ".format(*address) + f"{node_text} @ {name} {master}"
-                self._channels.publish(DOWN if is_gone else UP, about.encode())
+                self._channels.announce(DOWN if is_gone else UP, about.encode())
 
 
 def run_id(node: str) -> bytes:

@@ -17,9 +17,10 @@ from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE
-from mufakat_server.services.redis.staging import RowNotRead, StagedChanges, name_of
+from mufakat_server.services.redis.staging import RowNotRead, StagedChanges, TooMuchWork, name_of
 from mufakat_server.services.redis.table import Arguments, Command, find
 from mufakat_server.services.redis.tracking import TrackedClient, Tracking
+from mufakat_server.services.redis.waiters import Waiter
 from mufakat_server.services.redis.watches import Watch, Watches
 
 #: Commands that `MULTI` does not queue.
@@ -27,15 +28,26 @@ _NOT_QUEUED = frozenset({"exec", "discard", "multi", "watch", "reset", "quit"})
 #: Maximum number of keys in one `MGET`.
 READ_KEYS_MAX = 10_000
 #: The commands that a subscribed RESP2 client may send.
-_WHILE_SUBSCRIBED = frozenset({"subscribe", "psubscribe", "unsubscribe", "punsubscribe", "ping", "quit", "reset"})
+_WHILE_SUBSCRIBED = frozenset(
+    {"subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset"}
+)
+#: Number of fields or members in each part of a command that is too much work for one log entry.
+ITEMS_PER_PART = 500
+ZADD_FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 
 
-class PushTarget(Protocol):
-    """The part of a connection that sends push messages."""
+class ClientConnection(Protocol):
+    """The part of `services.redis.connection.RedisConnection` that commands use."""
 
-    def push(self, message: Any) -> None: ...
+    def send(self, encoded: bytes) -> None: ...
+
+    def unsent_bytes(self) -> int: ...
 
     def push_soon(self, build_message: Callable[[], Any]) -> None: ...
+
+    def on_blocked(self) -> None: ...
+
+    def abort(self) -> None: ...
 
 
 @dataclass(slots=True)
@@ -53,11 +65,12 @@ class Session:
     id: int
     #: True if clients must authenticate with an access token.
     has_tokens: bool
-    connection: PushTarget
+    connection: ClientConnection
     #: The address at which the client has reached this node.
     reached: Address
     #: RESP version: 2 or 3.
     protocol: int = 2
+    database: int = 0
     name: bytes = b""
     #: Name and version of the client's library.
     library: dict[str, bytes] = field(default_factory=dict)
@@ -67,9 +80,12 @@ class Session:
     is_aborted: bool = False
     queued_bytes: int = 0
     watch: Watch | None = None
-    #: Subscriptions (`services.redis.channels`).
-    channels: set[bytes] = field(default_factory=set)
-    patterns: set[bytes] = field(default_factory=set)
+    #: The channels or patterns of each kind that has some (`services.redis.channels`).
+    subscriptions: dict[int, dict[bytes, None]] = field(default_factory=dict)
+    #: While a subscription is not confirmed: the encoded messages that must follow the confirmation.
+    held: bytearray | None = None
+    #: Set while the client is blocked.
+    waiter: Waiter | None = None
     tracked: TrackedClient | None = None
     #: True if the connection closes after the current reply.
     is_ending: bool = False
@@ -77,7 +93,7 @@ class Session:
     @property
     def is_subscribed(self) -> bool:
         """True in the subscribed mode of RESP2, which cannot distinguish push messages from replies."""
-        return self.protocol == 2 and bool(self.channels or self.patterns)
+        return self.protocol == 2 and bool(self.subscriptions)
 
     @property
     def can_read_directly(self) -> bool:
@@ -85,8 +101,7 @@ class Session:
         return (
             self.queue is None
             and self.tracked is None
-            and not self.channels
-            and not self.patterns
+            and not self.subscriptions
             and (not self.has_tokens or self.call.token_role is not None)
         )
 
@@ -123,6 +138,10 @@ class Session:
         if command.on_session is not None:
             reply = command.on_session(self, arguments)
             return await reply if isawaitable(reply) else reply
+        return await self.run_command(command, arguments)
+
+    async def run_command(self, command: Command, arguments: Arguments) -> Any:
+        """Runs the `on_staged` implementation of a command, and returns its reply or raises its error."""
         if command.is_read and (len(keys := command.keys_of(arguments)) <= 1 or command.name == "mget"):
             # A read of one key needs no batch. Neither does `MGET`, which reads each key separately. Other reads of
             # several keys must be atomic, so they run in a batch.
@@ -130,11 +149,23 @@ class Session:
                 return await self._read(command, arguments, keys)
             except RowNotRead:
                 pass
-        replies = [
-            await self.run_alone(partial(run_one, self, command, part), is_read=command.right == "reader")
-            for part in _parts(command, arguments)
-        ]
-        return replies[0] if len(replies) == 1 else sum(replies)
+        if command.name in ("del", "unlink"):
+            return await self._run_in_parts(command, arguments, 1, KEYS_MAX)
+        try:
+            return await self.run_alone(partial(run_one, self, command, arguments), is_read=command.right == "reader")
+        except TooMuchWork:
+            if not command.item_words:
+                raise
+        first = 2
+        while command.name == "zadd" and arguments[first].upper() in ZADD_FLAGS:
+            first += 1
+        return await self._run_in_parts(command, arguments, first, ITEMS_PER_PART * command.item_words)
+
+    async def _run_in_parts(self, command: Command, arguments: Arguments, first: int, words: int) -> Any:
+        """Runs the command once for every `words` arguments from `first` on. Returns the sum of the replies."""
+        parts = [[*arguments[:first], *arguments[at : at + words]] for at in range(first, len(arguments), words)]
+        replies = [await self.run_alone(partial(run_one, self, command, part), is_read=False) for part in parts]
+        return sum(replies) if isinstance(replies[0], int) else replies[0]
 
     async def run_alone(self, run: Run, *, is_read: bool) -> Any:
         """Runs one command or transaction, and returns its reply or raises its error. With `is_read`, the keys that
@@ -160,7 +191,7 @@ class Session:
         if len(keys) > READ_KEYS_MAX:
             raise RedisError(f"ERR at most {READ_KEYS_MAX} keys can be read together")
         name_bytes_max = self.call.context.settings.name_bytes_max
-        staged = await self.batches.read([name_of(key, name_bytes_max) for key in keys])
+        staged = await self.batches.read([name_of(key, name_bytes_max, self.database) for key in keys])
         reply = run_one(self, command, arguments, staged)
         self._on_read(staged.versions, frozenset(), 0)
         return reply
@@ -187,7 +218,7 @@ class Session:
 
     def reset(self) -> None:
         self.end_transaction()
-        self.protocol, self.name = 2, b""
+        self.protocol, self.database, self.name = 2, 0, b""
         self.call.token_role = None
 
     def end_transaction(self) -> None:
@@ -218,16 +249,7 @@ class Session:
         return "QUEUED"
 
 
-def _parts(command: Command, arguments: Arguments) -> list[Arguments]:
-    """Splits a `DEL` or `UNLINK` that has too many keys for one log entry. Other commands stay whole."""
-    if command.name not in ("del", "unlink") or len(arguments) <= 1 + KEYS_MAX:
-        return [arguments]
-    keys = arguments[1:]
-    return [[arguments[0], *keys[first : first + KEYS_MAX]] for first in range(0, len(keys), KEYS_MAX)]
-
-
 def run_one(session: Session, command: Command, arguments: Arguments, staged: StagedChanges) -> Any:
-    if command.on_staged is not None:
-        return command.on_staged(staged, arguments)
-    assert command.on_session is not None, "a command has on_staged or on_session"
-    return command.on_session(session, arguments)
+    assert command.on_staged is not None, "the command runs on keys"
+    staged.database = session.database
+    return command.on_staged(staged, arguments)

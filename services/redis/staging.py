@@ -7,30 +7,52 @@ All methods are synchronous. So one implementation of a command works alone, in 
 script.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from functools import lru_cache
 from typing import Any, Protocol
 
-from mufakat_server.common.api_error import ApiError
-from mufakat_server.common.names import check_name
+from mufakat_server.services.cache.databases import name_in
+from mufakat_server.services.cache.layouts import BITMAP, HASH, SMALL_HASH
+from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import Row, SupersededLine
-from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE, TRANSIENT, Change
+from mufakat_server.services.cache.replicated.collection import Collection, Splice
+from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE, MOVED, TRANSIENT, Message
 from mufakat_server.services.cache.replicated.scripts import FLUSH, digest_of
-from mufakat_server.services.redis.errors import from_api
+from mufakat_server.services.cache.replicated.store import LineStore
+from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.redis.drafts import Draft
+from mufakat_server.services.redis.errors import wrong_type
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.values import from_json, to_json
 
 #: Maximum bytes of values that one command, transaction or script reads and writes. This limits the size of the
 #: reply and the time for which the event loop is blocked.
 VALUES_BYTES_MAX = 16 << 20
+#: Maximum work of one command, transaction or script on collections, in steps of about 0.1 us, and the cost of one
+#: splice. The work is counted and not timed, so the same command always succeeds or always fails.
+WORK_STEPS_MAX, SPLICE_STEPS = 1_000_000, 200
 #: Cache size of `name_of`. Most keys are used repeatedly.
 NAMES_MAX = 16_384
 #: The version that is reported for a key that this batch has already changed. No stored row has this version.
 CHANGED = -1
 
+#: A `Change` of a commit, but the value may be a draft.
+StagedChange = tuple[str, bytes | Draft | None, int | None, tuple[str, ...], bool]
+#: A savepoint: the lengths of the undo log and of the list of messages.
+Mark = tuple[int, int]
+
 
 class RowNotRead(Exception):
     """A command needs a row or an expiry time that was not read in advance."""
+
+
+class TooMuchWork(RedisError):
+    """A command would block the node for too long."""
+
+
+class NotUpgraded(Exception):
+    """A command needs collections or messages, and a member of the group may not support them."""
 
 
 class ScriptRunner(Protocol):
@@ -56,85 +78,117 @@ class StagedChanges:
     Args:
         find: returns the row of a key, or None if the key does not exist.
         now_ms: cluster time, as this node estimates it.
-        wall_ms: Unix time.
-        name_bytes_max, value_bytes_max: maximum sizes of a key and of a value.
         interpreter: runs scripts.
         find_script: returns the text of a loaded script by its digest.
+        is_upgraded: all members of the group support collections and messages.
+        is_partial: the replica may be outdated, and the commands will not run again after it has caught up.
     """
 
     def __init__(
         self,
+        context: NodeContext,
         find: Callable[[str], Row | None],
         *,
         now_ms: int,
-        wall_ms: int,
-        name_bytes_max: int,
-        value_bytes_max: int,
         interpreter: ScriptRunner,
         find_script: Callable[[str], bytes | None],
+        is_upgraded: bool = True,
+        is_partial: bool = False,
     ) -> None:
+        self.context = context
         self._find = find
         self.now_ms = now_ms
-        self.wall_ms = wall_ms
-        self._name_bytes_max = name_bytes_max
-        self.value_bytes_max = value_bytes_max
+        #: Unix time.
+        self.wall_ms = context.environment.wall_ms()
+        self._name_bytes_max = context.settings.name_bytes_max
+        self.value_bytes_max = context.settings.value_bytes_max
         self.interpreter = interpreter
         self._find_script = find_script
-        #: Changes of all commands, by key.
-        self.changes: dict[str, Change] = {}
+        self._is_upgraded, self._is_partial = is_upgraded, is_partial
+        #: Changes of all commands, by key. `has_drafts` is False if none of them has a draft.
+        self.changes: dict[str, StagedChange] = {}
+        self.has_drafts = False
+        self.messages: list[Message] = []
         #: All keys that were read or changed.
         self.names: set[str] = set()
         #: Scripts that the batch loads, by digest. The value `FLUSH` means that all earlier scripts are removed.
         self.loaded: dict[str, bytes | None] = {}
-        #: `changed_bytes` counts `changes` and the loaded scripts. `values_bytes` counts all values read or
-        #: written.
+        #: `changed_bytes` counts `changes`, `messages` and the loaded scripts. `values_bytes` counts all values read
+        #: or written.
         self.changed_bytes = self.values_bytes = 0
-        #: Number of commands, and the CPU time of their scripts in steps of 0.1 us.
+        #: Number of commands, and the CPU time of their scripts and their work in steps of 0.1 us.
         self.commands = self.steps = 0
         #: If a transaction watches a missing key: the log index since which that key must have stayed missing.
         self.absent_since = 0
+        #: True while every command that has changed a key has consumed elements, and so may use the reserve.
+        self.uses_reserve = True
         # The remaining attributes describe the current command, transaction or script.
-        # Versions of the rows that the command has read.
+        self.database = 0
+        #: Versions of the rows that the command has read.
         self.versions: dict[str, int] = {}
-        #: Steps that the command's scripts took (`services.redis.scripts.lua`).
-        self.script_steps = 0
-        #: True if the command needed a script that this node does not know.
-        self.misses_script = False
+        #: Steps that the command's scripts took (`services.redis.scripts.lua`), and steps of its work.
+        self.script_steps = self.work_steps = 0
+        #: `misses_script`: the command needed a script that this node does not know. `reads_replica`: see `replica`.
+        self.misses_script = self.reads_replica = False
+        #: `consumes`: the command takes elements from a queue. `_has_spliced`: it has changed a collection.
+        self.consumes = self._has_spliced = False
         #: Undo log of the command. `replaced` has the previous change of each key that the command changed.
         #: `_new_names` has the keys that it added to `names`. `_loaded_before` is the previous value of `loaded`.
-        self.replaced: list[tuple[str, Change | None]] = []
+        self.replaced: list[tuple[str, StagedChange | None]] = []
         self._new_names: list[str] = []
         self._loaded_before = self.loaded
+        self._first_mark: Mark = 0, 0
         self._values_bytes_max = VALUES_BYTES_MAX
 
     def name(self, key: bytes) -> str:
-        return name_of(key, self._name_bytes_max)
+        return name_of(key, self._name_bytes_max, self.database)
+
+    @contextmanager
+    def selecting(self, database: int) -> Iterator[None]:
+        before, self.database = self.database, database
+        try:
+            yield
+        finally:
+            self.database = before
+
+    # Commands and savepoints
 
     def begin(self) -> None:
         """Starts the next command, transaction or script."""
         self.versions = {}
-        self.script_steps = 0
-        self.misses_script = False
+        self.script_steps = self.work_steps = 0
+        self.misses_script = self.reads_replica = self.consumes = self._has_spliced = False
         self.replaced, self._new_names, self._loaded_before = [], [], self.loaded
+        self._first_mark = 0, len(self.messages)
         self._values_bytes_max = self.values_bytes + VALUES_BYTES_MAX
 
-    def mark(self) -> int:
+    def mark(self) -> Mark:
         """Returns a savepoint for `undo`. Two savepoints are equal if nothing was changed between them."""
-        return len(self.replaced)
+        return len(self.replaced), len(self.messages)
 
-    def undo(self, mark: int = 0) -> None:
-        """Undoes the changes since `mark`."""
-        while len(self.replaced) > mark:
+    def undo(self, mark: Mark | None = None) -> None:
+        """Undoes the changes since `mark`, or since `begin`."""
+        changes, messages = mark or self._first_mark
+        while len(self.replaced) > changes:
             name, before = self.replaced.pop()
             self.changed_bytes -= len(self.changes.pop(name)[1] or b"")
             if before is not None:
                 self.changes[name] = before
                 self.changed_bytes += len(before[1] or b"")
+        while len(self.messages) > messages:
+            self.changed_bytes -= sum(map(len, self.messages.pop()[1:]))
 
     def accept(self) -> None:
         """Adds the current command to the batch."""
         self.commands += 1
-        self.steps += self.script_steps
+        self.steps += max(self.script_steps, self.work_steps)
+        self.uses_reserve &= self.consumes or not self.replaced
+        if self._has_spliced and len(self.replaced) > 1:
+            # Job queues keep counters, such as the next job id, in strings. These must not be evicted either.
+            for name in {name: None for name, _ in self.replaced}:
+                _, value, ttl_ms, tags, _ = self.changes[name]
+                if isinstance(value, bytes) and ttl_ms in (None, KEEP_EXPIRY):
+                    self.changes[name] = name, value, ttl_ms, tags, True
 
     def reject(self) -> None:
         """Undoes everything since `begin`."""
@@ -145,6 +199,31 @@ class StagedChanges:
         self.changed_bytes -= _bytes_of(self.loaded) - _bytes_of(self._loaded_before)
         self.loaded = self._loaded_before
 
+    def spend(self, steps: int) -> None:
+        """Counts work. Call this before the work. Raises `TooMuchWork` at the limit."""
+        self.work_steps += steps
+        if self.work_steps > WORK_STEPS_MAX:
+            raise TooMuchWork(
+                "ERR one command, transaction or script handles too many elements; use smaller ranges, fewer "
+                "members, or HSCAN, SSCAN and ZSCAN"
+            )
+
+    def spend_bytes(self, count: int) -> None:
+        self.values_bytes += count
+        if self.values_bytes > self._values_bytes_max:
+            raise RedisError(f"ERR together the values exceed {VALUES_BYTES_MAX} bytes; use fewer keys or elements")
+
+    # Reading
+
+    def replica(self) -> LineStore:
+        """Returns this node's replica, for a command that no version can validate, such as `KEYS`. The command then
+        runs again after the replica has caught up."""
+        if self._is_partial:
+            raise RowNotRead
+        self.reads_replica = True
+        store: LineStore = self.context.parts[Coherence].machine
+        return store
+
     def version(self, name: str) -> int:
         """Returns the version of a key: 0 if it is missing, `CHANGED` if an earlier command has changed it."""
         if name in self.changes:
@@ -153,23 +232,37 @@ class StagedChanges:
         self._row(name)
         return self.versions[name]
 
-    def stored(self, key: bytes) -> bytes | None:
-        """Returns the value as stored, in JSON. A missing key gives None."""
+    def stored(self, key: bytes) -> bytes | Collection | None:
+        """Returns the value as stored, in JSON or as a collection. A missing key gives None."""
         name = self.name(key)
         change = self.changes.get(name)
-        if change is not None and change[1] != KEEP_VALUE:
+        if change is not None and (value := change[1]) != KEEP_VALUE:
             self.versions.setdefault(name, CHANGED)
-            return change[1]
+            return value.value if isinstance(value, Draft) else value
         row = self._row(name)
         return None if row is None else row.value
 
     def get(self, key: bytes) -> bytes | None:
-        """Returns the value as Redis clients see it. A missing key gives None."""
+        """Returns a string as Redis clients see it. A missing key gives None, and another type an error."""
         stored = self.stored(key)
         if stored is None:
             return None
-        self._spend(stored)
-        return from_json(stored)
+        if isinstance(stored, bytes):
+            self.spend_bytes(len(stored))
+            return from_json(stored)
+        if stored.kind != BITMAP:
+            raise wrong_type()
+        self.spend_bytes(stored.size)
+        return b"".join(stored.read(0, stored.count)[1])
+
+    def collection(self, key: bytes, kind: str) -> Collection:
+        """Returns a collection, which is empty if the key is missing. Another type gives an error."""
+        stored = self.stored(key)
+        if stored is None:
+            return Collection(kind)
+        if isinstance(stored, bytes) or (stored.kind != kind and (stored.kind, kind) != (HASH, SMALL_HASH)):
+            raise wrong_type()
+        return stored
 
     def ttl_ms(self, key: bytes) -> int | None:
         """Returns the remaining time to live of an existing key, or None without an expiry. Raises `RowNotRead` if
@@ -183,45 +276,63 @@ class StagedChanges:
             raise RowNotRead
         return None if row is None or row.expires_at is None else max(1, row.expires_at - self.now_ms)
 
+    def copy_of(self, key: bytes) -> tuple[bytes | Draft, int | None] | None:
+        """Returns the value and the time to live of a key, as arguments for `store`. A missing key gives None."""
+        stored = self.stored(key)
+        if isinstance(stored, Collection):
+            return self._draft(self.name(key), stored), self.ttl_ms(key)
+        return None if stored is None else (stored, self.ttl_ms(key))
+
+    # Writing
+
     def set(self, key: bytes, value: bytes, ttl_ms: int | None = None, *, is_pinned: bool = False) -> None:
-        self.store(key, to_json(value), ttl_ms, is_pinned=is_pinned)
+        self.store(key, self._json_of(value), ttl_ms, is_pinned=is_pinned)
 
     def store(
         self,
         key: bytes,
-        stored: bytes,
+        stored: bytes | Draft,
         ttl_ms: int | None = None,
         *,
         tags: tuple[str, ...] = (),
         is_pinned: bool = False,
     ) -> None:
-        """Writes a value that is already JSON."""
-        if len(stored) > self.value_bytes_max:
-            raise RedisError(
-                f"ERR the value takes {len(stored)} bytes as JSON; at most {self.value_bytes_max} are allowed"
-            )
+        """Writes a value that is already JSON, or a copy of a collection."""
         name = self.name(key)
         if ttl_ms == 0:
             self.remove(key)
             return
+        if isinstance(stored, Draft):
+            self.spend(SPLICE_STEPS * stored.splices)
+            self.has_drafts = True
+        self.spend_bytes(len(stored))
         before = self.changes.get(name)
         if before is not None:
-            # A pinned key (one that is never evicted) stays pinned when it is rewritten, as in the store.
-            is_pinned |= before[4]
             if ttl_ms == KEEP_EXPIRY:
                 ttl_ms = None if before[1] is None else before[2]
+            is_pinned |= _stays_pinned(before, ttl_ms)
         self._change((name, stored, ttl_ms, tags, is_pinned))
 
     def edit(self, key: bytes, value: bytes) -> None:
         """Replaces the value of a key, and keeps its expiry and tags."""
-        name = self.name(key)
-        before = self.changes.get(name)
-        if before is not None and before[1] != KEEP_VALUE:
-            tags = before[3]
-        else:
-            row = self._row(name)
-            tags = () if row is None else row.tags
-        self.store(key, to_json(value), KEEP_EXPIRY, tags=tags)
+        self.store(key, self._json_of(value), KEEP_EXPIRY, tags=self._tags(self.name(key)))
+
+    def splice(self, key: bytes, before: Collection, splice: Splice) -> Collection:
+        """Changes the collection `before`, which is the key's value or empty. Returns the result. The key keeps its
+        expiry and tags, but is removed if no element remains."""
+        self._check_upgraded()
+        self.spend(SPLICE_STEPS)
+        after, name = before.splice(*splice), self.name(key)
+        if not after.root.count:
+            self.remove(key)
+            return after
+        draft = self._draft(name, before)
+        changed, earlier = draft.after(splice, after), self.changes.get(name)
+        self.spend_bytes(changed.size - draft.size)
+        ttl_ms = KEEP_EXPIRY if earlier is None else None if earlier[1] is None else earlier[2]
+        self._change((name, changed, ttl_ms, self._tags(name), False))
+        self.has_drafts = self._has_spliced = True
+        return after
 
     def expire(self, key: bytes, ttl_ms: int | None) -> None:
         """Sets the time to live of an existing key. None removes the expiry."""
@@ -229,14 +340,25 @@ class StagedChanges:
             self.remove(key)
             return
         name = self.name(key)
-        _, stored, _, tags, is_pinned = self.changes.get(name, (name, KEEP_VALUE, None, (), False))
-        self._change((name, stored, ttl_ms, tags, is_pinned))
+        before = self.changes.get(name, (name, KEEP_VALUE, None, (), False))
+        self._change((name, before[1], ttl_ms, before[3], _stays_pinned(before, ttl_ms)))
 
-    def remove(self, key: bytes) -> None:
+    def remove(self, key: bytes, *, is_deletion: bool = True) -> None:
+        """Removes a key. Only a deletion is reported to the subscribers of key events."""
         name = self.name(key)
         before = self.changes.get(name)
         was_written = before is not None and (before[1] is not None or before[2] == TRANSIENT)
-        self._change((name, None, TRANSIENT if was_written else None, (), False))
+        self._change((name, None, TRANSIENT if was_written else None if is_deletion else MOVED, (), False))
+
+    def publish(self, message: Message) -> None:
+        self._check_upgraded()
+        size = len(message[1]) + len(message[2])
+        self.spend(SPLICE_STEPS)
+        self.spend_bytes(size)
+        self.changed_bytes += size
+        self.messages.append(message)
+
+    # Scripts
 
     def script(self, digest: str) -> bytes | None:
         """Returns the text of the loaded script with this digest, or None."""
@@ -260,18 +382,35 @@ class StagedChanges:
         self.changed_bytes -= _bytes_of(self.loaded)
         self.loaded = {"": FLUSH}
 
-    def _spend(self, stored: bytes) -> None:
-        self.values_bytes += len(stored)
-        if self.values_bytes > self._values_bytes_max:
-            raise RedisError(f"ERR together the values exceed {VALUES_BYTES_MAX} bytes; use fewer keys")
+    def _check_upgraded(self) -> None:
+        if not self._is_upgraded:
+            raise NotUpgraded
 
-    def _change(self, change: Change) -> None:
-        name, stored = change[0], change[1]
+    def _json_of(self, value: bytes) -> bytes:
+        if len(value) > self.value_bytes_max:
+            raise RedisError(f"ERR the value has {len(value)} bytes; at most {self.value_bytes_max} are allowed")
+        return to_json(value, self.value_bytes_max)
+
+    def _draft(self, name: str, value: Collection) -> Draft:
+        """Returns the draft for `value`, which is the key's current collection or empty."""
+        change = self.changes.get(name)
+        if change is not None and isinstance(change[1], Draft):
+            return change[1]
+        return Draft(value, name if value.root.count else None)
+
+    def _tags(self, name: str) -> tuple[str, ...]:
         before = self.changes.get(name)
-        if stored:
-            self._spend(stored)
-            self.changed_bytes += len(stored)
-        if before is not None and before[1]:
+        if before is not None and before[1] != KEEP_VALUE:
+            return before[3]
+        row = self._row(name)
+        return () if row is None else row.tags
+
+    def _change(self, change: StagedChange) -> None:
+        name = change[0]
+        before = self.changes.get(name)
+        if change[1] is not None:
+            self.changed_bytes += len(change[1])
+        if before is not None and before[1] is not None:
             self.changed_bytes -= len(before[1])
         self.replaced.append((name, before))
         self.changes[name] = change
@@ -289,16 +428,18 @@ class StagedChanges:
             self._new_names.append(name)
 
 
+def _stays_pinned(before: StagedChange, ttl_ms: int | None) -> bool:
+    """A pinned key (one that is never evicted) stays pinned unless it loses its expiry, as in the store."""
+    return before[4] and (ttl_ms is not None or before[2] in (None, KEEP_EXPIRY))
+
+
 def _bytes_of(scripts: Mapping[str, bytes | None]) -> int:
     return sum(len(text or b"") for text in scripts.values())
 
 
 @lru_cache(NAMES_MAX)
-def name_of(key: bytes, bytes_max: int) -> str:
-    """Validates a key and returns it as a string. Raises `RedisError` if it is invalid."""
-    try:
-        return check_name(key.decode(), "key", bytes_max, is_new=False)
-    except UnicodeDecodeError:
-        raise RedisError("ERR keys must be valid UTF-8; encode binary keys, for example as base64") from None
-    except ApiError as error:
-        raise from_api(error) from None
+def name_of(key: bytes, bytes_max: int, database: int) -> str:
+    """Returns the cache key for a Redis key. Raises `RedisError` if the key is too long."""
+    if len(key) > bytes_max:
+        raise RedisError(f"ERR the key has {len(key)} bytes; MUFAKAT_NAME_BYTES_MAX allows {bytes_max}")
+    return name_in(database, key)

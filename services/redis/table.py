@@ -10,9 +10,10 @@ from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.unsupported import unsupported_message
 
 Arguments = list[bytes]
-#: Positions of the keys among the arguments: first, last (-1 means the end) and step, as in `COMMAND INFO`.
+#: Positions of the keys among the arguments: first, last (-1 is the last argument) and step, as in `COMMAND INFO`.
 KeyPositions = tuple[int, int, int]
 ONE_KEY: KeyPositions = (1, 1, 1)
+TWO_KEYS: KeyPositions = (1, 2, 1)
 ALL_KEYS: KeyPositions = (1, -1, 1)
 NO_KEYS: KeyPositions = (0, 0, 0)
 
@@ -28,10 +29,14 @@ class Command:
     arity: int
     right: Right
     keys: KeyPositions = NO_KEYS
-    #: The implementation. Exactly one of `on_staged` and `on_session` is set.
+    #: The implementation. If both are set, `on_staged` runs in transactions and scripts, and `on_session` elsewhere.
     on_staged: OnStaged | None = None
     on_session: OnSession | None = None
     is_queued: bool = True
+    #: For a command that may run in parts: the number of arguments of each field or member. Otherwise 0.
+    item_words: int = 0
+    #: The last part of the name of the module that defines the command. The docs group the commands by it.
+    family: str = ""
     #: True for `EVAL` and its variants. Their second argument counts the keys, but a script may use other keys too.
     runs_script: bool = field(init=False)
 
@@ -56,7 +61,7 @@ class Command:
             return arguments[3 : 3 + int(arguments[2])] if arguments[2].isdigit() else []
         if not first:
             return []
-        return arguments[first : len(arguments) if last < 0 else last + 1 : step]
+        return arguments[first : len(arguments) + last + 1 if last < 0 else last + 1 : step]
 
 
 #: By upper-case name.
@@ -64,13 +69,15 @@ COMMANDS: dict[bytes, Command] = {}
 
 
 def data(
-    name: str, arity: int, keys: KeyPositions = ONE_KEY, *, writes: bool = False
+    name: str, arity: int, keys: KeyPositions = ONE_KEY, *, writes: bool = False, item_words: int = 0
 ) -> Callable[[OnStaged], OnStaged]:
     """Registers a command on keys. It runs on a `StagedChanges`, so it also works in pipelines, `MULTI` and
     scripts."""
 
     def add(run: OnStaged) -> OnStaged:
-        COMMANDS[name.upper().encode()] = Command(name, arity, "client" if writes else "reader", keys, on_staged=run)
+        right: Right = "client" if writes else "reader"
+        command = Command(name, arity, right, keys, on_staged=run, item_words=item_words, family=_family_of(run))
+        COMMANDS[name.upper().encode()] = command
         return run
 
     return add
@@ -79,13 +86,19 @@ def data(
 def connection(
     name: str, arity: int, *, right: Right = "reader", is_queued: bool = True
 ) -> Callable[[OnSession], OnSession]:
-    """Registers a command on the connection or on the whole keyspace. It may be a coroutine."""
+    """Registers a command on the connection or on the whole keyspace. It may be a coroutine. If `data` has
+    registered the command, this adds its variant for use outside transactions and scripts."""
 
     def add(run: OnSession) -> OnSession:
-        COMMANDS[name.upper().encode()] = Command(name, arity, right, on_session=run, is_queued=is_queued)
+        command = Command(name, arity, right, is_queued=is_queued, family=_family_of(run))
+        COMMANDS.setdefault(name.upper().encode(), command).on_session = run
         return run
 
     return add
+
+
+def _family_of(run: OnStaged | OnSession) -> str:
+    return run.__module__.rpartition(".")[2]
 
 
 def find(arguments: Arguments) -> Command:

@@ -14,6 +14,7 @@ from typing import Any
 
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.cache.databases import key_in
 from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
@@ -42,7 +43,7 @@ class TrackedClient:
     def __init__(self, push_soon: Callable[[Callable[[], Any]], None]) -> None:
         self._push_soon = push_soon
         #: `BCAST` prefixes. If empty, the client gets invalidations only for keys that it has read.
-        self.prefixes: tuple[str, ...] = ()
+        self.prefixes: tuple[bytes, ...] = ()
         #: `optin`, `optout` or empty.
         self.choice = ""
         #: True if `CLIENT CACHING` has reversed the default of `choice`. `_is_overridden` applies to the current
@@ -94,7 +95,7 @@ class TrackedClient:
 
     def take_message(self) -> Push | None:
         """Removes the queued invalidations, if there are any, and returns them as one push message."""
-        keys = None if self._has_lost else [key.encode() for key in self._changed]
+        keys = None if self._has_lost else [key_in(name)[1] for name in self._changed]
         self._has_lost = False
         self._changed.clear()
         self._changed_bytes = 0
@@ -114,7 +115,7 @@ class Tracking:
         #: Functions that cancel the event subscriptions, which exist only while there are tracked clients.
         self._unsubscribe: list[Callable[[], None]] = []
 
-    def begin(self, client: TrackedClient, prefixes: tuple[str, ...]) -> None:
+    def begin(self, client: TrackedClient, prefixes: tuple[bytes, ...]) -> None:
         """Starts tracking a client. With `prefixes`, tracks all matching keys; otherwise the keys that the client
         reads. Raises `RedisError` if there are too many `BCAST` clients."""
         if prefixes and client not in self._broadcasts:
@@ -196,8 +197,9 @@ class Tracking:
             key = transition.key
             if key in self._readers:
                 self._invalidate(key, transition.index)
+            given = key_in(key)[1] if self._broadcasts else b""
             for client in self._broadcasts:
-                if key.startswith(client.prefixes):
+                if given.startswith(client.prefixes):
                     client.on_changed(key, transition.index)
 
     def _on_lost(self, _: Any) -> None:

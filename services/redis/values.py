@@ -33,14 +33,18 @@ class _Bytes(msgspec.Struct, forbid_unknown_fields=True):
 _decode_bytes = msgspec.json.Decoder(_Bytes).decode
 
 
-def to_json(value: bytes) -> bytes:
-    """Converts bytes from a Redis client to the stored JSON."""
+def to_json(value: bytes, bytes_max: int = 1 << 20) -> bytes:
+    """Converts bytes from a Redis client to the stored JSON. An escaped control character takes six bytes, so text
+    counts as other bytes if its JSON is longer than both `bytes_max` and its base64."""
     if whole_number(value) is not None:
         return value
     try:
-        return encode(value.decode())
+        text = encode(value.decode())
     except UnicodeDecodeError:
-        return b"%b%b%b" % (_BYTES_BEGIN, b64encode(value), _BYTES_END)
+        text = b""
+    if text and (len(text) <= bytes_max or 3 * len(text) <= 4 * len(value)):
+        return text
+    return b"%b%b%b" % (_BYTES_BEGIN, b64encode(value), _BYTES_END)
 
 
 def from_json(stored: bytes) -> bytes:

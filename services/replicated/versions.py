@@ -35,7 +35,7 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:         new settings; labels; `begins` of `Configure` and `EnqueueBatch`; failure details in dead letters
 #:         lock: `AcquireMany`; `period`, `slots` and `take` of `Acquire`; `Release.done`
 #:     8   bounded work per entry
-#:         cache: `Barrier`; `sender`, `number`, `scripts` and `absent_since` of `Commit`
+#:         cache: `Barrier`, `SetSubscriptions`; the fields of `Commit` from `sender` on; `PINNED_FOREVER_SINCE`
 #:         queue: `ReachDate`, `ChangeDelay`, dates of new messages; the rules for redriven and moved messages
 #:         (`REQUEUE_SINCE`), delays in FIFO queues (`FIFO_SINCE`) and suspect deliveries (`UNANSWERED_SINCE`)
 #:         lock: the rules `REORDERING_SINCE` and `CANCELLED_TOGETHER_SINCE`

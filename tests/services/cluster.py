@@ -169,6 +169,9 @@ class Replica:
             applied_index=self.log.index, ready=self.is_ready, disk_full=False, connected=tuple(self.connected)
         )
 
+    def connected_peers(self) -> tuple[str, ...]:
+        return tuple(each.id for each in self.log.nodes if each is not self and each.closed is None)
+
     def now_ms(self) -> int:
         return self.log.time_ms
 

@@ -37,7 +37,7 @@ from mufakat_server.services.cache.replicated.machine import BARRIER_KEY, BARRIE
 from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC, TRANSITION_TOPIC
 
 #: Transition causes that invalidate the copies at the holders of a line.
-INVALIDATING = frozenset({"write", "delete", "expire", "evict", "invalidate"})
+INVALIDATING = frozenset({"write", "delete", "move", "expire", "evict", "invalidate"})
 #: Maximum number of pending invalidations that one call of `waiting` completes.
 SETTLED_PER_TURN_MAX = 10_000
 

@@ -12,6 +12,9 @@ from typing import Any, ClassVar
 
 from msgspec import Struct
 
+from mufakat_server.services.cache.replicated.collection import Splice
+from mufakat_server.services.cache.replicated.subscriptions import Subscription
+
 #: Maximum number of keys in one `FillMany`, `PutMany` or `Commit`.
 KEYS_MAX = 1000
 
@@ -29,7 +32,7 @@ PutItem = (
 
 #: `(key, value, ttl_ms, tags, is_pinned)` of one change in a `Commit`. A `value` of None removes the line.
 #: `KEEP_VALUE` changes only the expiry, and does nothing if the key is missing. A `ttl_ms` of None means no expiry.
-#: A pinned line is never evicted. Only a line with an expiry can be pinned.
+#: A pinned line is never evicted. Before log version 8, only a line with an expiry can be pinned.
 Change = tuple[str, bytes | None, int | None, tuple[str, ...], bool]
 #: `value` of a change that keeps the current value. A real value is JSON, so it is never empty.
 KEEP_VALUE = b""
@@ -38,6 +41,14 @@ KEEP_EXPIRY = -1
 #: `ttl_ms` of a removal if the same commit also wrote the key. The key may be missing both before and after the
 #: commit, but Redis's `WATCH` must see a change.
 TRANSIENT = 0
+#: `ttl_ms` of a removal if the value has moved to another key. Redis reports no deletion for such a key.
+MOVED = -2
+
+#: `(key, kind, base, splices)`: the key gets a collection of this kind. The splices are applied in order to the
+#: elements that the key `base` had before the commit. If `base` is None, they are applied to an empty collection.
+Edit = tuple[str, str, str | None, list[Splice]]
+#: `(kind of subscription, channel, payload)` of a published message.
+Message = tuple[int, bytes, bytes]
 
 
 class Put(Struct, frozen=True):
@@ -70,15 +81,22 @@ class Commit(Struct, frozen=True):
     """Changes several lines atomically, if each key in `versions` has the given version (0 means missing).
 
     The keys in `changes` are distinct. A pinned line is unpinned if it loses its expiry or another type of command
-    writes it. With `sender` and `number`, a retried commit is applied only once (see `last_commits`). `scripts` are
-    Lua scripts to load, even if a version check fails. With `absent_since`, a key with version 0 must have been
-    missing ever since that log index (see `removals`).
+    writes it, but a collection is always pinned. With `sender` and `number`, a retried commit is applied only once
+    (see `last_commits`). `scripts` are Lua scripts to load, even if a version check fails. With `absent_since`, a key
+    with version 0 must have been missing ever since that log index (see `removals`).
+
+    Each of the `edits` supplies the value for a change with `KEEP_VALUE`. `messages` are published if the commit
+    succeeds. With `subscriptions`, the commit fails unless the table of subscriptions has that version. With
+    `uses_reserve`, pinned lines may exceed their quota (see `pinned`).
     """
 
     OP: ClassVar[str] = "commit"
     SINCE: ClassVar[int] = 6
-    ADDED: ClassVar[dict[str, Any]] = {"sender": "", "number": 0, "scripts": (), "absent_since": 0}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"sender": 8, "number": 8, "scripts": 8, "absent_since": 8}
+    ADDED: ClassVar[dict[str, Any]] = {
+        "sender": "", "number": 0, "scripts": (), "absent_since": 0, "edits": (), "messages": (),
+        "subscriptions": None, "uses_reserve": False,
+    }  # fmt: skip
+    FIELDS_SINCE: ClassVar[dict[str, int]] = dict.fromkeys(ADDED, 8)
     versions: tuple[tuple[str, int], ...]
     changes: tuple[Change, ...]
     node: str
@@ -86,6 +104,19 @@ class Commit(Struct, frozen=True):
     number: int = 0
     scripts: tuple[bytes | None, ...] = ()
     absent_since: int = 0
+    edits: tuple[Edit, ...] = ()
+    messages: tuple[Message, ...] = ()
+    subscriptions: int | None = None
+    uses_reserve: bool = False
+
+
+class SetSubscriptions(Struct, frozen=True):
+    """Sets rows of `node` in the table of subscriptions. Applying the command twice is harmless."""
+
+    OP: ClassVar[str] = "subscriptions"
+    SINCE: ClassVar[int] = 8
+    node: str
+    items: tuple[Subscription, ...]
 
 
 class Fill(Struct, frozen=True):

@@ -11,6 +11,9 @@ LINE_OVERHEAD_BYTES = 350
 #: Overhead per tag on a line, and per distinct tag.
 LINE_TAG_OVERHEAD_BYTES = 64
 TAG_OVERHEAD_BYTES = 640
+#: Overhead per collection, and per element of a collection.
+COLLECTION_OVERHEAD_BYTES = 200
+ELEMENT_OVERHEAD_BYTES = 12
 
 LIMITS = (
     Limit(

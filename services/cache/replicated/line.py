@@ -5,10 +5,13 @@ A snapshot has these rows:
     ["machine", time_ms, evicted, expired]
     ["dead", tag, index]                                        an invalidated tag with lines left, see `Tags`
     ["commit", ...], ["removals", ...], ["script", ...]         see `LastCommits`, `Removals`, `Scripts`
+    ["subscriptions", ...]                                      see `Subscriptions`
     ["lease", ...], ["invalidated", ...], ["forgotten", ...]    see `FillLeases.rows`
     ["directory", node, state, node, state, ...]                one per set of caching nodes, numbered from 0
     ["line", key, value, version, touched, expires_at, sweep_at, directory number, tag, ...]
     ["pinned", ...]                                             same fields as "line", after all "line" rows
+    ["elements", keys, values]                                  part of a collection; the next "pinned" row has the
+                                                                kind of the collection in place of a value
 """
 
 from collections.abc import Iterable, Iterator
@@ -17,6 +20,7 @@ from typing import Any
 
 import msgspec
 
+from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.directory import Directories, Directory
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES, LINE_TAG_OVERHEAD_BYTES
 from mufakat_server.services.replicated.limits import text_bytes
@@ -30,8 +34,8 @@ class Line(msgspec.Struct, frozen=True, gc=False):
     """
 
     key: str
-    #: Raw JSON.
-    value: bytes
+    #: Raw JSON, or the elements of a Redis type. A line with a collection is always pinned.
+    value: bytes | Collection
     #: Log index of the last write.
     version: int
     #: Log index of the last write or fill (read through the log). Eviction starts with the lowest `touched`.
@@ -62,7 +66,7 @@ class Transition(msgspec.Struct, frozen=True, gc=False):
     """Event: a log entry changed one line."""
 
     key: str
-    #: `write`, `fill`, `delete`, `expire`, `evict` or `invalidate`.
+    #: `write`, `fill`, `delete`, `expire`, `evict` or `invalidate`; or `move`, the removal of a renamed key.
     cause: str
     #: Versions before and after the change. 0 means that the key is missing.
     version_before: int
@@ -123,19 +127,27 @@ def encode_lines(
         for line in rows:
             number = number_of[line.directory]
             times = (line.version, line.touched, line.expires_at, line.sweep_at)
-            yield [table, line.key, line.value, *times, number, *line.tags]
+            value = line.value
+            if isinstance(value, Collection):
+                yield from (["elements", *page] for page in value.rows())
+            yield [table, line.key, value if isinstance(value, bytes) else value.kind, *times, number, *line.tags]
 
 
 def decode_lines(records: Iterable[list[Any]], registry: Directories) -> Iterator[tuple[Line, bool]]:
     """Decodes the rows of `encode_lines` and yields `(line, is_pinned)`. Interns the directories in `registry`."""
     directories: list[Directory] = []
+    elements = Collection("")
     for table, *row in records:
         if table in ("line", "pinned"):
             key, value, version, touched, expires_at, sweep_at, number, *tags = row
+            if isinstance(value, str):
+                value, elements = Collection(intern(value), elements.root), Collection("")
             holders = directories[number]
             carried = tuple(map(intern, tags)) if tags else ()
             line = Line(key, value, version, touched, expires_at, sweep_at, holders, carried)
             yield line, table == "pinned"
+        elif table == "elements":
+            elements = elements.splice(elements.count, elements.count, *row)
         elif table == "directory":
             directories.append(registry.of(zip(row[::2], row[1::2], strict=True)))
         else:

@@ -13,14 +13,17 @@ from sys import intern
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import (
     KEEP_EXPIRY,
     KEEP_VALUE,
+    MOVED,
     TRANSIENT,
     Barrier,
     Change,
     Commit,
     Delete,
+    Edit,
     Fill,
     FillMany,
     Incr,
@@ -28,12 +31,14 @@ from mufakat_server.services.cache.replicated.commands import (
     Put,
     PutMany,
     ReturnLeases,
+    SetSubscriptions,
 )
 from mufakat_server.services.cache.replicated.directory import I, M
 from mufakat_server.services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
 from mufakat_server.services.cache.replicated.line import Line, ResultKeys
 from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, TRANSIENT_TOPIC
 from mufakat_server.services.cache.replicated.store import LEASE_GRANTED_TOPIC, SWEPT_PER_ENTRY_MAX, LineStore
+from mufakat_server.services.cache.replicated.subscriptions import MESSAGES_TOPIC, SUBSCRIPTIONS_TOPIC
 
 #: Range of the integers that `Incr` supports.
 INTEGER_MIN = -(2**63)
@@ -59,17 +64,21 @@ _EVICTION_BEHIND = {
 }
 
 #: `(key, value, expires_at, tags, is_pinned)` of a line that a commit writes.
-Written = tuple[str, bytes, int | None, tuple[str, ...], bool]
+Written = tuple[str, bytes | Collection, int | None, tuple[str, ...], bool]
 
 #: `detail` of the error for too many pinned lines (lines that are never evicted).
-_PINNED_FULL = "Pinned lines may take half of this limit, and do; wait until some expire, or raise it."
+_PINNED_FULL = "Keys that are never evicted fill their half of this limit; delete some of them, or raise the limit."
+#: The log version from which a line without an expiry can be pinned.
+PINNED_FOREVER_SINCE = 8
+#: A splice costs this many units of `context.work`, plus one unit per `ELEMENTS_PER_WORK` elements.
+SPLICE_WORK, ELEMENTS_PER_WORK = 2, 32
 
 _INTEGER = re.compile(rb"-?(0|[1-9][0-9]{0,18})")
 
 
 class CacheMachine(LineStore):
     COMMANDS: tuple[type, ...] = (
-        Put, PutMany, Commit, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier,
+        Put, PutMany, Commit, Fill, FillMany, Delete, ReturnLeases, Incr, Invalidate, Barrier, SetSubscriptions,
     )  # fmt: skip
 
     def __init__(self, **limits: int) -> None:
@@ -85,11 +94,12 @@ class CacheMachine(LineStore):
             Incr: self._incr,
             Invalidate: self._invalidate_tag,
             Barrier: self._barrier,
+            SetSubscriptions: self._set_subscriptions,
         }
 
     def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]:
-        """Applies one command and returns its result. `val` in a result is raw JSON bytes. The result of `FillMany`
-        has one result per key in `items`."""
+        """Applies one command and returns its result. `val` in a result is the value of a line. The result of
+        `FillMany` has one result per key in `items`."""
         handler = self._handlers[type(command)]
         keys = keys_of(command)
         self._sweep(context, len(keys))
@@ -154,7 +164,7 @@ class CacheMachine(LineStore):
     def _incr(self, context: ApplyContext, command: Incr) -> dict[str, Any]:
         line = self._live(context, command.key)
         value = b"0" if line is None else line.value
-        if not _INTEGER.fullmatch(value) or not INTEGER_MIN <= int(value) <= INTEGER_MAX:
+        if not (isinstance(value, bytes) and _INTEGER.fullmatch(value) and INTEGER_MIN <= int(value) <= INTEGER_MAX):
             return {"ok": False, "reason": "not_an_integer", "key": command.key, "version": _version(line)}
         number = int(value) + command.by
         if not INTEGER_MIN <= number <= INTEGER_MAX:
@@ -196,9 +206,16 @@ class CacheMachine(LineStore):
                 return _mismatch(key, line)
             if command.absent_since and line is None and self._removals.may_have_existed(key, command.absent_since):
                 return _mismatch(key, line)
+        if command.subscriptions is not None and command.subscriptions != self.subscriptions.version:
+            return _mismatch("", None)
         rows = {key: self._live(context, key) for key, *_ in command.changes}
+        edited = {edit[0]: self._edited(context, edit) for edit in command.edits} if command.edits else {}
         changes = sorted(command.changes, key=itemgetter(0))
-        written = [each for change in changes if (each := self._changed(change, rows[change[0]])) is not None]
+        written = [
+            each
+            for change in changes
+            if (each := self._changed(context, change, rows[change[0]], edited.get(change[0]))) is not None
+        ]
         if written and self._is_spent and self._is_eviction_behind():
             return dict(_EVICTION_BEHIND)
         no_holders = self._directories.empty
@@ -207,13 +224,13 @@ class CacheMachine(LineStore):
             for key, value, expires_at, tags, is_pinned in written
             if is_pinned
         ]
-        limit = self._pinned.exceeded_limit(self._limit, rows, pinned)
+        limit = self._pinned.exceeded_limit(self._limit, rows, pinned, command.uses_reserve)
         if limit is not None:
             refused = {"ok": False, "reason": "quota", "detail": _PINNED_FULL}
             return {**refused, "limit": limit, "limit_value": self._limit[limit]}
         if len(written) < len(changes):
             for key, ttl_ms in [(key, ttl_ms) for key, value, ttl_ms, *_ in changes if value is None]:
-                self._remove(context, key, self._row(key))
+                self._remove(context, key, self._row(key), "move" if ttl_ms == MOVED else "delete")
                 if ttl_ms == TRANSIENT and context.version >= REMOVALS_SINCE:
                     self._removals.add(key, context.index)
                     context.events.append((TRANSIENT_TOPIC, key))
@@ -221,12 +238,30 @@ class CacheMachine(LineStore):
             self._write(context, self._row(key), key, value, command.node, expires_at, tags, is_pinned=is_pinned)
         if self._is_over():
             self._evict(context)
+        if command.messages:
+            context.spend(len(command.messages))
+            context.events.append((MESSAGES_TOPIC, command.messages))
         found = [rows[key] is not None for key, *_ in command.changes]
         return {"ok": True, "version": context.index, "state": M if written else I, "found": found}
 
-    def _changed(self, change: Change, line: Line | None) -> Written | None:
+    def _edited(self, context: ApplyContext, edit: Edit) -> Collection:
+        """Returns the collection that the edit produces. The store does not change."""
+        _, kind, base, splices = edit
+        line = None if base is None else self._live(context, base)
+        edited = Collection(intern(kind))
+        if line is not None and isinstance(line.value, Collection):
+            edited = Collection(edited.kind, line.value.root)
+        for splice in splices:
+            context.work += SPLICE_WORK + len(splice[2]) // ELEMENTS_PER_WORK
+            edited = edited.splice(*splice)
+        return edited
+
+    def _changed(
+        self, context: ApplyContext, change: Change, line: Line | None, edited: Collection | None
+    ) -> Written | None:
         """Returns the fields of the line that replaces `line`, or None if the change writes nothing."""
-        key, value, ttl_ms, tags, is_pinned = change
+        key, given, ttl_ms, tags, is_pinned = change
+        value = given if edited is None else edited
         if value is None or (value == KEEP_VALUE and line is None):
             return None
         if line is not None and value == KEEP_VALUE:
@@ -235,8 +270,19 @@ class CacheMachine(LineStore):
             expires_at = None if line is None else line.expires_at
         else:
             expires_at = None if ttl_ms is None else self._time_ms + ttl_ms
-        is_pinned = expires_at is not None and (is_pinned or key in self._pinned.by_key)
-        return key, value, expires_at, tuple(tags), is_pinned
+        if expires_at is not None:
+            is_pinned = is_pinned or key in self._pinned.by_key
+        elif context.version < PINNED_FOREVER_SINCE:
+            is_pinned = False
+        elif line is not None and line.expires_at is None and isinstance(line.value, bytes):
+            is_pinned = is_pinned or key in self._pinned.by_key
+        return key, value, expires_at, tuple(tags), is_pinned or isinstance(value, Collection)
+
+    def _set_subscriptions(self, context: ApplyContext, command: SetSubscriptions) -> dict[str, Any]:
+        context.spend(len(command.items) // ELEMENTS_PER_WORK)
+        self.subscriptions.set(context.index, command.node, command.items)
+        context.events.append((SUBSCRIPTIONS_TOPIC, command))
+        return {"ok": True}
 
     # Removing
 
@@ -249,10 +295,10 @@ class CacheMachine(LineStore):
         self._remove(context, command.key, line)
         return {"ok": True, "deleted": line is not None}
 
-    def _remove(self, context: ApplyContext, key: str, line: Line | None) -> None:
+    def _remove(self, context: ApplyContext, key: str, line: Line | None, cause: str = "delete") -> None:
         self._end_lease(context, key)
         if line is not None:
-            self._drop(context, line, "delete")
+            self._drop(context, line, cause)
 
     def _invalidate_tag(self, context: ApplyContext, command: Invalidate) -> dict[str, Any]:
         return {"ok": True, "invalidated": self._invalidate(context, command.tag, exact=command.exact)}
@@ -342,7 +388,7 @@ def keys_of(command: Any) -> tuple[str, ...]:
         return (tag_key(command.tag),)
     if isinstance(command, Barrier):
         return (BARRIER_KEY,)
-    # `ReturnLeases` need not wait, because its result reveals nothing about any line.
+    # The other commands need not wait, because their results reveal nothing about any line.
     return ()
 
 

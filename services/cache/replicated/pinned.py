@@ -1,7 +1,8 @@
-"""Stores pinned cache lines, which are never evicted. Clients rely on them until they expire, for example as locks.
+"""Stores pinned cache lines, which are never evicted. Clients rely on them, for example as locks or job queues.
 
 Pinned lines have their own table outside the LRU order, so eviction never has to skip them. They may use only half
-of the store, so that a full store always has other lines to evict.
+of the store, so that a full store always has other lines to evict. A commit that consumes elements may use a
+reserve beyond that. A worker records each job that it takes, and could not empty a full queue without the reserve.
 """
 
 from collections.abc import Iterable, Mapping
@@ -11,6 +12,8 @@ from mufakat_server.services.cache.replicated.line import Line
 
 #: Pinned lines may use at most `lines_max` and `bytes_max` divided by this number.
 PINNED_QUOTA_DIVISOR = 2
+#: The reserve is `lines_max` and `bytes_max` divided by this number.
+RESERVE_DIVISOR = 8
 
 
 class PinnedLines:
@@ -25,7 +28,9 @@ class PinnedLines:
     def remove(self, key: str) -> None:
         self._bytes -= _bytes_of(self.by_key.pop(key))
 
-    def exceeded_limit(self, limits: Mapping[str, int], keys: Iterable[str], pinned: Iterable[Line]) -> str | None:
+    def exceeded_limit(
+        self, limits: Mapping[str, int], keys: Iterable[str], pinned: Iterable[Line], uses_reserve: bool
+    ) -> str | None:
         """Returns the name of the limit that a commit would exceed with its pinned lines, or None.
 
         The commit changes `keys` and pins the lines in `pinned`. The usage may already be above a limit that was
@@ -35,11 +40,15 @@ class PinnedLines:
         written = list(pinned)
         more_bytes = sum(map(_bytes_of, written)) - sum(map(_bytes_of, replaced))
         more_lines = len(written) - len(replaced)
-        if more_lines > 0 and len(self.by_key) + more_lines > limits["lines_max"] // PINNED_QUOTA_DIVISOR:
+        if more_lines > 0 and len(self.by_key) + more_lines > _quota(limits["lines_max"], uses_reserve):
             return "lines_max"
-        if more_bytes > 0 and self._bytes + more_bytes > limits["bytes_max"] // PINNED_QUOTA_DIVISOR:
+        if more_bytes > 0 and self._bytes + more_bytes > _quota(limits["bytes_max"], uses_reserve):
             return "bytes_max"
         return None
+
+
+def _quota(limit: int, uses_reserve: bool) -> int:
+    return limit // PINNED_QUOTA_DIVISOR + (limit // RESERVE_DIVISOR if uses_reserve else 0)
 
 
 def _bytes_of(line: Line) -> int:

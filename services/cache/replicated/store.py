@@ -27,6 +27,7 @@ from mufakat_server.common.merge_sort import sorted_in_runs
 from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.cache.replicated.chunked_dict import KeySet
+from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 from mufakat_server.services.cache.replicated.directory import Directories, State
 from mufakat_server.services.cache.replicated.fill_leases import FillLease, FillLeases
@@ -44,6 +45,7 @@ from mufakat_server.services.cache.replicated.pinned import PinnedLines
 from mufakat_server.services.cache.replicated.recency import RecentLines
 from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, Removals
 from mufakat_server.services.cache.replicated.scripts import Scripts
+from mufakat_server.services.cache.replicated.subscriptions import Subscriptions
 from mufakat_server.services.cache.replicated.tags import Tags
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
@@ -114,6 +116,7 @@ class LineStore:
         self._last_commits = LastCommits()
         self._removals = Removals()
         self.scripts = Scripts()
+        self.subscriptions = Subscriptions()
         self._bytes = 0
         #: Cluster time of the last entry, milliseconds.
         self._time_ms = 0
@@ -199,7 +202,7 @@ class LineStore:
         context: ApplyContext,
         line: Line | None,
         key: str,
-        value: bytes,
+        value: bytes | Collection,
         node: str,
         expires_at: int | None,
         tags: tuple[str, ...] = (),
@@ -392,6 +395,10 @@ class LineStore:
         """Returns the first `count` sorted keys that have `prefix` and follow `after`. May include dead lines."""
         return list(islice(self._keys.begins_with(prefix, after), count))
 
+    def count_between(self, first: str, end: str) -> int:
+        """Counts the keys from `first` up to `end`. May include dead lines."""
+        return self._keys.rank(end) - self._keys.rank(first)
+
     def fill_lease(self, key: str) -> FillLease | None:
         return self._fill_leases.of(key, self._time_ms)
 
@@ -421,7 +428,7 @@ class LineStore:
         head: list[list[Any]] = [["machine", self._time_ms, self._evicted, self._expired]]
         head += [["dead", tag, index] for tag, index in self._tags.dead()]
         kept = chain(self._last_commits.rows(), self._removals.rows(), self.scripts.rows(), self._fill_leases.rows())
-        return chain(head, kept, encode_lines(directories, lines, pinned))
+        return chain(head, kept, self.subscriptions.rows(), encode_lines(directories, lines, pinned))
 
     def restore(self, records: Iterable[list[Any]]) -> None:
         """Loads the rows of `snapshot` into an empty store."""
@@ -446,7 +453,7 @@ class LineStore:
         numbers are log indexes, and restoring a backup already skips log indexes."""
 
     def _without_head(self, records: Iterator[list[Any]], dead: list[tuple[str, int]]) -> Iterator[list[Any]]:
-        """Yields the "directory", "line" and "pinned" rows. Adds "dead" rows to `dead`. Loads all other rows."""
+        """Yields the rows that `decode_lines` reads. Adds "dead" rows to `dead`. Loads all other rows."""
         for record in records:
             if record[0] == "dead":
                 dead.append((record[1], record[2]))
@@ -458,6 +465,8 @@ class LineStore:
                 self._removals.restore_row(record)
             elif record[0] == "script":
                 self.scripts.load(record[1])
+            elif record[0] == "subscriptions":
+                self.subscriptions.restore_row(record)
             else:
                 yield record
 

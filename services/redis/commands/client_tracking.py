@@ -4,7 +4,7 @@ from collections.abc import Callable
 from itertools import permutations
 from typing import Any
 
-from mufakat_server.services.redis.errors import syntax_error
+from mufakat_server.services.redis.errors import syntax_error, text_of
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import Arguments
@@ -30,7 +30,7 @@ def track(session: Session, arguments: Arguments) -> Any:
     choice = _choice(flags)
     _check(tracked if session.tracked else None, flags, choice, prefixes)
     if b"BCAST" in flags:
-        prefixes = prefixes or [""]
+        prefixes = prefixes or [b""]
     session.call.context.parts[Tracking].begin(tracked, tuple(dict.fromkeys((*tracked.prefixes, *prefixes))))
     tracked.choice, tracked.skips_own = choice, b"NOLOOP" in flags
     session.tracked = tracked
@@ -43,10 +43,10 @@ def forget(session: Session) -> None:
         session.tracked = None
 
 
-def _options(words: Arguments, name_bytes_max: int) -> tuple[set[bytes], list[str]]:
+def _options(words: Arguments, name_bytes_max: int) -> tuple[set[bytes], list[bytes]]:
     """Parses the options of `CLIENT TRACKING`. Returns the flags in upper case, and the prefixes."""
     flags: set[bytes] = set()
-    prefixes: list[str] = []
+    prefixes: list[bytes] = []
     rest = iter(words)
     for word in rest:
         name = word.upper()
@@ -60,10 +60,7 @@ def _options(words: Arguments, name_bytes_max: int) -> tuple[set[bytes], list[st
         elif len(value) > name_bytes_max or len(prefixes) == PREFIXES_MAX:
             raise RedisError(f"ERR at most {PREFIXES_MAX} prefixes are allowed, of at most {name_bytes_max} bytes")
         else:
-            try:
-                prefixes.append(value.decode())
-            except UnicodeDecodeError:
-                raise RedisError("ERR keys and prefixes must be valid UTF-8") from None
+            prefixes.append(value)
     return flags, prefixes
 
 
@@ -73,7 +70,7 @@ def _choice(flags: set[bytes]) -> str:
     return "optin" if b"OPTIN" in flags else "optout" if b"OPTOUT" in flags else ""
 
 
-def _check(before: TrackedClient | None, flags: set[bytes], choice: str, prefixes: list[str]) -> None:
+def _check(before: TrackedClient | None, flags: set[bytes], choice: str, prefixes: list[bytes]) -> None:
     """Raises `RedisError` if the options conflict with each other or with the client's current tracking mode."""
     is_broadcast = b"BCAST" in flags
     if prefixes and not is_broadcast:
@@ -97,8 +94,8 @@ def _check(before: TrackedClient | None, flags: set[bytes], choice: str, prefixe
     for one, other in permutations((*kept, *prefixes), 2):
         if one.startswith(other):
             raise RedisError(
-                f"ERR Prefix '{one}' overlaps with an existing prefix '{other}'. Prefixes for a single client must "
-                "not overlap."
+                f"ERR Prefix '{text_of(one)}' overlaps with an existing prefix '{text_of(other)}'. Prefixes for a "
+                "single client must not overlap."
             )
 
 
@@ -137,7 +134,7 @@ def describe(session: Session, arguments: Arguments) -> Any:
     return {
         b"flags": [name for name, is_set in flags.items() if is_set],
         b"redirect": 0,
-        b"prefixes": [prefix.encode() for prefix in tracked.prefixes if prefix],
+        b"prefixes": [prefix for prefix in tracked.prefixes if prefix],
     }
 
 

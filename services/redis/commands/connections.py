@@ -2,15 +2,19 @@
 
 from typing import Any
 
+from mufakat_server.services.cache.databases import DATABASES
 from mufakat_server.services.http.guard import role_of_token
 from mufakat_server.services.redis.channels import Channels
 from mufakat_server.services.redis.commands.client_tracking import TRACKING_SUBCOMMANDS, forget
-from mufakat_server.services.redis.numbers import integer
+from mufakat_server.services.redis.commands.keyspace import count_keys
+from mufakat_server.services.redis.numbers import at_least, database_of, integer
 from mufakat_server.services.redis.patterns import glob
 from mufakat_server.services.redis.replies import OK, REDIS_VERSION, RedisError
 from mufakat_server.services.redis.sentinel import Sentinel, run_id
 from mufakat_server.services.redis.session import Session
-from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, connection
+from mufakat_server.services.redis.staging import StagedChanges
+from mufakat_server.services.redis.table import COMMANDS, NO_KEYS, Arguments, Command, connection, data
+from mufakat_server.services.redis.waiters import Waiters
 from mufakat_server.services.version import VERSION
 
 CLIENT_NAME_BYTES_MAX = 256
@@ -39,11 +43,25 @@ def reset(session: Session, arguments: Arguments) -> Any:
     return "RESET"
 
 
+@data("select", 2, NO_KEYS)
+def select_staged(staged: StagedChanges, arguments: Arguments) -> Any:
+    staged.database = database_of(arguments[1])
+    return OK
+
+
 @connection("select", 2)
 def select(session: Session, arguments: Arguments) -> Any:
-    if integer(arguments[1]) != 0:
-        raise RedisError("ERR DB index is out of range: only database 0 exists; use key prefixes instead")
+    session.database = database_of(arguments[1])
     return OK
+
+
+@connection("wait", 3)
+def wait(session: Session, arguments: Arguments) -> Any:
+    """Returns the number of other nodes that certainly have the client's writes. A write is acknowledged only when a
+    majority has it, so there is nothing to wait for."""
+    integer(arguments[1])
+    at_least(0, arguments[2], "timeout is negative or not an integer")
+    return len(session.call.node().status().core.voters) // 2
 
 
 @connection("auth", -2, right="public")
@@ -141,8 +159,8 @@ def client(session: Session, arguments: Arguments) -> Any:
 def _described(session: Session) -> bytes:
     library, version = (session.library.get(name, b"").decode() for name in ("LIB-NAME", "LIB-VER"))
     return (
-        f"id={session.id} addr={session.call.asked_from} name={session.name.decode()} db=0 resp={session.protocol} "
-        f"lib-name={library} lib-ver={version}\n"
+        f"id={session.id} addr={session.call.asked_from} name={session.name.decode()} db={session.database} "
+        f"resp={session.protocol} lib-name={library} lib-ver={version}\n"
     ).encode()
 
 
@@ -181,7 +199,8 @@ def info(session: Session, arguments: Arguments) -> Any:
     """Returns the fields that monitoring tools and clients use: version, role and usage."""
     context = session.call.context
     clients = context.metrics.redis_connections.rows().get((), 0)
-    found = context.nodes[session.call.group].machine.inner.statistics()
+    store = context.nodes[session.call.group].machine.inner
+    found, counts = store.statistics(), [count_keys(store, database) for database in range(DATABASES)]
     sentinel = context.parts[Sentinel]
     sections: dict[str, dict[str, Any]] = {
         "Server": {
@@ -192,12 +211,12 @@ def info(session: Session, arguments: Arguments) -> Any:
             "mufakat_node": context.node_id,
             "tcp_port": context.settings.redis_port,
         },
-        "Clients": {"connected_clients": int(clients)},
+        "Clients": {"connected_clients": int(clients), "blocked_clients": len(context.parts[Waiters])},
         "Memory": {"used_memory": found.bytes},
         "Persistence": {"loading": 0, "aof_enabled": 1},
         "Stats": {"evicted_keys": found.evicted, "expired_keys": found.expired},
         "Replication": {"role": "master" if sentinel.serves() else "slave", "connected_slaves": 0},
-        "Keyspace": {"db0": f"keys={found.lines},expires=0,avg_ttl=0"} if found.lines else {},
+        "Keyspace": {f"db{number}": f"keys={keys},expires=0,avg_ttl=0" for number, keys in enumerate(counts) if keys},
     }
     wanted = {name.decode("latin-1").lower() for name in arguments[1:]} - {"all", "default", "everything"}
     shown = {name: rows for name, rows in sections.items() if not wanted or name.lower() in wanted}
@@ -207,15 +226,15 @@ def info(session: Session, arguments: Arguments) -> Any:
     return "\r\n".join(texts).encode()
 
 
-#: Values for `CONFIG GET` that clients and tools look up. `CONFIG SET` is not supported.
+#: Values for `CONFIG GET` that clients and tools look up. `CONFIG SET` changes none of them.
 _CONFIG = {
     "maxmemory-policy": "allkeys-lru",
     "appendonly": "yes",
     "appendfsync": "always",
     "save": "",
-    "databases": "1",
+    "databases": str(DATABASES),
     "timeout": "0",
-    "notify-keyspace-events": "",
+    "notify-keyspace-events": "gxeKE",
 }
 
 
@@ -232,5 +251,9 @@ def config(session: Session, arguments: Arguments) -> Any:
             if any(pattern.fullmatch(name.encode()) for pattern in patterns)
         }
     if subcommand == b"RESETSTAT":
+        return OK
+    if subcommand == b"SET" and len(arguments) == 4 and arguments[2].lower() == b"notify-keyspace-events":
+        if not set(arguments[3]) <= set(_CONFIG["notify-keyspace-events"].encode()):
+            raise RedisError("ERR only the key events del, expired and evicted exist (gxeKE), and they are always on")
         return OK
     raise RedisError("ERR this CONFIG subcommand is not supported; see `mufakat config` for the cluster's settings")

@@ -2,11 +2,21 @@
 
 from typing import Any
 
+from mufakat_server.services.cache.layouts import BITMAP, HASH, LIST, SET, SMALL_HASH, SORTED_SET, STREAM, type_of
+from mufakat_server.services.redis.errors import subcommand_of
 from mufakat_server.services.redis.expiries import LONGEST_MS
-from mufakat_server.services.redis.numbers import integer, options
+from mufakat_server.services.redis.numbers import database_of, integer, options
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
-from mufakat_server.services.redis.table import ALL_KEYS, Arguments, data
+from mufakat_server.services.redis.table import ALL_KEYS, TWO_KEYS, Arguments, data
+from mufakat_server.services.redis.values import whole_number
+
+_OBJECT = {b"ENCODING": 3, b"FREQ": 3, b"IDLETIME": 3, b"REFCOUNT": 3, b"HELP": 2}
+#: The encodings that Redis uses for such values. This node stores all collections in the same way.
+_ENCODINGS = {
+    SMALL_HASH: b"listpack", HASH: b"hashtable", SET: b"hashtable", LIST: b"quicklist", SORTED_SET: b"skiplist",
+    STREAM: b"stream", BITMAP: b"raw",
+}  # fmt: skip
 
 
 @data("exists", -2, ALL_KEYS)
@@ -16,8 +26,8 @@ def exists(staged: StagedChanges, arguments: Arguments) -> Any:
 
 
 @data("type", 2)
-def type_of(staged: StagedChanges, arguments: Arguments) -> Any:
-    return "none" if staged.stored(arguments[1]) is None else "string"
+def type_name(staged: StagedChanges, arguments: Arguments) -> Any:
+    return "none" if (stored := staged.stored(arguments[1])) is None else type_of(stored)
 
 
 @data("del", -2, ALL_KEYS, writes=True)
@@ -32,46 +42,64 @@ def delete(staged: StagedChanges, arguments: Arguments) -> Any:
     return found
 
 
-def _copy(staged: StagedChanges, source: bytes, destination: bytes) -> None:
-    stored = staged.stored(source)
-    assert stored is not None, "the caller checked that the source exists"
-    staged.store(destination, stored, staged.ttl_ms(source))
-
-
-@data("rename", 3, (1, 2, 1), writes=True)
+@data("rename", 3, TWO_KEYS, writes=True)
+@data("renamenx", 3, TWO_KEYS, writes=True)
 def rename(staged: StagedChanges, arguments: Arguments) -> Any:
-    _, source, destination = arguments
-    if staged.stored(source) is None:
+    name, source, destination = arguments
+    value, is_conditional = staged.copy_of(source), name.upper() == b"RENAMENX"
+    if value is None:
         raise RedisError("ERR no such key")
+    if is_conditional and staged.stored(destination) is not None:
+        return 0
     if source != destination:
-        _copy(staged, source, destination)
-        staged.remove(source)
-    return OK
+        staged.store(destination, *value)
+        staged.remove(source, is_deletion=False)
+    return 1 if is_conditional else OK
 
 
-@data("renamenx", 3, (1, 2, 1), writes=True)
-def renamenx(staged: StagedChanges, arguments: Arguments) -> Any:
-    _, source, destination = arguments
-    if staged.stored(source) is None:
-        raise RedisError("ERR no such key")
-    if staged.stored(destination) is not None:
-        return 0
-    rename(staged, arguments)
-    return 1
-
-
-@data("copy", -3, (1, 2, 1), writes=True)
-def copy(staged: StagedChanges, arguments: Arguments) -> Any:
-    _, source, destination = arguments[:3]
-    given = options(arguments[3:], flags="REPLACE", valued="DB")
-    if given.get("DB", b"0") != b"0":
-        raise RedisError("ERR DB index is out of range")
-    if source == destination:
+def _copy(staged: StagedChanges, source: bytes, database: int, destination: bytes, *, replaces: bool) -> int:
+    if (staged.database, source) == (database, destination):
         raise RedisError("ERR source and destination objects are the same")
-    if staged.stored(source) is None or ("REPLACE" not in given and staged.stored(destination) is not None):
-        return 0
-    _copy(staged, source, destination)
+    value = staged.copy_of(source)
+    with staged.selecting(database):
+        if value is None or (not replaces and staged.stored(destination) is not None):
+            return 0
+        staged.store(destination, *value)
     return 1
+
+
+@data("copy", -3, TWO_KEYS, writes=True)
+def copy(staged: StagedChanges, arguments: Arguments) -> Any:
+    given = options(arguments[3:], flags="REPLACE", valued="DB")
+    database = database_of(given["DB"]) if "DB" in given else staged.database
+    return _copy(staged, arguments[1], database, arguments[2], replaces="REPLACE" in given)
+
+
+@data("move", 3, writes=True)
+def move(staged: StagedChanges, arguments: Arguments) -> Any:
+    is_moved = _copy(staged, arguments[1], database_of(arguments[2]), arguments[1], replaces=False)
+    if is_moved:
+        staged.remove(arguments[1], is_deletion=False)
+    return is_moved
+
+
+@data("object", -2, (2, 2, 1))
+def describe(staged: StagedChanges, arguments: Arguments) -> Any:
+    subcommand = subcommand_of(arguments, _OBJECT)
+    if subcommand == b"HELP":
+        return [name.decode() for name in _OBJECT]
+    stored = staged.stored(arguments[2])
+    if stored is None:
+        return None
+    if subcommand == b"FREQ":
+        raise RedisError("ERR An LFU maxmemory policy is not selected, access frequency not tracked.")
+    if subcommand != b"ENCODING":
+        # Values are not shared, and a node does not record when a key was read.
+        return int(subcommand == b"REFCOUNT")
+    if not isinstance(stored, bytes):
+        return _ENCODINGS[stored.kind]
+    value = staged.get(arguments[2]) or b""
+    return b"int" if whole_number(value) is not None else b"embstr" if len(value) <= 44 else b"raw"
 
 
 @data("expire", -3, writes=True)

@@ -1,7 +1,7 @@
-"""Implements the Redis commands that list, count or delete all keys.
+"""Implements the Redis commands on whole databases: they list, count, delete or swap all keys.
 
 Each iteration of the event loop handles one page of keys. Keys are listed in sorted order, so a listing returns
-every key that exists during the whole listing.
+every key that exists during the whole listing. In a transaction or script, a command gets only one page.
 """
 
 import asyncio
@@ -11,23 +11,31 @@ from functools import partial
 from random import Random
 from typing import Any
 
+from mufakat_server.services.cache.databases import DATABASES, ESCAPE, escaped, key_in
+from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import existing_keys
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
-from mufakat_server.services.redis.numbers import integer, one_of, options
+from mufakat_server.services.cache.replicated.store import LineStore
+from mufakat_server.services.redis.containers import FIND_STEPS
+from mufakat_server.services.redis.errors import syntax_error
+from mufakat_server.services.redis.numbers import cursor_of, database_of, integer, one_of, options
 from mufakat_server.services.redis.patterns import glob, prefix_of
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.staging import StagedChanges
-from mufakat_server.services.redis.table import Arguments, connection
+from mufakat_server.services.redis.table import NO_KEYS, Arguments, connection, data
 
-#: Maximum number of keys that `KEYS` returns.
+#: Maximum number of keys that `KEYS` returns, and that `SWAPDB` swaps.
 KEYS_RETURNED_MAX = 100_000
-#: Maximum number of keys that one `SCAN` examines.
+#: Maximum number of keys that one `SCAN` examines, or one command of a transaction or script.
 SCANNED_MAX = 10_000
 #: Maximum number of open `SCAN` cursors at this node. An unknown cursor, such as one from another node, restarts
 #: the scan. A key may then be returned twice, but no key is omitted.
 CURSORS_MAX = 10_000
+
+#: All escaped names sort before this string, and all other names after it.
+_ESCAPED_END = chr(ord(ESCAPE) + 1)
 
 
 class Cursors:
@@ -48,82 +56,187 @@ class Cursors:
         return cursor
 
 
-async def _pages(session: Session, prefix: str = "") -> AsyncIterator[list[str]]:
+def _page(store: LineStore, database: int, prefix: bytes, after: str, count: int) -> list[str]:
+    """Returns the names of a database's next keys. They include all keys with this prefix, and perhaps others."""
+    names = store.page(escaped(database, prefix), after, count)
+    if not database and ESCAPE.encode() not in prefix:
+        plain_prefix = prefix.decode("utf-8", "replace").partition("\ufffd")[0]
+        names += store.page(plain_prefix, max(after, _ESCAPED_END), count - len(names))
+    return names
+
+
+def count_keys(store: LineStore, database: int) -> int:
+    """Counts the keys of a database. May include keys that have just expired."""
+    first = escaped(database, b"")
+    count = store.count_between(first, first + "\x7f")
+    return count if database else count + store.statistics().lines - store.count_between("", _ESCAPED_END)
+
+
+async def _pages(session: Session, database: int, prefix: bytes = b"") -> AsyncIterator[list[bytes]]:
     """Yields all keys with this prefix, page by page."""
     await session.call.linearizable()
     coherence: Coherence = session.call.context.parts[Coherence]
     after = ""
     while True:
-        page = coherence.machine.page(prefix, after, KEYS_MAX)
-        yield await existing_keys(session.call, page)
+        page = _page(coherence.machine, database, prefix, after, KEYS_MAX)
+        yield [key_in(name)[1] for name in await existing_keys(session.call, page)]
         if len(page) < KEYS_MAX:
             return
         after = page[-1]
         await asyncio.sleep(0)
 
 
-@connection("keys", 2, is_queued=False)
-async def keys(session: Session, arguments: Arguments) -> Any:
-    pattern = glob(arguments[1])
+def _staged_keys(staged: StagedChanges, database: int, pattern: bytes = b"*") -> list[bytes]:
+    """Returns the matching keys for a transaction or script, including the keys that it has created."""
+    store = staged.replica()
+    names = _page(store, database, prefix_of(pattern), "", SCANNED_MAX + 1)
+    if len(names) > SCANNED_MAX:
+        raise RedisError(f"ERR a transaction or script lists at most {SCANNED_MAX} keys; send the command separately")
+    staged.spend(FIND_STEPS * (len(names) + len(staged.changes)) // 2)
+    lines = [store.line(name) for name in names if name not in staged.changes]
+    names = [line.key for line in lines if line is not None and line.is_live(staged.now_ms)]
+    names += [name for name, change in staged.changes.items() if change[1] is not None]
+    fits = glob(pattern).fullmatch
+    return [key for number, key in map(key_in, names) if number == database and fits(key)]
+
+
+async def _all_keys(session: Session, database: int, pattern: bytes = b"*") -> list[bytes]:
+    fits = glob(pattern).fullmatch
     found: list[bytes] = []
-    async for page in _pages(session, prefix_of(arguments[1]).decode("utf-8", "ignore")):
-        found += [key for key in map(str.encode, page) if pattern.fullmatch(key)]
+    async for page in _pages(session, database, prefix_of(pattern)):
+        found += filter(fits, page)
         if len(found) > KEYS_RETURNED_MAX:
             raise RedisError(f"ERR more than {KEYS_RETURNED_MAX} keys match; use SCAN")
     return found
 
 
-@connection("scan", -2, is_queued=False)
-async def scan(session: Session, arguments: Arguments) -> Any:
-    cursor = integer(arguments[1])
-    given = options(arguments[2:], valued="MATCH COUNT TYPE")
+@data("keys", 2, NO_KEYS)
+def keys_staged(staged: StagedChanges, arguments: Arguments) -> Any:
+    return _staged_keys(staged, staged.database, arguments[1])
+
+
+@connection("keys", 2)
+async def keys(session: Session, arguments: Arguments) -> Any:
+    return await _all_keys(session, session.database, arguments[1])
+
+
+def _scan_options(arguments: Arguments) -> tuple[int, int, bytes, str | None]:
+    cursor, given = cursor_of(arguments[1]), options(arguments[2:], valued="MATCH COUNT TYPE")
     count = integer(given.get("COUNT", b"10"))
-    if cursor < 0:
-        raise RedisError("ERR invalid cursor")
     if count < 1:
-        raise RedisError("ERR syntax error")
-    count = min(count, SCANNED_MAX)
-    pattern = given.get("MATCH", b"*")
-    cursors = session.call.context.parts[Cursors]
-    machine = await session.call.linearizable()
-    names = machine.page(prefix_of(pattern).decode("utf-8", "ignore"), cursors.take(cursor), count + 1)
+        raise syntax_error()
+    wanted = given["TYPE"].decode("latin-1").lower() if "TYPE" in given else None
+    return cursor, min(count, SCANNED_MAX), given.get("MATCH", b"*"), wanted
+
+
+@data("scan", -2, NO_KEYS)
+def scan_staged(staged: StagedChanges, arguments: Arguments) -> Any:
+    _, _, pattern, wanted = _scan_options(arguments)
+    found = _staged_keys(staged, staged.database, pattern)
+    if wanted is not None:
+        found = [key for key in found if (stored := staged.stored(key)) is not None and type_of(stored) == wanted]
+    return [b"0", found]
+
+
+@connection("scan", -2)
+async def scan(session: Session, arguments: Arguments) -> Any:
+    cursor, count, pattern, wanted = _scan_options(arguments)
+    fits, cursors = glob(pattern).fullmatch, session.call.context.parts[Cursors]
+    store = await session.call.linearizable()
+    names = _page(store, session.database, prefix_of(pattern), cursors.take(cursor), count + 1)
     following = cursors.keep(names[count - 1]) if len(names) > count else 0
-    existing = await existing_keys(session.call, names[:count])
-    if given.get("TYPE", b"string").lower() != b"string":
-        existing = []
-    fitting = glob(pattern).fullmatch
-    return [b"%d" % following, [key for key in map(str.encode, existing) if fitting(key)]]
+    names = await existing_keys(session.call, names[:count])
+    if wanted is not None:
+        names = [line.key for line in map(store.line, names) if line is not None and type_of(line.value) == wanted]
+    return [b"%d" % following, [key for _, key in map(key_in, names) if fits(key)]]
 
 
-@connection("randomkey", 1, is_queued=False)
+@data("randomkey", 1, NO_KEYS)
+def randomkey_staged(staged: StagedChanges, arguments: Arguments) -> Any:
+    found = _staged_keys(staged, staged.database)
+    return staged.context.environment.random.choice(found) if found else None
+
+
+@connection("randomkey", 1)
 async def randomkey(session: Session, arguments: Arguments) -> Any:
-    machine = await session.call.linearizable()
+    store, database = await session.call.linearizable(), session.database
     random = session.call.context.environment.random
-    # Start at a random position. If no key follows it, start at the first key.
-    for after in (chr(random.randrange(0x20, 0x7F)), ""):
-        existing = await existing_keys(session.call, machine.page("", after, KEYS_MAX))
+    # If there are many keys, start at a random position. If no key follows it, start at the first key.
+    start = chr(random.randrange(0x20, 0x7F)) if count_keys(store, database) > KEYS_MAX else ""
+    for after in (escaped(database, start.encode()) if database and start else start, ""):
+        existing = await existing_keys(session.call, _page(store, database, b"", after, KEYS_MAX))
         if existing:
-            return random.choice(existing).encode()
+            return key_in(random.choice(existing))[1]
     return None
 
 
-@connection("dbsize", 1, is_queued=False)
-async def dbsize(session: Session, arguments: Arguments) -> Any:
-    machine = await session.call.linearizable()
-    return machine.statistics().lines
+@data("dbsize", 1, NO_KEYS)
+def dbsize(staged: StagedChanges, arguments: Arguments) -> Any:
+    store = staged.replica()
+    staged.spend(FIND_STEPS * len(staged.changes))
+    changed = [(name, change) for name, change in staged.changes.items() if key_in(name)[0] == staged.database]
+    return count_keys(store, staged.database) + sum((each[1] is not None) - store.has(name) for name, each in changed)
 
 
-def _remove(names: list[str], staged: StagedChanges) -> None:
-    for name in names:
-        staged.remove(name.encode())
+def _flushed(arguments: Arguments, database: int) -> range:
+    one_of(options(arguments[1:], flags="SYNC ASYNC"), "SYNC", "ASYNC")
+    return range(DATABASES) if arguments[0].upper() == b"FLUSHALL" else range(database, database + 1)
 
 
-@connection("flushdb", -1, right="client", is_queued=False)
-@connection("flushall", -1, right="client", is_queued=False)
+def _remove(database: int, found: list[bytes], staged: StagedChanges) -> None:
+    with staged.selecting(database):
+        for key in found:
+            staged.remove(key, is_deletion=False)
+
+
+@data("flushdb", -1, NO_KEYS, writes=True)
+@data("flushall", -1, NO_KEYS, writes=True)
+def flush_staged(staged: StagedChanges, arguments: Arguments) -> Any:
+    for database in _flushed(arguments, staged.database):
+        _remove(database, _staged_keys(staged, database), staged)
+    return OK
+
+
+@connection("flushdb", -1)
+@connection("flushall", -1)
 async def flush(session: Session, arguments: Arguments) -> Any:
     """Deletes all keys that existed when the command started, one page at a time."""
-    one_of(options(arguments[1:], flags="SYNC ASYNC"), "SYNC", "ASYNC")
-    async for page in _pages(session):
-        if page:
-            await session.run_alone(partial(_remove, page), is_read=False)
+    for database in _flushed(arguments, session.database):
+        async for page in _pages(session, database):
+            if page:
+                await session.run_alone(partial(_remove, database, page), is_read=False)
+    return OK
+
+
+def _swapped(arguments: Arguments) -> tuple[int, int]:
+    return database_of(arguments[1], "invalid first DB index"), database_of(arguments[2], "invalid second DB index")
+
+
+def _swap(databases: tuple[int, int], found: list[bytes], staged: StagedChanges) -> None:
+    for key in found:
+        values = []
+        for database in databases:
+            with staged.selecting(database):
+                values.append(staged.copy_of(key))
+        for database, value in zip(databases, reversed(values), strict=True):
+            with staged.selecting(database):
+                staged.remove(key, is_deletion=False)
+                if value is not None:
+                    staged.store(key, *value)
+
+
+@data("swapdb", 3, NO_KEYS, writes=True)
+def swapdb_staged(staged: StagedChanges, arguments: Arguments) -> Any:
+    databases = _swapped(arguments)
+    _swap(databases, sorted({key for database in databases for key in _staged_keys(staged, database)}), staged)
+    return OK
+
+
+@connection("swapdb", 3)
+async def swapdb(session: Session, arguments: Arguments) -> Any:
+    """Swaps the keys that existed when the command started, one page at a time."""
+    databases, step = _swapped(arguments), KEYS_MAX // 2
+    found = sorted({key for database in databases for key in await _all_keys(session, database)})
+    for first in range(0, len(found), step):
+        await session.run_alone(partial(_swap, databases, found[first : first + step]), is_read=False)
     return OK

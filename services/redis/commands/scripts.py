@@ -59,7 +59,12 @@ def evaluate(staged: StagedChanges, arguments: Arguments) -> Any:
             raise RedisError("NOSCRIPT No matching script. Please use EVAL.")
         replaced = find_replacement(digest, text)
         if replaced is None:
-            return staged.interpreter.run(staged, text, digest, keys, others, is_read_only=is_read_only)
+            # A `SELECT` in the script ends with the script.
+            database = staged.database
+            try:
+                return staged.interpreter.run(staged, text, digest, keys, others, is_read_only=is_read_only)
+            finally:
+                staged.database = database
     before = staged.mark()
     reply = replaced(staged, keys, others)
     if is_read_only and staged.mark() != before:

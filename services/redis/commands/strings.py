@@ -2,10 +2,11 @@
 
 from typing import Any
 
+from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY
 from mufakat_server.services.redis.errors import not_an_integer
 from mufakat_server.services.redis.expiries import EXPIRIES, ttl_ms_of
-from mufakat_server.services.redis.numbers import decimal, integer, one_of, options, sum_text
+from mufakat_server.services.redis.numbers import checked_sum, decimal, integer, one_of, options, sum_text
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import ALL_KEYS, Arguments, data
@@ -22,7 +23,8 @@ def get(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @data("mget", -2, ALL_KEYS)
 def mget(staged: StagedChanges, arguments: Arguments) -> Any:
-    return [staged.get(key) for key in arguments[1:]]
+    found = [(key, staged.stored(key)) for key in arguments[1:]]
+    return [staged.get(key) if stored is not None and type_of(stored) == "string" else None for key, stored in found]
 
 
 @data("strlen", 2)
@@ -58,7 +60,9 @@ def set_value(staged: StagedChanges, arguments: Arguments) -> Any:
     given = options_of_set(arguments)
     condition = one_of(given, "NX", "XX", "IFEQ", "IFNE")
     ttl_ms = KEEP_EXPIRY if "KEEPTTL" in given else ttl_ms_of(given, staged.wall_ms, "set")
-    before = staged.get(key) if condition or "GET" in given else None
+    # `NX` and `XX` accept a key of any type.
+    needs_value = "GET" in given or condition.startswith("IF")
+    before = staged.get(key) if needs_value else staged.stored(key) if condition else None
     holds = {
         "": True,
         "NX": before is None,
@@ -174,10 +178,7 @@ def incr(staged: StagedChanges, arguments: Arguments) -> Any:
     number = 0 if value is None else whole_number(value)
     if number is None:
         raise not_an_integer()
-    total = b"%d" % (number + by)
-    if whole_number(total) is None:
-        raise RedisError("ERR increment or decrement would overflow")
-    staged.edit(arguments[1], total)
+    staged.edit(arguments[1], checked_sum(number, by))
     return number + by
 
 

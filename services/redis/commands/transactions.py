@@ -7,8 +7,8 @@ from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.reading import read_rows
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.redis.replies import NO_ARRAY, OK, RedisError
-from mufakat_server.services.redis.session import Session, run_one
-from mufakat_server.services.redis.staging import StagedChanges, name_of
+from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.staging import StagedChanges, TooMuchWork, name_of
 from mufakat_server.services.redis.table import Arguments, Command, connection
 from mufakat_server.services.redis.watches import Watch, Watches
 
@@ -18,10 +18,18 @@ def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: Watch 
     if watch is not None and not session.call.context.parts[Watches].is_unchanged(watch, staged):
         return NO_ARRAY
     replies: list[Any] = []
+    staged.database = session.database
     for command, arguments in queue:
         mark = staged.mark()
         try:
-            replies.append(run_one(session, command, arguments, staged))
+            if command.on_staged is not None:
+                replies.append(command.on_staged(staged, arguments))
+            else:
+                assert command.on_session is not None, "a command has an implementation"
+                replies.append(command.on_session(session, arguments))
+        except TooMuchWork:
+            # Fail as a whole. The client cannot know which commands fit, and must not get half of a transaction.
+            raise
         except RedisError as error:
             staged.undo(mark)
             replies.append(error)
@@ -55,10 +63,15 @@ async def execute(session: Session, arguments: Arguments) -> Any:
     try:
         if is_aborted:
             raise RedisError("EXECABORT Transaction discarded because of previous errors.")
-        return await session.run_alone(partial(_run, session, queue, watch), is_read=True)
+        replies = await session.run_alone(partial(_run, session, queue, watch), is_read=True)
     finally:
         if watch is not None:
             session.call.context.parts[Watches].end(watch)
+    # The transaction may have run several times, so its `SELECT` affects the connection only now.
+    for (command, words), reply in zip(queue, () if replies is NO_ARRAY else replies, strict=False):
+        if command.name == "select" and reply is OK:
+            session.database = int(words[1])
+    return replies
 
 
 @connection("watch", -2)
@@ -66,7 +79,8 @@ async def watch(session: Session, arguments: Arguments) -> Any:
     if session.queue is not None:
         raise RedisError("ERR WATCH inside MULTI is not allowed")
     context, watched = session.call.context, session.watch or Watch()
-    names = {name_of(key, context.settings.name_bytes_max) for key in arguments[1:]} - watched.versions.keys()
+    names = {name_of(key, context.settings.name_bytes_max, session.database) for key in arguments[1:]}
+    names -= watched.versions.keys()
     if len(names) + len(watched.versions) > KEYS_MAX:
         raise RedisError(f"ERR at most {KEYS_MAX} keys can be watched")
     await context.wait_started(GROUP)

@@ -1,7 +1,9 @@
 """Implements `redis.call`, which runs a Redis command for a script."""
 
+from collections.abc import Sized
 from typing import Any
 
+from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import COMMANDS
@@ -10,8 +12,13 @@ from mufakat_server.services.redis.unsupported import unsupported_message
 #: A script cannot call another script.
 SCRIPTING = frozenset({b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"SCRIPT"})
 #: Maximum bytes that one `MGET` reads or one `MSET` writes in a script. The script's time limit cannot interrupt
-#: such a call, which takes up to 7 ms at this size. Other commands use only one value and need no such limit.
+#: such a call, which takes up to 7 ms at this size. Other commands use one value, or count their work.
 VALUES_BYTES_MAX = 1 << 20
+
+
+def _string_of(staged: StagedChanges, key: bytes) -> Sized:
+    stored = staged.stored(key)
+    return stored if stored is not None and type_of(stored) == "string" else b""
 
 
 def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bool = False) -> Any:
@@ -30,7 +37,7 @@ def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bo
         raise RedisError("ERR Wrong number of args calling Redis command from script")
     if is_read_only and command.right != "reader":
         raise RedisError("ERR Write commands are not allowed from read-only scripts.")
-    if name == b"MGET" and sum(len(staged.stored(key) or b"") for key in arguments) > VALUES_BYTES_MAX:
+    if name == b"MGET" and sum(len(_string_of(staged, key)) for key in arguments) > VALUES_BYTES_MAX:
         raise RedisError(f"ERR a script reads at most {VALUES_BYTES_MAX} bytes by one MGET; take fewer keys")
     if name in (b"MSET", b"MSETNX") and sum(map(len, arguments)) > VALUES_BYTES_MAX:
         raise RedisError(f"ERR a script writes at most {VALUES_BYTES_MAX} bytes by one MSET; take fewer keys")

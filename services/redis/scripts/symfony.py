@@ -1,7 +1,8 @@
 """Emulates the Lua scripts of the read-write lock in Symfony, a PHP framework.
 
-Symfony's scripts keep the holders in a sorted set, which this server does not support. So the scripts are
-recognized by their digests and replaced by the functions of this module. The lock is one JSON value:
+Symfony's scripts keep the holders in a sorted set, and compare the clocks of different nodes. Older releases had no
+sorted sets, and their locks must stay valid during an upgrade. So the scripts are recognized by their digests and
+replaced by the functions of this module. The lock is one JSON value:
 `{"is_exclusive": false, "holders": {"A": 0, "B": 2000}}`.
 
 The key expires together with its last holder. In the example, token A expires with the key, and token B 2000 ms
@@ -52,6 +53,8 @@ def _read(staged: StagedChanges, key: bytes) -> _Lock | None:
     stored = staged.stored(key)
     if stored is None:
         return _Lock()
+    if not isinstance(stored, bytes):
+        return None
     try:
         lock = _decode(stored)
     except msgspec.DecodeError:

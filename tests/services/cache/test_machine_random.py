@@ -143,13 +143,13 @@ class ReferenceCache:
         if value == KEEP_VALUE:
             if row is None:
                 return
-            value, tags, is_pinned = row.value, row.tags, row.is_pinned
+            value, tags, is_pinned = row.value, row.tags, False
         expires_at = None if ttl is None else now + ttl
         if ttl == KEEP_EXPIRY:
             expires_at = row.expires_at if row else None
         self._write(index, key, value, node, expires_at, tags)
-        was_pinned = row is not None and row.is_pinned
-        self.lines[key].is_pinned = expires_at is not None and (is_pinned or was_pinned)
+        stays_pinned = row is not None and row.is_pinned and (expires_at is not None or row.expires_at is None)
+        self.lines[key].is_pinned = is_pinned or stays_pinned
 
     def _write(
         self, index: int, key: str, value: bytes, node: str, expires_at: int | None, tags: tuple[str, ...]

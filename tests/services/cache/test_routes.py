@@ -214,6 +214,7 @@ async def test_line_shows_the_state_at_every_node(cluster):
     assert await cluster.get("/cache/line?key=k", "node2") == {
         "ok": True,
         "key": "k",
+        "type": "string",
         "version": 1,
         "bytes": 2,
         "states": {"node1": "S", "node2": "I", "node3": "S"},

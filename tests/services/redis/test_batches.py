@@ -30,8 +30,8 @@ async def test_a_pipeline_of_any_commands_is_one_entry(redis, client):
     before = redis.cluster.log.index
 
     told = await client.together(
-        ("SET", "a", "x"), ("SET", "", 2), ("SET", "b", 3), ("SET", "c", 4, "EX", "x"), ("GET", "a"), ("INCR", "a"),
-        ("APPEND", "a", "y"), ("NOSUCH",), ("GET", "a"),
+        ("SET", "a", "x"), ("SET", "k" * 257, 2), ("SET", "b", 3), ("SET", "c", 4, "EX", "x"), ("GET", "a"),
+        ("INCR", "a"), ("APPEND", "a", "y"), ("NOSUCH",), ("GET", "a"),
     )  # fmt: skip
 
     assert (told[::2], [type(each) for each in told[1::2]]) == (["OK", "OK", b"x", 2, b"xy"], [Refused] * 4)
@@ -44,7 +44,7 @@ async def test_a_failing_command_does_not_affect_other_clients(redis):
     await clients[0]("SET", "text", "x")
 
     told = await asyncio.gather(
-        clients[0]("INCR", "number"), clients[1]("MSET", "number", 7, "", 1), clients[2]("INCR", "text")
+        clients[0]("INCR", "number"), clients[1]("MSET", "number", 7, "k" * 257, 1), clients[2]("INCR", "text")
     )
 
     assert told[0] == 1

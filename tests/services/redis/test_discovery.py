@@ -135,6 +135,5 @@ async def test_a_resp3_subscriber_can_run_normal_commands(client):
     assert "PONG" == await client("PING")
 
 
-async def test_other_channels_are_rejected(client):
-    assert isinstance(await client("SUBSCRIBE", "news"), Refused)
-    assert "PONG" == await client("PING")
+async def test_a_client_cannot_announce_a_failover(client):
+    assert isinstance(await client("PUBLISH", "+switch-master", "mufakat 10.0.0.1 1 10.0.0.2 2"), Refused)

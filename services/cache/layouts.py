@@ -1,0 +1,137 @@
+"""Defines the elements of each Redis type, and shows a collection as JSON.
+
+Logs and snapshots contain these layouts, so they must never change. Sorted kinds are in the order of their keys.
+
+    kind        sorted  key of an element         value
+    small hash  no      field                     value
+    hash        yes     checksum, field           value
+    set         yes     checksum, member
+    list        no                                element
+    bitmap      no                                256 bytes; the last element may be shorter
+    zset        yes     "m", checksum, member     score
+                        "s", score, member
+    stream      yes     "c", group, consumer      [time of its last command]
+                        "g", group                [last delivered id, number of read entries or nil]
+                        "o", group, consumer, id
+                        "p", group, id            [consumer, time of delivery, number of deliveries]
+                        "x", id                   [field, value, ...]
+                        "z"                       [last id, highest deleted id, number of added entries]
+
+Brackets mean msgpack. A checksum is the 4 bytes of a CRC-32; it serves as a cursor that stays valid while the
+collection changes. A score has 8 bytes and an id has 16, and both sort like their numbers. A name that is followed by
+another part begins with its length in 4 bytes.
+"""
+
+import struct
+from base64 import b64encode
+from math import isinf
+from typing import Any
+from zlib import crc32
+
+from mufakat_server.common.json import encode
+from mufakat_server.common.wire import known_unpacker
+from mufakat_server.services.cache.replicated.collection import Collection, Page, size_of
+
+SMALL_HASH, HASH, SET, LIST, BITMAP, SORTED_SET, STREAM = (
+    "small hash", "hash", "set", "list", "bitmap", "zset", "stream",
+)  # fmt: skip
+#: The Redis type of each kind whose name is different.
+_TYPES = {SMALL_HASH: "hash", BITMAP: "string"}
+
+CHECKSUM_BYTES, SCORE_BYTES, ID_BYTES, BITMAP_PAGE_BYTES = 4, 8, 16, 256
+BY_MEMBER, BY_SCORE = b"m", b"s"
+CONSUMER, GROUP, OWNED, PENDING, ENTRY, STREAM_STATE = b"c", b"g", b"o", b"p", b"x", b"z"
+
+#: The JSON of a collection has at most this many elements. It also ends after the page that reaches the byte limit.
+SHOWN_MAX, SHOWN_BYTES_MAX = 1000, 256 << 10
+
+_DOUBLE = struct.Struct(">d")
+_SIGN, _ALL_BITS = 1 << 63, (1 << 64) - 1
+
+unpack_fields = known_unpacker(list[bytes])
+
+
+def type_of(value: bytes | Collection) -> str:
+    """Returns the result of Redis's `TYPE`."""
+    return "string" if isinstance(value, bytes) else _TYPES.get(value.kind, value.kind)
+
+
+def hashed(member: bytes) -> bytes:
+    return crc32(member).to_bytes(CHECKSUM_BYTES) + member
+
+
+def score_bytes(score: float) -> bytes:
+    # Adding 0.0 turns -0.0 into 0.0. The two are equal, so they need the same bytes.
+    bits = int.from_bytes(_DOUBLE.pack(score + 0.0))
+    return (bits ^ (_ALL_BITS if bits & _SIGN else _SIGN)).to_bytes(SCORE_BYTES)
+
+
+def score_of(encoded: bytes) -> float:
+    bits = int.from_bytes(encoded)
+    score: float = _DOUBLE.unpack((bits ^ (_SIGN if bits & _SIGN else _ALL_BITS)).to_bytes(SCORE_BYTES))[0]
+    return score
+
+
+def id_text(number: int) -> bytes:
+    """Returns a stream id, which is `milliseconds << 64 | sequence number`, in Redis's notation."""
+    return b"%d-%d" % (number >> 64, number & _ALL_BITS)
+
+
+def json_of(value: bytes | Collection, share: int = 1) -> bytes:
+    """Returns a value as JSON. If a response has several values, `share` is their number and divides the limits."""
+    if isinstance(value, bytes):
+        return value
+    if value.kind == BITMAP:
+        return encode(_bytes(b"".join(value.read(0, value.count)[1])))
+    start, stop = 0, value.count
+    if value.kind == SORTED_SET:
+        start = stop // 2
+    elif value.kind == STREAM:
+        start, stop = value.find(ENTRY)[0], stop - 1
+    page = _first(value, start, min(stop, start + SHOWN_MAX // share), SHOWN_BYTES_MAX // share)
+    return encode({"$type": type_of(value), "length": stop - start, "items": _items(value.kind, *page)})
+
+
+def _first(value: Collection, start: int, stop: int, bytes_left: int) -> Page:
+    keys: list[bytes] = []
+    values: list[bytes] = []
+    for more_keys, more_values in value.pages(start, stop):
+        keys += more_keys
+        values += more_values
+        bytes_left -= size_of(more_keys, more_values)
+        if bytes_left <= 0:
+            break
+    return keys, values
+
+
+def _items(kind: str, keys: list[bytes], values: list[bytes]) -> Any:
+    if kind in (HASH, SET):
+        keys = [key[CHECKSUM_BYTES:] for key in keys]
+    if kind in (SMALL_HASH, HASH):
+        return _object(keys, values)
+    if kind in (SET, LIST):
+        return [*map(_text, sorted(keys) if kind == SET else values)]
+    if kind == SORTED_SET:
+        scored = [(key[1 + SCORE_BYTES :], score_of(key[1 : 1 + SCORE_BYTES])) for key in keys]
+        # JSON has no number for infinity.
+        return [{"member": _text(member), "score": str(score) if isinf(score) else score} for member, score in scored]
+    return [
+        {"id": id_text(int.from_bytes(key[1:])).decode(), "fields": _object(fields[::2], fields[1::2])}
+        for key, fields in zip(keys, map(unpack_fields, values), strict=True)
+    ]
+
+
+def _object(fields: list[bytes], values: list[bytes]) -> dict[str, Any]:
+    names = [field.decode("utf-8", "backslashreplace") for field in fields]
+    return dict(zip(names, map(_text, values), strict=True))
+
+
+def _text(data: bytes) -> Any:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return _bytes(data)
+
+
+def _bytes(data: bytes) -> dict[str, str]:
+    return {"$bytes": b64encode(data).decode()}

@@ -1,0 +1,101 @@
+"""Adds the waiting to Redis's blocking commands, such as `BLPOP`.
+
+Such a command is first registered like any other: it replies at once, with a null if there is nothing to take. That
+is how it works in `MULTI` and in scripts. With `blocks`, a connection repeats the command whenever
+`services.redis.waiters` wakes it.
+"""
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from math import ceil
+from typing import Any
+
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.layouts import SORTED_SET
+from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX
+from mufakat_server.services.redis.expiries import LONGEST_MS
+from mufakat_server.services.redis.numbers import double
+from mufakat_server.services.redis.replies import NO_ARRAY, RedisError
+from mufakat_server.services.redis.session import Session, run_one
+from mufakat_server.services.redis.staging import RowNotRead, StagedChanges
+from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, OnStaged
+from mufakat_server.services.redis.waiters import Demand, Wait, Waiters
+
+#: Parses a command. Returns None if it does not block with these arguments.
+Describe = Callable[[StagedChanges, Arguments], Wait | None]
+
+
+def blocks(describe: Describe, *names: str) -> Callable[[OnStaged], OnStaged]:
+    """Makes these registered commands block."""
+
+    def add(run: OnStaged) -> OnStaged:
+        def checked(staged: StagedChanges, arguments: Arguments) -> Any:
+            describe(staged, arguments)
+            return run(staged, arguments)
+
+        for name in names:
+            command = COMMANDS[name.upper().encode()]
+            command.on_staged, command.on_session = checked, partial(_block, describe, command)
+        return run
+
+    return add
+
+
+def pops(kind: str, parse: Callable[[Arguments], tuple[Arguments, bytes]]) -> Describe:
+    """Describes a command that pops from a list or sorted set. `parse` returns its keys and its timeout."""
+
+    def supply(value: Collection | None) -> int:
+        return 0 if value is None else value.count // (2 if kind == SORTED_SET else 1)
+
+    def describe(staged: StagedChanges, arguments: Arguments) -> Wait:
+        keys, timeout = parse(arguments)
+        timeout_ms = 1000 * double(timeout, "timeout is not a float or out of range")
+        if not 0 <= timeout_ms <= LONGEST_MS:
+            raise RedisError(f"ERR timeout is {'negative' if timeout_ms < 0 else 'out of range'}")
+        return Wait(arguments, ceil(timeout_ms), [Demand(staged.name(key), kind, b"", supply) for key in keys])
+
+    return describe
+
+
+async def _describe(describe: Describe, session: Session, arguments: Arguments) -> Wait | None:
+    await session.call.context.wait_started(GROUP)
+    try:
+        return describe(session.batches.peek(session.database, is_current=False), arguments)
+    except RowNotRead:
+        await session.call.linearizable()
+        return describe(session.batches.peek(session.database, is_current=True), arguments)
+
+
+async def _block(describe: Describe, command: Command, session: Session, arguments: Arguments) -> Any:
+    wait = await _describe(describe, session, arguments)
+    if wait is None:
+        return await session.run_command(command, arguments)
+    if len(wait.demands) > KEYS_MAX:
+        raise RedisError(f"ERR a command waits for at most {KEYS_MAX} keys")
+    loop, waiters = asyncio.get_running_loop(), session.call.context.parts[Waiters]
+    deadline = loop.time() + wait.timeout_ms / 1000 if wait.timeout_ms else None
+
+    def run(staged: StagedChanges) -> Any:
+        # Take nothing for a client that has left in the meantime, because the element would be lost.
+        if session.waiter is not None and session.waiter.error is not None:
+            return NO_ARRAY
+        reply = run_one(session, command, wait.arguments, staged)
+        return NO_ARRAY if reply is None else reply
+
+    attempt = partial(session.run_alone, run, is_read=command.right == "reader")
+    if waiters.has_spare(wait.demands) and (reply := await attempt()) is not NO_ARRAY:
+        return reply
+    waiter = session.waiter = waiters.join(wait.demands)
+    try:
+        session.connection.on_blocked()
+        while True:
+            has_time = await waiters.sleep(waiter, deadline)
+            # Also try at the deadline. This node may be behind, and a null reply must not hide an element.
+            reply = await attempt()
+            if reply is not NO_ARRAY or not has_time:
+                return reply
+    finally:
+        session.waiter = None
+        waiters.leave(waiter)

@@ -1,0 +1,115 @@
+"""Implements Redis's publish/subscribe commands. Numbers of subscribers count the clients of all nodes."""
+
+from typing import Any
+
+from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SHARD
+from mufakat_server.services.redis.channels import NAME_BYTES_MAX, SENTINEL_CHANNELS, Channels
+from mufakat_server.services.redis.containers import ELEMENT_STEPS
+from mufakat_server.services.redis.errors import subcommand_of, unknown_subcommand
+from mufakat_server.services.redis.patterns import glob
+from mufakat_server.services.redis.registry import Registry
+from mufakat_server.services.redis.replies import Push, RedisError, Replies
+from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.staging import StagedChanges
+from mufakat_server.services.redis.table import NO_KEYS, Arguments, connection, data
+
+_KINDS = {
+    b"subscribe": CHANNEL, b"psubscribe": PATTERN, b"ssubscribe": SHARD, b"unsubscribe": CHANNEL,
+    b"punsubscribe": PATTERN, b"sunsubscribe": SHARD, b"publish": CHANNEL, b"spublish": SHARD,
+}  # fmt: skip
+_PUBSUB = {b"CHANNELS": -2, b"NUMSUB": -2, b"NUMPAT": 2, b"SHARDCHANNELS": -2, b"SHARDNUMSUB": -2, b"HELP": 2}
+#: In the worst case, matching compares each byte of a pattern with each byte of a channel. A step is this many pairs.
+_PAIRS_PER_STEP = 200
+
+
+def _count(session: Session, kind: int) -> int:
+    kinds = (SHARD,) if kind == SHARD else (CHANNEL, PATTERN)
+    return sum(len(session.subscriptions.get(each, ())) for each in kinds)
+
+
+def _is_local(kind: int, names: Arguments) -> bool:
+    return kind == CHANNEL and SENTINEL_CHANNELS.issuperset(names)
+
+
+@connection("subscribe", -2, is_queued=False)
+@connection("psubscribe", -2, is_queued=False)
+@connection("ssubscribe", -2, is_queued=False)
+async def subscribe(session: Session, arguments: Arguments) -> Any:
+    word, names, parts = arguments[0].lower(), arguments[1:], session.call.context.parts
+    kind = _KINDS[word]
+    is_counted = not _is_local(kind, names) and await parts[Channels].catch_up()
+    count, known, replies = _count(session, kind), set(names) & session.subscriptions.get(kind, {}).keys(), Replies()
+    parts[Channels].add(session, kind, names)
+    for name in names:
+        count += name not in known
+        known.add(name)
+        replies.append(Push([word, name, count]))
+    if not is_counted:
+        return replies
+    # Confirm when `PUBLISH` counts the client at every node. Messages must not overtake the confirmation.
+    held = session.held = bytearray()
+    try:
+        await parts[Registry].flush()
+    finally:
+        session.held = None
+    return Replies([*replies, held])
+
+
+@connection("unsubscribe", -1, is_queued=False)
+@connection("punsubscribe", -1, is_queued=False)
+@connection("sunsubscribe", -1, is_queued=False)
+async def unsubscribe(session: Session, arguments: Arguments) -> Any:
+    """Ends the named subscriptions, or all of their kind if the command names none."""
+    word, parts = arguments[0].lower(), session.call.context.parts
+    kind = _KINDS[word]
+    names = arguments[1:] or [*session.subscriptions.get(kind, ())]
+    if not names:
+        return Push([word, None, _count(session, kind)])
+    is_counted = not _is_local(kind, names) and await parts[Channels].catch_up()
+    replies = Replies()
+    for name in names:
+        parts[Channels].remove(session, kind, name)
+        replies.append(Push([word, name, _count(session, kind)]))
+    if is_counted:
+        await parts[Registry].flush()
+    return replies
+
+
+def _rows(staged: StagedChanges, kind: int) -> list[dict[bytes, int]]:
+    return [rows for _, rows in staged.context.parts[Registry].rows(kind)]
+
+
+def _matches(staged: StagedChanges, pattern: bytes, channel: bytes) -> bool:
+    staged.spend(ELEMENT_STEPS + len(pattern) * len(channel) // _PAIRS_PER_STEP)
+    return glob(pattern).fullmatch(channel) is not None
+
+
+@data("publish", 3, NO_KEYS, writes=True)
+@data("spublish", 3, NO_KEYS, writes=True)
+def publish(staged: StagedChanges, arguments: Arguments) -> Any:
+    kind, (channel, payload) = _KINDS[arguments[0].lower()], arguments[1:]
+    if len(channel) > NAME_BYTES_MAX:
+        raise RedisError(f"ERR a channel has at most {NAME_BYTES_MAX} bytes")
+    if channel in SENTINEL_CHANNELS:
+        raise RedisError("ERR this channel belongs to Sentinel, which announces failovers on it")
+    staged.publish((kind, channel, payload))
+    count = sum(rows.get(channel, 0) for rows in _rows(staged, kind))
+    for rows in _rows(staged, PATTERN) if kind == CHANNEL else ():
+        count += sum(number for pattern, number in rows.items() if _matches(staged, pattern, channel))
+    return count
+
+
+@data("pubsub", -2, NO_KEYS)
+def pubsub(staged: StagedChanges, arguments: Arguments) -> Any:
+    subcommand, names = subcommand_of(arguments, _PUBSUB), arguments[2:]
+    if subcommand == b"HELP":
+        return [name.decode() for name in _PUBSUB]
+    staged.replica()
+    tables = _rows(staged, PATTERN if subcommand == b"NUMPAT" else SHARD if b"SHARD" in subcommand else CHANNEL)
+    if subcommand.endswith(b"NUMSUB"):
+        return [each for name in names for each in (name, sum(rows.get(name, 0) for rows in tables))]
+    if len(names) > 1:
+        raise unknown_subcommand(arguments, "unknown subcommand or wrong number of arguments for")
+    staged.spend(ELEMENT_STEPS * sum(map(len, tables)))
+    found = {name: None for rows in tables for name in rows if not names or _matches(staged, names[0], name)}
+    return len(found) if subcommand == b"NUMPAT" else [*found]

@@ -1,0 +1,163 @@
+"""Implements `XREAD` and `XREADGROUP`, which read several streams and can wait for new entries."""
+
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from mufakat_server.services.cache.layouts import STREAM, id_text
+from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.redis.blocking import blocks
+from mufakat_server.services.redis.errors import syntax_error, text_of
+from mufakat_server.services.redis.numbers import integer
+from mufakat_server.services.redis.replies import NO_ARRAY, ByStream, RedisError
+from mufakat_server.services.redis.staging import StagedChanges
+from mufakat_server.services.redis.streams import (
+    ID_MAX,
+    Group,
+    Pending,
+    Stream,
+    count_after,
+    count_undelivered,
+    id_of,
+)
+from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
+from mufakat_server.services.redis.values import whole_number
+from mufakat_server.services.redis.waiters import Demand, Wait
+
+
+@dataclass(slots=True)
+class _Options:
+    keys: Arguments
+    ids: Arguments
+    count: int = ID_MAX
+    timeout_ms: int | None = None
+    group: bytes | None = None
+    consumer: bytes = b""
+    acknowledges: bool = True
+
+
+def _options(arguments: Arguments) -> _Options:
+    name, given, at = arguments[0].upper(), _Options([], []), 1
+    while not given.keys:
+        word, left = arguments[at].upper() if at < len(arguments) else b"", len(arguments) - at - 1
+        if word in (b"GROUP", b"NOACK") and name == b"XREAD" and (word == b"NOACK" or left > 1):
+            raise RedisError(
+                f"ERR The {word.decode()} option is only supported by XREADGROUP. You called XREAD instead."
+            )
+        if word == b"COUNT" and left:
+            given.count = max(0, integer(arguments[at + 1])) or ID_MAX
+        elif word == b"BLOCK" and left:
+            given.timeout_ms = whole_number(arguments[at + 1])
+            if given.timeout_ms is None or given.timeout_ms < 0:
+                problem = "not an integer or out of range" if given.timeout_ms is None else "negative"
+                raise RedisError(f"ERR timeout is {problem}")
+        elif word == b"GROUP" and left > 1:
+            given.group, given.consumer = arguments[at + 1 : at + 3]
+        elif word == b"NOACK":
+            given.acknowledges = False
+        elif word != b"STREAMS" or not left:
+            raise syntax_error()
+        elif left % 2:
+            raise RedisError(
+                "ERR Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified."
+            )
+        else:
+            given.keys, given.ids = arguments[at + 1 : -left // 2], arguments[-left // 2 :]
+        at += 3 if word == b"GROUP" else 1 if word == b"NOACK" else 2
+    if name == b"XREADGROUP" and given.group is None:
+        raise RedisError("ERR Missing GROUP option for XREADGROUP")
+    return given
+
+
+def _after(staged: StagedChanges, key: bytes, word: bytes) -> int:
+    if word == b">":
+        raise RedisError(
+            "ERR The > ID can be specified only when calling XREADGROUP using the GROUP <group> <consumer> option."
+        )
+    return Stream(staged, key).state.last_id if word == b"$" else id_of(word)
+
+
+def _has_new(number: int, value: Collection | None) -> int:
+    return 0 if value is None else count_after(value, number)
+
+
+def _undelivered(group: bytes, value: Collection | None) -> int | None:
+    return None if value is None else count_undelivered(value, group)
+
+
+def _wait(staged: StagedChanges, arguments: Arguments) -> Wait | None:
+    given = _options(arguments)
+    if given.timeout_ms is None or (given.group is not None and set(given.ids) != {b">"}):
+        return None
+    names = [staged.name(key) for key in given.keys]
+    if given.group is not None:
+        supply = partial(_undelivered, given.group)
+        return Wait(arguments, given.timeout_ms, [Demand(name, STREAM, given.group, supply) for name in names])
+    if b"$" in given.ids:
+        staged.replica()
+    # Replace `$` with an id, so that later attempts return the entries that have arrived since now.
+    numbers = [_after(staged, key, word) for key, word in zip(given.keys, given.ids, strict=True)]
+    demands = [Demand(name, STREAM, None, partial(_has_new, n)) for name, n in zip(names, numbers, strict=True)]
+    return Wait([*arguments[: -len(numbers)], *map(id_text, numbers)], given.timeout_ms, demands)
+
+
+@blocks(_wait, "xread")
+@data("xread", -4, NO_KEYS)
+def xread(staged: StagedChanges, arguments: Arguments) -> Any:
+    given, found = _options(arguments), ByStream()
+    for key, word in zip(given.keys, given.ids, strict=True):
+        stream = Stream(staged, key)
+        start, stop = stream.positions(_after(staged, key, word) + 1)
+        if start < stop:
+            found.append((key, [*stream.entries(start, min(stop, start + given.count)).values()]))
+    return found or NO_ARRAY
+
+
+@blocks(_wait, "xreadgroup")
+@data("xreadgroup", -7, NO_KEYS, writes=True)
+def xreadgroup(staged: StagedChanges, arguments: Arguments) -> Any:
+    given, found = _options(arguments), ByStream()
+    assert given.group is not None, "the options were checked"
+    for key, word in zip(given.keys, given.ids, strict=True):
+        group = Stream(staged, key).group(given.group)
+        if group is None:
+            raise RedisError(
+                f"NOGROUP No such key '{text_of(key)}' or consumer group '{text_of(given.group)}' in XREADGROUP with "
+                "GROUP option"
+            )
+        if word == b"$":
+            raise RedisError(
+                "ERR The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this "
+                "consumer by specifying a proper ID, or use the > ID to get new messages. The $ ID would just return "
+                "an empty result set."
+            )
+        if word != b">":
+            found.append((key, _deliver_again(group, given, id_of(word))))
+        elif entries := _deliver(group, given):
+            found.append((key, entries))
+    return found or NO_ARRAY
+
+
+def _deliver(group: Group, given: _Options) -> list[Any]:
+    stream = group.stream
+    start, stop = stream.positions(group.last_id + 1)
+    entries = stream.entries(start, min(stop, start + given.count))
+    if entries:
+        stream.staged.consumes = True
+        group.touch(given.consumer)
+        group.advance(entries)
+        if given.acknowledges:
+            before = group.pending(next(iter(entries)), group.last_id)
+            group.assign(dict.fromkeys(entries, Pending(given.consumer, stream.staged.wall_ms, 1)), before)
+    return [*entries.values()]
+
+
+def _deliver_again(group: Group, given: _Options, after: int) -> list[Any]:
+    """Returns the consumer's pending entries. An entry that was deleted has no fields."""
+    pending = group.pending(after + 1, count=given.count, consumer=given.consumer)
+    entries = {number: group.stream.entry(number) for number in pending}
+    now_ms = group.stream.staged.wall_ms
+    group.touch(given.consumer)
+    again = {n: Pending(each.consumer, now_ms, each.deliveries + 1) for n, each in pending.items() if entries[n]}
+    group.assign(again, pending)
+    return [entry or [id_text(number), NO_ARRAY] for number, entry in entries.items()]

@@ -1,0 +1,189 @@
+"""Gives Redis commands access to the elements of one key, and charges the work to the command's budget."""
+
+from bisect import bisect_left
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from mufakat_server.services.cache.layouts import CHECKSUM_BYTES
+from mufakat_server.services.cache.replicated.collection import Page, Splice, size_of
+from mufakat_server.services.redis.errors import syntax_error
+from mufakat_server.services.redis.numbers import cursor_of, integer, options
+from mufakat_server.services.redis.patterns import glob
+from mufakat_server.services.redis.staging import SPLICE_STEPS, StagedChanges
+from mufakat_server.services.redis.table import Arguments
+
+#: Costs in steps of about 0.1 us: opening a leaf, returning or writing one element, and searching for a key.
+PAGE_STEPS, ELEMENT_STEPS, FIND_STEPS = 50, 5, 60
+#: Maximum number of elements that one `HSCAN`, `SSCAN` or `ZSCAN` examines, and that it examines at least. Small
+#: collections need one call, as in Redis.
+SCANNED_MAX, SCANNED_MIN = 10_000, 128
+#: More splices than this may be joined, if the collection is small enough for one log entry.
+JOINED_MIN, JOINED_BYTES_MAX = 1000, 4 << 20
+
+#: The position of a key, or the position at which to insert it; and its value, or None.
+Found = tuple[int, bytes | None]
+
+
+class Container:
+    """The collection of one key. A missing key is an empty collection, and an empty collection removes its key.
+
+    Raises `RedisError` if the key has another type. A command must not use two containers for one key together.
+    """
+
+    __slots__ = ("key", "staged", "value")
+
+    def __init__(self, staged: StagedChanges, key: bytes, kind: str) -> None:
+        self.staged = staged
+        self.key = key
+        self.value = staged.collection(key, kind)
+
+    @property
+    def count(self) -> int:
+        return self.value.root.count
+
+    def find(self, key: bytes) -> Found:
+        self.staged.spend(FIND_STEPS)
+        return self.value.find(key)
+
+    def rank(self, key: bytes) -> int:
+        """Returns the number of smaller keys."""
+        return self.find(key)[0]
+
+    def find_all(self, keys: Sequence[bytes], start: int = 0, stop: int | None = None) -> list[Found]:
+        """Works like `find` for keys that belong between these positions. Many keys are found in one pass."""
+        stop = self.count if stop is None else stop
+        if len(keys) * FIND_STEPS <= (stop - start) * ELEMENT_STEPS or len(keys) == 1:
+            return [self.find(key) for key in keys]
+        self.staged.spend(ELEMENT_STEPS * (len(keys) + stop - start))
+        present, values = self.value.read(start, stop)
+        found: list[Found] = []
+        for key in keys:
+            index = bisect_left(present, key)
+            found.append((start + index, values[index] if present[index : index + 1] == [key] else None))
+        return found
+
+    def pages(self, start: int, stop: int, *, reverse: bool = False) -> Iterator[Page]:
+        """Yields elements to search in. See `Collection.pages`."""
+        for page in self.value.pages(start, stop, reverse=reverse):
+            self.staged.spend(PAGE_STEPS)
+            yield page
+
+    def read(self, start: int, stop: int, weight: int = 1) -> Page:
+        """Returns elements for a reply. `weight` is the cost of one, relative to a plain string."""
+        self.staged.spend(weight * ELEMENT_STEPS * max(0, min(stop, self.count) - start))
+        keys: list[bytes] = []
+        values: list[bytes] = []
+        for page in self.pages(start, stop):
+            self.staged.spend_bytes(size_of(*page))
+            keys += page[0]
+            values += page[1]
+        return keys, values
+
+    def splice(self, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> None:
+        if keys or start < stop:
+            self.staged.spend(ELEMENT_STEPS * len(keys))
+            self.value = self.staged.splice(self.key, self.value, (start, stop, keys, values))
+
+    def cut(self, start: int, stop: int) -> None:
+        self.splice(start, stop, [], [])
+
+    def put(self, key: bytes, value: bytes) -> None:
+        position, before = self.find(key)
+        self.splice(position, position + (before is not None), [key], [value])
+
+    def update(self, changes: Mapping[bytes, bytes | None], start: int = 0, stop: int | None = None) -> int:
+        """Sets the values of these keys; None removes a key. Returns how many of the keys existed. See `find_all` for
+        the positions."""
+        keys, existed = sorted(changes), 0
+        splices: list[Splice] = []
+        for key, (position, before) in zip(keys, self.find_all(keys, start, stop), strict=True):
+            value = changes[key]
+            existed += before is not None
+            if not value and value == before:
+                # Nothing changes: a missing key is removed, or a set gets a member that it has.
+                continue
+            is_adjacent = splices and splices[-1][1] == position
+            first, _, new_keys, new_values = splices.pop() if is_adjacent else (position, position, [], [])
+            if value is not None:
+                new_keys.append(key)
+                new_values.append(value)
+            splices.append((first, position + (before is not None), new_keys, new_values))
+        # Start at the end, so that the positions of the remaining splices stay valid.
+        for splice in reversed(self._joined(splices) if len(splices) > JOINED_MIN else splices):
+            self.splice(*splice)
+        return existed
+
+    def _joined(self, splices: list[Splice]) -> list[Splice]:
+        """Replaces many splices by one that also has the elements between them, if that is less work."""
+        start, stop = splices[0][0], splices[-1][1]
+        if (stop - start) * 2 * ELEMENT_STEPS > len(splices) * SPLICE_STEPS or self.value.size > JOINED_BYTES_MAX:
+            return splices
+        old_keys, old_values = self.read(start, stop)
+        keys: list[bytes] = []
+        values: list[bytes] = []
+        done = 0
+        for first, end, new_keys, new_values in splices:
+            keys += old_keys[done : first - start] + new_keys
+            values += old_values[done : first - start] + new_values
+            done = end - start
+        return [(start, stop, keys, values)]
+
+    def scan(self, arguments: Arguments, prefix: bytes, stop: int) -> tuple[bytes, list[tuple[bytes, bytes]]]:
+        """Runs one step of a scan over the keys `prefix + hashed(member)`, which end at position `stop`. Returns the
+        next cursor, and the members that match with their values.
+
+        The cursor is a checksum. So it is valid at every node, and no member is missed while others change.
+        """
+        cursor, count, pattern = scan_options(arguments)
+        if cursor >> 8 * CHECKSUM_BYTES:
+            return b"0", []
+        start, member_at = self.rank(prefix + cursor.to_bytes(CHECKSUM_BYTES)), len(prefix) + CHECKSUM_BYTES
+        keys, values = self.read(start, min(stop, start + count), weight=3)
+        following = 0
+        if start + count < stop:
+            # Also return the remaining members with the last checksum, because the cursor cannot separate them.
+            following = (int.from_bytes(keys[-1][len(prefix) : member_at]) + 1) % (1 << 8 * CHECKSUM_BYTES)
+            end = self.rank(prefix + following.to_bytes(CHECKSUM_BYTES)) if following else stop
+            more_keys, more_values = self.read(start + count, end, weight=3)
+            keys, values = keys + more_keys, values + more_values
+        pairs = zip([key[member_at:] for key in keys], values, strict=True)
+        return b"%d" % following, [pair for pair in pairs if pattern.fullmatch(pair[0])]
+
+
+def scan_options(arguments: Arguments) -> tuple[int, int, Any]:
+    """Returns the cursor, the count and the compiled pattern of `HSCAN`, `SSCAN` or `ZSCAN`."""
+    cursor = cursor_of(arguments[2])
+    given = options(arguments[3:], valued="MATCH COUNT")
+    count = integer(given.get("COUNT", b"10"))
+    if count < 1:
+        raise syntax_error()
+    return cursor, max(SCANNED_MIN, min(count, SCANNED_MAX)), glob(given.get("MATCH", b"*"))
+
+
+def replace(staged: StagedChanges, key: bytes, kind: str, keys: list[bytes], values: list[bytes]) -> None:
+    """Replaces the value of a key, whatever its type, with these elements. The key loses its expiry."""
+    staged.remove(key)
+    Container(staged, key, kind).splice(0, 0, keys, values)
+
+
+def span(first: int, last: int, count: int) -> tuple[int, int]:
+    """Converts inclusive indexes, which count from the end if they are negative, to `(start, stop)`."""
+    start = min(count, max(0, first + count) if first < 0 else first)
+    return start, max(start, min(count, 1 + (last + count if last < 0 else last)))
+
+
+def sample(container: Container, start: int, stop: int, count: int) -> Page:
+    """Returns random elements from these positions: `count` distinct ones, or with a negative `count` any."""
+    staged, size = container.staged, stop - start
+    if not size or count >= size:
+        return container.read(start, stop, weight=2)
+    staged.spend(2 * ELEMENT_STEPS * abs(count))
+    random = staged.context.environment.random
+    chosen = random.sample(range(size), count) if count >= 0 else random.choices(range(size), k=-count)
+    if size * ELEMENT_STEPS > len(chosen) * FIND_STEPS:
+        pages = [container.read(start + index, start + index + 1) for index in chosen]
+        return [keys[0] for keys, _ in pages], [values[0] for _, values in pages]
+    keys, values = container.read(start, stop)
+    page = [keys[index] for index in chosen], [values[index] for index in chosen]
+    staged.spend_bytes(size_of(*page))
+    return page

@@ -1,0 +1,127 @@
+"""Keeps this node's rows in the replicated table of subscriptions up to date, and reads the rows of all nodes.
+
+The node compares the table with its own state after each entry that changes its rows, and after a snapshot. So the
+rows become correct again after a restart or a lost entry. The rows of a node count only while that node is connected.
+"""
+
+import asyncio
+from collections.abc import Iterable, Iterator
+from itertools import islice
+
+from mufakat_server.common.runtime import settle
+from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.errors import RaftError
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replicated.commands import SetSubscriptions
+from mufakat_server.services.cache.replicated.subscriptions import SUBSCRIPTIONS_TOPIC, Subscriptions
+from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.replicated.envelope import propose
+
+#: Maximum memory for the subscriptions and blocked commands of a node's clients, and the overhead of one name.
+WAITING_BYTES_MAX, NAME_OVERHEAD_BYTES = 64 << 20, 500
+ROWS_PER_ENTRY_MAX = 500
+
+
+class Registry:
+    def __init__(self, context: NodeContext) -> None:
+        self._context = context
+        self._node = context.nodes[GROUP]
+        #: The correct numbers by `(kind, name)`, and the rows for which the table may have another number.
+        self._numbers: dict[tuple[int, bytes], int] = {}
+        self._dirty: dict[tuple[int, bytes], None] = {}
+        #: Futures that complete when the rows that were dirty at their creation are replicated.
+        self._flushes: list[asyncio.Future[None]] = []
+        self._is_sending = False
+        self._bytes = 0
+        self._node.subscribe(SUBSCRIPTIONS_TOPIC, self._on_applied)
+        self._node.subscribe(RESTORED_TOPIC, self._on_restored)
+        self._on_restored(None)
+
+    @property
+    def table(self) -> Subscriptions:
+        table: Subscriptions = self._node.machine.inner.subscriptions
+        return table
+
+    def rows(self, kind: int) -> Iterator[tuple[str, dict[bytes, int]]]:
+        """Yields each connected node, including this one, that has rows of this kind, and these rows."""
+        if tables := self.table.tables:
+            for node in (self._node.id, *self._node.connected_peers()):
+                if (node, kind) in tables:
+                    yield node, tables[node, kind]
+
+    def reserve(self, names: Iterable[bytes]) -> None:
+        """Counts the memory for a client that waits for these names. Raises `RedisError` at the limit."""
+        size = _bytes_of(names)
+        if self._bytes + size > WAITING_BYTES_MAX:
+            raise RedisError(f"OOM this node's subscriptions and blocked commands take {WAITING_BYTES_MAX} bytes")
+        self._bytes += size
+
+    def release(self, names: Iterable[bytes]) -> None:
+        self._bytes -= _bytes_of(names)
+
+    def set(self, kind: int, name: bytes, number: int) -> None:
+        """Changes a row of this node in the background. The number 0 removes it."""
+        if number:
+            self._numbers[kind, name] = number
+        else:
+            self._numbers.pop((kind, name), None)
+        self._dirty[kind, name] = None
+        self.send()
+
+    async def flush(self) -> None:
+        """Waits until all earlier changes are replicated, or until that has failed."""
+        if self._is_sending:
+            self._flushes.append(asyncio.get_running_loop().create_future())
+            await self._flushes[-1]
+
+    def send(self) -> None:
+        """Starts to replicate the dirty rows. Call this periodically, because a failed attempt is not repeated."""
+        if self._dirty and not self._is_sending and self._node.machine.version >= SetSubscriptions.SINCE:
+            self._is_sending = True
+            self._context.background.start("replicate subscriptions", self._send())
+
+    async def _send(self) -> None:
+        try:
+            while self._dirty:
+                flushes, rows, self._dirty = len(self._flushes), iter(self._dirty), {}
+                while some := list(islice(rows, ROWS_PER_ENTRY_MAX)):
+                    try:
+                        await self._replicate(some)
+                    except RaftError:
+                        self._dirty.update(dict.fromkeys([*some, *rows]))
+                        return
+                self._settle(flushes)
+        finally:
+            self._is_sending = False
+            self._settle(len(self._flushes))
+
+    async def _replicate(self, rows: list[tuple[int, bytes]]) -> None:
+        own, tables = self._node.id, self.table.tables
+        wanted = [(kind, name, self._numbers.get((kind, name), 0)) for kind, name in rows]
+        items = tuple(row for row in wanted if tables.get((own, row[0]), {}).get(row[1], 0) != row[2])
+        if items:
+            await propose(self._node, SetSubscriptions(own, items))
+
+    def _settle(self, count: int) -> None:
+        for future in self._flushes[:count]:
+            settle(future, None)
+        del self._flushes[:count]
+
+    def _on_applied(self, command: SetSubscriptions) -> None:
+        if command.node == self._node.id:
+            for kind, name, number in command.items:
+                if self._numbers.get((kind, name), 0) != number:
+                    self._dirty[kind, name] = None
+            self.send()
+
+    def _on_restored(self, _: object) -> None:
+        self._dirty.update(dict.fromkeys(self._numbers))
+        for (node, kind), table in self.table.tables.items():
+            if node == self._node.id:
+                self._dirty.update(dict.fromkeys((kind, name) for name in table))
+        self.send()
+
+
+def _bytes_of(names: Iterable[bytes]) -> int:
+    return sum(NAME_OVERHEAD_BYTES + len(name) for name in names)

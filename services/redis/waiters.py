@@ -1,0 +1,235 @@
+"""Decides when a blocked Redis client tries its command again, so that clients are served in order of arrival.
+
+A blocked client costs nothing while it sleeps. When an entry writes its key, the node wakes as many clients as the
+key has elements for, oldest first. They run their commands as usual, so a wrong decision here cannot lose an element.
+
+Each node publishes the arrival time of its oldest client (`services.redis.registry`). A node lets an older client of
+another node go first, but only for `PATIENCE_SECONDS`, because that node may be frozen.
+"""
+
+import asyncio
+from collections.abc import Callable, Iterable, Sequence
+from math import inf
+from typing import NamedTuple
+
+from mufakat_server.common.runtime import settle
+from mufakat_server.raft.driver import RESTORED_TOPIC
+from mufakat_server.raft.errors import RaftError
+from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
+from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.cache.replicated.commands import SetSubscriptions
+from mufakat_server.services.cache.replicated.line import Transition
+from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
+from mufakat_server.services.cache.replicated.subscriptions import BLOCKED, SUBSCRIPTIONS_TOPIC
+from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.redis.registry import Registry
+
+PATIENCE_SECONDS = 0.1
+#: Maximum number of clients that are woken in one iteration of the event loop.
+WOKEN_PER_TURN_MAX = 100
+#: Only this much of a group's name is published. Groups that share it merely take turns.
+GROUP_BYTES_MAX = 256
+
+
+class Demand(NamedTuple):
+    """What a client waits for at one key."""
+
+    name: str
+    kind: str
+    #: Clients of the same group compete for the elements. None if reading takes nothing away from other clients.
+    group: bytes | None
+    #: Returns how many clients the value can serve, or None if the command would fail. A missing key is None.
+    supply: Callable[[Collection | None], int | None]
+
+    @property
+    def row(self) -> bytes:
+        """The name of the client's queue in the table of subscriptions."""
+        group = b"" if self.group is None else b":" + self.group[:GROUP_BYTES_MAX]
+        return b"%b\0%b%b" % (self.name.encode(), self.kind.encode(), group)
+
+
+class Wait(NamedTuple):
+    """A blocking command: its arguments for each attempt, its timeout (0 means none) and its keys."""
+
+    arguments: list[bytes]
+    timeout_ms: int
+    demands: list[Demand]
+
+
+class Waiter:
+    """One blocked client."""
+
+    def __init__(self, demands: Sequence[Demand], arrived_ms: int) -> None:
+        self.demands = demands
+        self.arrived_ms = arrived_ms
+        #: Done while the client tries its command.
+        self.woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        #: The reason why the client must stop waiting.
+        self.error: Exception | None = None
+
+    def end(self, error: Exception) -> None:
+        self.error = error
+        settle(self.woken, None)
+
+
+class _Queue:
+    """The clients that compete for one key, oldest first."""
+
+    def __init__(self) -> None:
+        self.waiters: dict[Waiter, Demand] = {}
+        #: Runs while elements are left for another node. `is_impatient` is set when it has fired.
+        self.timer: asyncio.TimerHandle | None = None
+        self.is_impatient = False
+
+    def reset_patience(self) -> None:
+        if self.timer is not None:
+            self.timer.cancel()
+        self.timer, self.is_impatient = None, False
+
+
+class Waiters:
+    def __init__(self, node: RaftNode, registry: Registry) -> None:
+        self._node = node
+        self._registry = registry
+        #: Key -> `(kind, group)` -> queue.
+        self._queues: dict[str, dict[tuple[str, bytes | None], _Queue]] = {}
+        self._all: dict[Waiter, None] = {}
+        #: The keys that `_wake` must examine.
+        self._changed: dict[str, None] = {}
+        #: Functions that cancel the event subscriptions, which exist only while a client is blocked.
+        self._unsubscribe: list[Callable[[], None]] = []
+
+    def __len__(self) -> int:
+        return len(self._all)
+
+    def has_spare(self, demands: Iterable[Demand]) -> bool:
+        """Returns whether a new client may try at once, because one key has more elements than blocked clients."""
+        for demand in demands:
+            supply, older = self._supply(demand), 0
+            if supply and demand.group is not None:
+                queue = self._queues.get(demand.name, {}).get((demand.kind, demand.group))
+                older = len(queue.waiters if queue else ()) + len(self._arrivals_elsewhere(demand))
+            if supply > older:
+                return True
+        return False
+
+    def join(self, demands: Iterable[Demand]) -> Waiter:
+        """Adds a client, which must call `leave` later. Raises `RedisError` if there is no memory for it."""
+        distinct = [*{demand.name: demand for demand in demands}.values()]
+        self._registry.reserve(demand.row for demand in distinct)
+        waiter = Waiter(distinct, max(1, self._node.cluster_time_ms()))
+        self._all[waiter] = None
+        for demand in distinct:
+            queue = self._queues.setdefault(demand.name, {}).setdefault((demand.kind, demand.group), _Queue())
+            queue.waiters[waiter] = demand
+            if len(queue.waiters) == 1 and demand.group is not None:
+                self._registry.set(BLOCKED, demand.row, waiter.arrived_ms)
+        if not self._unsubscribe:
+            self._unsubscribe = [
+                self._node.subscribe(TRANSITION_TOPIC, self._on_transitions),
+                self._node.subscribe(SUBSCRIPTIONS_TOPIC, self._on_subscriptions),
+                self._node.subscribe(RESTORED_TOPIC, lambda _: self._examine(self._queues)),
+                self._node.subscribe(LEADERLESS_TOPIC, self._end_all),
+                self._node.subscribe(CLOSED_TOPIC, self._end_all),
+            ]
+        return waiter
+
+    async def sleep(self, waiter: Waiter, deadline: float | None) -> bool:
+        """Waits until the client should try its command. Returns False at the deadline. Raises `Waiter.error`."""
+        if waiter.error is None:
+            waiter.woken = asyncio.get_running_loop().create_future()
+            self._examine(demand.name for demand in waiter.demands)
+            try:
+                async with asyncio.timeout_at(deadline):
+                    await waiter.woken
+            except TimeoutError:
+                return False
+        if waiter.error is not None:
+            raise waiter.error
+        return True
+
+    def leave(self, waiter: Waiter) -> None:
+        del self._all[waiter]
+        self._registry.release(demand.row for demand in waiter.demands)
+        for demand in waiter.demands:
+            queues = self._queues[demand.name]
+            queue = queues[demand.kind, demand.group]
+            del queue.waiters[waiter]
+            if demand.group is not None:
+                self._registry.set(BLOCKED, demand.row, next(iter(queue.waiters)).arrived_ms if queue.waiters else 0)
+            if not queue.waiters:
+                queue.reset_patience()
+                del queues[demand.kind, demand.group]
+            if not queues:
+                del self._queues[demand.name]
+        # The client may have been woken for an element that it has not taken.
+        self._examine(demand.name for demand in waiter.demands if demand.group is not None)
+        while self._unsubscribe and not self._all:
+            self._unsubscribe.pop()()
+
+    def _supply(self, demand: Demand) -> float:
+        """Returns how many clients the key can serve. If their commands would fail, all of them must learn that."""
+        line = self._node.machine.inner.line(demand.name)
+        value = line.value if line is not None and line.is_live(self._node.cluster_time_ms()) else None
+        if value is not None and (isinstance(value, bytes) or value.kind != demand.kind):
+            return inf
+        supply = demand.supply(value)
+        return inf if supply is None else supply
+
+    def _arrivals_elsewhere(self, demand: Demand) -> list[tuple[int, str]]:
+        """Returns the arrival time of the oldest client of each other node, with that node."""
+        row, own = demand.row, self._node.id
+        return [(rows[row], node) for node, rows in self._registry.rows(BLOCKED) if node != own and row in rows]
+
+    def _examine(self, names: Iterable[str]) -> None:
+        was_idle = not self._changed
+        self._changed.update((name, None) for name in names if name in self._queues)
+        if was_idle and self._changed:
+            asyncio.get_running_loop().call_soon(self._wake)
+
+    def _wake(self) -> None:
+        changed, self._changed, left = self._changed, {}, WOKEN_PER_TURN_MAX
+        for name in changed:
+            for queue in self._queues.get(name, {}).values():
+                left = self._wake_queue(queue, left)
+            if not left:
+                self._examine([name])
+
+    def _wake_queue(self, queue: _Queue, left: int) -> int:
+        """Wakes the clients that the key can serve, but at most `left`. Returns how many more may be woken."""
+        first = next(iter(queue.waiters.values()))
+        competes = first.group is not None
+        supply = self._supply(first) if competes else inf
+        if not supply:
+            queue.reset_patience()
+            return left
+        elsewhere = self._arrivals_elsewhere(first) if competes and not queue.is_impatient else []
+        for waiter, demand in queue.waiters.items():
+            if not supply or not left:
+                break
+            supply -= 1
+            if waiter.woken.done() or not (competes or self._supply(demand)):
+                continue
+            if elsewhere and min(elsewhere) < (waiter.arrived_ms, self._node.id):
+                if queue.timer is None:
+                    loop = asyncio.get_running_loop()
+                    queue.timer = loop.call_later(PATIENCE_SECONDS, self._lose_patience, queue, first.name)
+                break
+            waiter.woken.set_result(None)
+            left -= 1
+        return left
+
+    def _lose_patience(self, queue: _Queue, name: str) -> None:
+        queue.is_impatient = True
+        self._examine([name])
+
+    def _on_transitions(self, transitions: Iterable[Transition]) -> None:
+        self._examine(each.key for each in transitions if each.version_after != each.version_before)
+
+    def _on_subscriptions(self, command: SetSubscriptions) -> None:
+        self._examine(name.partition(b"\0")[0].decode() for kind, name, _ in command.items if kind == BLOCKED)
+
+    def _end_all(self, error: RaftError) -> None:
+        """Fails all blocked commands, so that their clients can use another node."""
+        for waiter in self._all:
+            waiter.end(error)
