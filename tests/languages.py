@@ -5,14 +5,19 @@ Each program has a folder that is named after its language in `LANGUAGES`. The p
 1. The program does half of its work and prints `working`.
 2. The test kills a node and writes `dead` to the program's stdin.
 3. The program does the other half and prints its results as JSON.
+
+A Python program with a `requirements.txt` gets these packages in its own folder, outside the test environment.
 """
 
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -25,17 +30,19 @@ from tests.cluster.tools import Cluster, kill_process_of
 #: The commands to fetch dependencies, to build and to run, per language.
 LANGUAGES = {
     "python": ([], [], [sys.executable, "work.py"]),
+    "ruby": ([], [], ["ruby", "work.rb"]),
     "node": (["npm", "install", "--no-audit", "--no-fund", "--no-package-lock"], [], ["node", "work.js"]),
     "go": (["go", "get", "."], ["go", "build", "-o", "work", "."], ["./work"]),
     "java": (
         ["mvn", "-q", "-B", "dependency:copy-dependencies", "-DoutputDirectory=jars"],
-        ["javac", "-cp", "jars/*", "Work.java"],
+        ["javac", "-cp", "jars/*:.", "Work.java"],
         ["java", "-cp", "jars/*:.", "Work"],
     ),
 }
 #: The first Go build takes minutes.
 MAKE_SECONDS_MAX = 600
 WORK_SECONDS_MAX = 60
+PIP_INSTALL = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
 
 
 def fetch(command: Sequence[str], folder: Path) -> None:
@@ -50,9 +57,15 @@ def fetch(command: Sequence[str], folder: Path) -> None:
 def fetch_python(package: str, folder: Path) -> Path:
     """Installs a package outside the test environment. Returns the folder to add to `PYTHONPATH`."""
     installed = folder / "libs"
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-    fetch([*pip, "--target", str(installed), package], folder)
+    fetch([*PIP_INSTALL, "--target", str(installed), package], folder)
     return installed
+
+
+def kill_with_children(program: subprocess.Popen) -> None:
+    """Kills a program and the worker processes that it started."""
+    # macOS raises PermissionError if the group contains only processes that have exited.
+    with suppress(ProcessLookupError, PermissionError):
+        os.killpg(program.pid, signal.SIGKILL)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,15 +87,21 @@ class Program:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,
+            process_group=0,
         ) as running:
+            # `readline` has no timeout.
+            watchdog = threading.Timer(WORK_SECONDS_MAX, kill_with_children, [running])
+            watchdog.start()
             try:
                 assert "working\n" == running.stdout.readline()
+                watchdog.cancel()
                 halfway()
                 told, _ = running.communicate("dead\n", timeout=WORK_SECONDS_MAX)
                 assert 0 == running.returncode, "the program failed, and wrote why to stderr"
                 return json.loads(told)
             finally:
-                running.kill()
+                watchdog.cancel()
+                kill_with_children(running)
 
     def work_while_a_node_dies(
         self, cluster: Cluster, victim: str, given: Sequence[str], environ: Mapping[str, str] | None = None
@@ -91,10 +110,15 @@ class Program:
         return self.work(given, partial(kill_process_of, cluster, victim), environ)
 
 
-def make_program(source: Path, folder: Path) -> Program:
-    """Copies `source` to the new directory `folder`, fetches its dependencies and builds it there."""
+def make_program(source: Path, folder: Path, shared: Sequence[Path] = ()) -> Program:
+    """Copies `source` and the `shared` files to the new directory `folder`, fetches dependencies and builds."""
     get, make, run = LANGUAGES[source.name]
     shutil.copytree(source, folder)
+    for file in shared:
+        shutil.copy(file, folder)
+    if (folder / "requirements.txt").exists():
+        # Python searches the folder of a script first.
+        get = [*PIP_INSTALL, "--target", ".", "--requirement", "requirements.txt"]
     if get:
         fetch(get, folder)
     if make:
