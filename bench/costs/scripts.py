@@ -14,6 +14,7 @@ from mufakat_server.common.config import Settings
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.services.cache.replicated.scripts import digest_of
 from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.redis.long_runs import NeedsLongRun
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.scripts.lua import Interpreter
 from mufakat_server.services.redis.staging import StagedChanges
@@ -80,7 +81,7 @@ def _seconds(interpreter: Interpreter, text: bytes) -> float:
     draft = StagedChanges(context, {}.get, now_ms=1, interpreter=interpreter, find_script={}.get)
     draft.begin()
     began = time.thread_time()
-    with suppress(RedisError):
+    with suppress(RedisError, NeedsLongRun):
         interpreter.run(draft, text, digest_of(text), [], _ARGUMENTS)
     return time.thread_time() - began
 

@@ -10,14 +10,18 @@ commit fails and the commands run again. A `Sender` replicates one commit at a t
 
 A command waits if it reads a key that a pending commit of this node changes. Commands on other keys may overtake
 it. So clients of the same node never conflict. `services.redis.retry_priority` prevents starvation between nodes.
+
+A command that takes too long for a batch runs alone and with pauses (`services.redis.long_runs`), one at a time.
 """
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence, Set
+from functools import partial
 from typing import Any
 
 from msgspec import Struct
 
+from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.runtime import settle
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.services.api.answers import check
@@ -26,21 +30,30 @@ from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import Row, read_rows
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, SetSubscriptions
 from mufakat_server.services.cache.replicated.scripts import Scripts
+from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.late_replies import LateReplies
+from mufakat_server.services.redis.long_runs import LongRun, NeedsLongRun
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.retry_priority import RetryPriority
 from mufakat_server.services.redis.scripts.lua import Interpreter
-from mufakat_server.services.redis.sender import Sender
-from mufakat_server.services.redis.staging import CHANGED, NotUpgraded, RowNotRead, StagedChange, StagedChanges
+from mufakat_server.services.redis.sender import ENTRY_STEPS_MAX, Sender, entry_steps
+from mufakat_server.services.redis.staging import (
+    CHANGED,
+    NotUpgraded,
+    RowNotRead,
+    StagedChange,
+    StagedChanges,
+    TooMuchWork,
+)
 
 #: Maximum number of small commits in progress. Two keep the nodes busy; more would only make the batches smaller.
 COMMITS_MAX = 2
 #: Maximum number of large commits (above `CHANGED_BYTES_MAX`) in progress, in addition to the small commits.
 LARGE_COMMITS_MAX = 8
-#: Maximum number of retries of a command after conflicts with other nodes.
-TRIES_MAX = 200
+#: Maximum number of retries of a command after conflicts with other nodes, and of a long run.
+TRIES_MAX, LONG_TRIES_MAX = 200, 20
 #: Limits of a batch: commands, bytes changed, bytes read or written, and CPU time (in steps of 0.1 us).
 #: A command that changes more than `CHANGED_BYTES_MAX` gets its own batch.
 COMMANDS_MAX = 500
@@ -80,6 +93,17 @@ class _Request(Struct, eq=False):
     has_waited: bool = False
     #: Number of failed commits.
     losses: int = 0
+    #: If the first command needs a long run: the keys that its attempts have used. Otherwise None.
+    long_names: set[str] | None = None
+
+
+class _Conflict(Exception):
+    """A key has changed after a long run read it."""
+
+
+def _live_line(store: LineStore, now_ms: int, name: str) -> Row | None:
+    line = store.line(name)
+    return None if line is None or (line.expires_at is not None and line.expires_at <= now_ms) else line
 
 
 def _correct(request: _Request, late: LateReplies) -> None:
@@ -110,7 +134,12 @@ class Batches:
         self._early: list[_Request] = []
         #: Number of upcoming commands that each get their own batch. Set when a batch exceeds a storage quota.
         self._singles = 0
-        self._interpreter = Interpreter(context.environment.random.getrandbits(31))
+        seed = context.environment.random.getrandbits(31)
+        #: A paused script occupies its interpreter, so long runs have their own.
+        self._interpreter, self._long_interpreter = Interpreter(seed), Interpreter(seed + 1)
+        self._has_long_run = False
+        #: Held by the long run of a command that needs no batch.
+        self._long_read = asyncio.Lock()
         #: Local script cache, used while a group member runs a release that does not replicate scripts.
         self._scripts = Scripts()
 
@@ -125,9 +154,9 @@ class Batches:
         self._start()
         return request.answered
 
-    async def read(self, names: Sequence[str]) -> StagedChanges:
-        """Reads each key linearizably, and returns a `StagedChanges` for a command that reads only these keys.
-        Raises the errors of `Call.replicate`."""
+    async def read(self, names: Sequence[str], run: Run) -> tuple[Any, Mapping[str, int]]:
+        """Reads each key linearizably, and runs a command that reads only these keys. Returns its reply and the
+        versions that it read. Raises its error, `RowNotRead`, or an error of `Call.replicate`."""
         if self._context.starting:
             await self._context.wait_started(GROUP)
         rows = await read_rows(self._call, names)
@@ -137,7 +166,14 @@ class Batches:
                 raise RowNotRead
             return rows[name]
 
-        return self._stage(find, is_partial=True)
+        staged = self._stage(find, is_partial=True)
+        try:
+            return run(staged), staged.versions
+        except NeedsLongRun:
+            staged.begin()
+        async with self._long_read:
+            staged.long_run = LongRun()
+            return await staged.long_run.run(partial(run, staged)), staged.versions
 
     def peek(self, database: int, *, is_current: bool) -> StagedChanges:
         """Returns a view of this node's replica, whose changes are never committed. Pass `is_current` right after a
@@ -149,14 +185,9 @@ class Batches:
     def _stage(self, find: Callable[[str], Row | None] | None, *, is_partial: bool = False) -> StagedChanges:
         """Returns a new `StagedChanges`. Without `find`, it reads this node's replica."""
         machine, now_ms, is_known = self._coherence.machine, self._node.cluster_time_ms(), self._senders[0].is_known
-
-        def find_live(name: str) -> Row | None:
-            line = machine.line(name)
-            return None if line is None or (line.expires_at is not None and line.expires_at <= now_ms) else line
-
         return StagedChanges(
             self._context,
-            find or find_live,
+            find or partial(_live_line, machine, now_ms),
             now_ms=now_ms,
             interpreter=self._interpreter,
             find_script=(machine.scripts if is_known else self._scripts).get,
@@ -182,13 +213,18 @@ class Batches:
                 await self._wait_started()
             while self._small <= COMMITS_MAX:
                 staged, batch = self._run(sender)
+                is_long = bool(batch) and batch[0].long_names is not None
+                if is_long:
+                    staged, batch = await self._run_long(sender, batch[0])
                 while self._early:
                     del self._waiting[self._early[-1]]
                     self._context.background.start("wait for the log version", self._wait_upgraded(self._early.pop()))
-                if self._behind:
+                if self._behind and not is_long:
                     await self._catch_up()
                     continue
                 if not batch:
+                    if is_long:
+                        continue
                     return
                 for request in batch:
                     del self._waiting[request]
@@ -257,12 +293,62 @@ class Batches:
         for request in self._waiting:
             if request.blocked_by in changing or (batch and request.on_done is not None):
                 continue
-            is_full = self._run_one(request, staged, changing)
-            if request.outcomes:
-                batch.append(request)
-            if is_full or request.on_done is not None:
-                break
+            if request.long_names is None:
+                is_full = self._run_one(request, staged, changing)
+                if request.outcomes:
+                    batch.append(request)
+                if request.long_names is None and (is_full or request.on_done is not None):
+                    break
+            if request.long_names is not None:
+                if not self._has_long_run and changing.isdisjoint(request.long_names):
+                    return staged, batch or [request]
+                # Later commands must not keep these keys busy.
+                changing |= request.long_names
         return staged, batch
+
+    async def _run_long(self, sender: Sender, request: _Request) -> tuple[StagedChanges, list[_Request]]:
+        """Runs the first command of a request with pauses. The batch is empty if the request cannot be committed."""
+        names, rows = request.long_names, dict[str, Row | None]()
+        assert names is not None, "the request needs a long run"
+
+        def find(name: str) -> Row | None:
+            if name not in rows:
+                names.add(name)
+                rows[name] = _live_line(self._coherence.machine, staged.now_ms, name)
+            return rows[name]
+
+        def check() -> None:
+            for name, row in rows.items():
+                line = _live_line(self._coherence.machine, staged.now_ms, name)
+                if (line and line.version) != (row and row.version):
+                    raise _Conflict
+
+        # Other commands of this node wait for these keys, but must not wait for a sender.
+        sender.changing, self._has_long_run = names, True
+        self._large += 1
+        self._start()
+        staged = self._stage(find)
+        try:
+            if request.losses:
+                await sender.claim(names)
+            await self._priority.wait(names)
+            staged = self._stage(find)
+            staged.interpreter, staged.long_run = self._long_interpreter, LongRun(check)
+            await staged.long_run.run(partial(self._run_one, request, staged, frozenset()))
+        except _Conflict:
+            request.losses += 1
+            return staged, []
+        except (ApiError, RaftError) as error:
+            del self._waiting[request]
+            settle(request.answered, [error])
+            return staged, []
+        finally:
+            sender.changing, self._has_long_run = frozenset(), False
+            self._large -= 1
+        if not request.outcomes and self._behind:
+            await self._catch_up()
+            return staged, []
+        return staged, [request] if request.outcomes else []
 
     def _run_one(self, request: _Request, staged: StagedChanges, changing: Set[str]) -> bool:
         """Runs the commands of a request until a command has to wait. Returns whether the batch is full."""
@@ -281,13 +367,22 @@ class Batches:
                 request.blocked_by = next(name for name in staged.versions if name in changing)
                 staged.reject()
                 return False
-            is_full = len(staged.names) > KEYS_MAX or staged.changed_bytes > CHANGED_BYTES_MAX
-            if is_full and staged.commands:
+            has_many_keys, is_long = len(staged.names) > KEYS_MAX, staged.long_run is not None
+            is_full = has_many_keys or is_long or staged.changed_bytes > CHANGED_BYTES_MAX
+            if isinstance(outcome, NeedsLongRun) and not request.outcomes:
+                request.long_names, request.losses = {*staged.versions}, 0
+                staged.reject()
+                return False
+            if (is_full and staged.commands) or isinstance(outcome, NeedsLongRun):
                 staged.reject()
                 return True
-            if len(staged.names) > KEYS_MAX:
+            # Job queues remove many jobs with one script, so the cost of the entry decides if there are collections.
+            if has_many_keys and not staged.work_steps:
                 staged.reject()
                 outcome = _TOO_MANY_KEYS
+            elif (has_many_keys or is_long) and entry_steps(staged) > ENTRY_STEPS_MAX:
+                staged.reject()
+                outcome = TooMuchWork()
             request.outcomes.append(outcome)
             request.versions.append(staged.versions)
             request.replaced.append(staged.replaced)
@@ -304,7 +399,7 @@ class Batches:
     def _outcome(self, staged: StagedChanges, run: Run, request: _Request) -> Any:
         """Runs one command and returns its reply or its error."""
         staged.begin()
-        if request.losses > TRIES_MAX:
+        if request.losses > (TRIES_MAX if staged.long_run is None else LONG_TRIES_MAX):
             return _OVERTAKEN
         try:
             reply = run(staged)
@@ -327,7 +422,9 @@ class Batches:
             return None
         read = [versions for request in batch for versions in request.versions]
         versions = {name: version for each in read for name, version in each.items() if version != CHANGED}
-        if not staged.changes and not staged.messages and not (staged.loaded and sender.is_known):
+        # Only a commit ends the claims of a long run.
+        has_claims = staged.long_run is not None and batch[0].losses
+        if not (staged.changes or staged.messages or has_claims or (staged.loaded and sender.is_known)):
             if all(map(self._is_current, batch)):
                 return 0
             if not all(request.has_read for request in batch):

@@ -9,11 +9,11 @@ from mufakat_server.services.cache.replicated.collection import Page, Splice, si
 from mufakat_server.services.redis.errors import syntax_error
 from mufakat_server.services.redis.numbers import cursor_of, integer, options
 from mufakat_server.services.redis.patterns import glob
-from mufakat_server.services.redis.staging import SPLICE_STEPS, StagedChanges
+from mufakat_server.services.redis.staging import ELEMENT_STEPS, SPLICE_STEPS, StagedChanges
 from mufakat_server.services.redis.table import Arguments
 
-#: Costs in steps of about 0.1 us: opening a leaf, returning or writing one element, and searching for a key.
-PAGE_STEPS, ELEMENT_STEPS, FIND_STEPS = 50, 5, 60
+#: Costs in steps of about 0.1 us: opening a leaf, and searching for a key.
+PAGE_STEPS, FIND_STEPS = 100, 80
 #: Maximum number of elements that one `HSCAN`, `SSCAN` or `ZSCAN` examines, and that it examines at least. Small
 #: collections need one call, as in Redis.
 SCANNED_MAX, SCANNED_MIN = 10_000, 128
@@ -54,10 +54,14 @@ class Container:
         stop = self.count if stop is None else stop
         if len(keys) * FIND_STEPS <= (stop - start) * ELEMENT_STEPS or len(keys) == 1:
             return [self.find(key) for key in keys]
-        self.staged.spend(ELEMENT_STEPS * (len(keys) + stop - start))
-        present, values = self.value.read(start, stop)
+        present: list[bytes] = []
+        values: list[bytes] = []
+        for page in self.pages(start, stop):
+            present += page[0]
+            values += page[1]
         found: list[Found] = []
         for key in keys:
+            self.staged.spend(2 * ELEMENT_STEPS)
             index = bisect_left(present, key)
             found.append((start + index, values[index] if present[index : index + 1] == [key] else None))
         return found
@@ -70,7 +74,7 @@ class Container:
 
     def read(self, start: int, stop: int, weight: int = 1) -> Page:
         """Returns elements for a reply. `weight` is the cost of one, relative to a plain string."""
-        self.staged.spend(weight * ELEMENT_STEPS * max(0, min(stop, self.count) - start))
+        self.staged.spend_elements(weight * max(0, min(stop, self.count) - start))
         keys: list[bytes] = []
         values: list[bytes] = []
         for page in self.pages(start, stop):
@@ -81,7 +85,7 @@ class Container:
 
     def splice(self, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> None:
         if keys or start < stop:
-            self.staged.spend(ELEMENT_STEPS * len(keys))
+            self.staged.spend_elements(len(keys))
             self.value = self.staged.splice(self.key, self.value, (start, stop, keys, values))
 
     def cut(self, start: int, stop: int) -> None:
@@ -94,6 +98,7 @@ class Container:
     def update(self, changes: Mapping[bytes, bytes | None], start: int = 0, stop: int | None = None) -> int:
         """Sets the values of these keys; None removes a key. Returns how many of the keys existed. See `find_all` for
         the positions."""
+        self.staged.spend_elements(2 * len(changes))
         keys, existed = sorted(changes), 0
         splices: list[Splice] = []
         for key, (position, before) in zip(keys, self.find_all(keys, start, stop), strict=True):
@@ -177,7 +182,7 @@ def sample(container: Container, start: int, stop: int, count: int) -> Page:
     staged, size = container.staged, stop - start
     if not size or count >= size:
         return container.read(start, stop, weight=2)
-    staged.spend(2 * ELEMENT_STEPS * abs(count))
+    staged.spend_elements(2 * abs(count))
     random = staged.context.environment.random
     chosen = random.sample(range(size), count) if count >= 0 else random.choices(range(size), k=-count)
     if size * ELEMENT_STEPS > len(chosen) * FIND_STEPS:

@@ -8,6 +8,7 @@ from mufakat_server.services.redis.errors import not_an_integer, syntax_error
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.values import whole_number
 
+_INTEGER_MAX = (1 << 63) - 1
 #: Numbers with a larger decimal exponent, positive or negative, are rejected.
 _DIGITS_MAX = 300
 #: A sum keeps 17 digits after the decimal point.
@@ -28,6 +29,24 @@ def at_least(lowest: int, text: bytes, problem: str) -> int:
     return number
 
 
+def signed_count(text: bytes) -> int:
+    """Parses a number whose sign selects a mode. Its absolute value must also be a 64-bit integer."""
+    number = integer(text)
+    if number < -_INTEGER_MAX:
+        raise RedisError(f"ERR value is out of range, value must between {-_INTEGER_MAX} and {_INTEGER_MAX}")
+    return number
+
+
+def draw_count(words: list[bytes], option: bytes) -> int:
+    """Parses `[count [option]]` of a command that returns random members."""
+    count = signed_count(words[0]) if words else 1
+    if [word.upper() for word in words[1:]] not in ([], [option]):
+        raise syntax_error()
+    if words[1:] and abs(count) > _INTEGER_MAX // 2:
+        raise RedisError("ERR value is out of range")
+    return count
+
+
 def checked_sum(number: int, by: int) -> bytes:
     total = b"%d" % (number + by)
     if whole_number(total) is None:
@@ -36,7 +55,7 @@ def checked_sum(number: int, by: int) -> bytes:
 
 
 def cursor_of(text: bytes) -> int:
-    if not text.isdigit() or len(text) > 20:
+    if not text.isdigit() or len(text) > 20 or int(text) >> 64:
         raise RedisError("ERR invalid cursor")
     return int(text)
 

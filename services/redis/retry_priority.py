@@ -4,6 +4,8 @@ A node replicates Redis writes as a commit, which fails if another node changed 
 but nodes closer to the leader would always win again. So when a failed commit appears in the log, its sender (the
 object that sent it) gets priority: other nodes delay their commits on that key until the retry succeeds. This
 affects only fairness; the version checks of each commit protect the data.
+
+A long run (`services.redis.long_runs`) needs more time and has many keys. After a conflict, it claims them all.
 """
 
 import asyncio
@@ -14,7 +16,7 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
 
 #: Maximum time that the other nodes wait. The node with priority may have died, or may no longer need the key.
-PRIORITY_SECONDS_MAX = 0.05
+PRIORITY_SECONDS_MAX, CLAIM_SECONDS_MAX = 0.05, 2.0
 
 
 class RetryPriority:
@@ -23,8 +25,8 @@ class RetryPriority:
     def __init__(self, node: RaftNode, own_prefix: str) -> None:
         #: The prefix of the ids of this node's senders.
         self._own_prefix = own_prefix
-        #: Sender -> (key of its failed commit, end of its priority), in order of failure.
-        self._failed: dict[str, tuple[str, float]] = {}
+        #: Sender -> (keys, end of its priority), in order of failure.
+        self._failed: dict[str, tuple[Set[str], float]] = {}
         #: Set when `_failed` changes.
         self._changed = asyncio.Event()
         node.subscribe(COMMITTED_TOPIC, self._on_committed)
@@ -44,17 +46,17 @@ class RetryPriority:
         priority. Priorities count in order of failure: this node ignores those that began after its own failure."""
         if self._failed:
             now = asyncio.get_running_loop().time()
-            for sender, (key, until) in self._failed.items():
-                if sender.startswith(self._own_prefix):
-                    return None
-                if key in names and until > now:
-                    return until
+            for sender, (keys, until) in self._failed.items():
+                if until > now and not keys.isdisjoint(names):
+                    return None if sender.startswith(self._own_prefix) else until
         return None
 
     def _on_committed(self, committed: Committed) -> None:
-        if committed.lost_key:
-            until = asyncio.get_running_loop().time() + PRIORITY_SECONDS_MAX
-            self._failed[committed.sender] = committed.lost_key, until
+        if committed.lost_key or committed.claims:
+            now = asyncio.get_running_loop().time()
+            self._failed = {sender: row for sender, row in self._failed.items() if row[1] > now}
+            seconds = CLAIM_SECONDS_MAX if committed.claims else PRIORITY_SECONDS_MAX
+            self._failed[committed.sender] = frozenset(committed.claims or [committed.lost_key]), now + seconds
         elif self._failed.pop(committed.sender, None) is None:
             return
         self._changed.set()

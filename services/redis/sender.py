@@ -1,6 +1,7 @@
 """Replicates the changes of a batch of Redis commands as one `Commit` log entry, one commit at a time."""
 
 from collections.abc import Mapping, Set
+from contextlib import suppress
 from typing import Any, cast
 
 from mufakat_server.raft.errors import NoQuorum, OutcomeUnknown, RaftError
@@ -15,6 +16,21 @@ from mufakat_server.services.replicated.machine import machine_of
 
 #: Maximum number of retries of a commit after an unknown outcome.
 RETRIES_MAX = 3
+#: Maximum cost of applying one commit of a long run, in steps of about 0.1 us, and the cost of its parts: a key, a
+#: key that is written or whose value is removed, a tag, a splice after merging, and an element or message.
+ENTRY_STEPS_MAX = 700_000
+KEY_STEPS, WRITE_STEPS, TAG_STEPS, SPLICE_STEPS, ELEMENT_STEPS = 40, 200, 50, 150, 4
+
+
+def entry_steps(staged: StagedChanges) -> int:
+    """Estimates the time for which every replica is busy with the commit. Applying an entry cannot pause."""
+    steps = KEY_STEPS * len(staged.names) + ELEMENT_STEPS * len(staged.messages)
+    for name, value, _, tags, _ in staged.changes.values():
+        if value is not None or staged.versions.get(name) != 0:
+            steps += WRITE_STEPS + TAG_STEPS * len(tags)
+        if isinstance(value, Draft):
+            steps += sum(SPLICE_STEPS + ELEMENT_STEPS * len(splice[2]) for splice in value.edit(name)[3])
+    return steps
 
 
 class Sender:
@@ -43,6 +59,14 @@ class Sender:
             return await self._send(versions, staged, subscriptions)
         finally:
             self.changing = frozenset()
+
+    async def claim(self, names: Set[str]) -> None:
+        """Asks the other nodes not to change these keys until this sender's next commit, or raises `RaftError`."""
+        if self.is_known:
+            self._number += 1
+            command = Commit((), (), self._node.id, self._id, self._number, claims=tuple(sorted(names)))
+            with suppress(OutcomeUnknown):
+                await write(self._call, command)
 
     async def _send(
         self, versions: Mapping[str, int], staged: StagedChanges, subscriptions: int | None

@@ -191,9 +191,9 @@ class Session:
         if len(keys) > READ_KEYS_MAX:
             raise RedisError(f"ERR at most {READ_KEYS_MAX} keys can be read together")
         name_bytes_max = self.call.context.settings.name_bytes_max
-        staged = await self.batches.read([name_of(key, name_bytes_max, self.database) for key in keys])
-        reply = run_one(self, command, arguments, staged)
-        self._on_read(staged.versions, frozenset(), 0)
+        names = [name_of(key, name_bytes_max, self.database) for key in keys]
+        reply, versions = await self.batches.read(names, partial(run_one, self, command, arguments))
+        self._on_read(versions, frozenset(), 0)
         return reply
 
     def _on_written(self, versions: Mapping[str, int], changed: Set[str], index: int) -> None:

@@ -23,15 +23,20 @@ from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.drafts import Draft
 from mufakat_server.services.redis.errors import wrong_type
+from mufakat_server.services.redis.long_runs import LongRun, NeedsLongRun
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.values import from_json, to_json
 
 #: Maximum bytes of values that one command, transaction or script reads and writes. This limits the size of the
 #: reply and the time for which the event loop is blocked.
 VALUES_BYTES_MAX = 16 << 20
-#: Maximum work of one command, transaction or script on collections, in steps of about 0.1 us, and the cost of one
-#: splice. The work is counted and not timed, so the same command always succeeds or always fails.
-WORK_STEPS_MAX, SPLICE_STEPS = 1_000_000, 200
+#: Maximum number of elements that one command, transaction or script returns, sorts or writes. A field with its value
+#: counts twice, and a member with its score five times. The node handles these elements without a pause.
+ELEMENTS_MAX = 250_000
+#: Work on collections is counted in steps of about 0.1 us. These are the costs of an element and of a splice.
+ELEMENT_STEPS, SPLICE_STEPS = 5, 200
+#: Maximum work without a pause, and maximum work of a long run (`services.redis.long_runs`).
+SLICE_STEPS, WORK_STEPS_MAX = 100_000, 10_000_000
 #: Cache size of `name_of`. Most keys are used repeatedly.
 NAMES_MAX = 16_384
 #: The version that is reported for a key that this batch has already changed. No stored row has this version.
@@ -48,7 +53,13 @@ class RowNotRead(Exception):
 
 
 class TooMuchWork(RedisError):
-    """A command would block the node for too long."""
+    """A command would block a node for too long."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "ERR one command, transaction or script handles too many elements; use smaller ranges, fewer members, or "
+            "HSCAN, SSCAN and ZSCAN"
+        )
 
 
 class NotUpgraded(Exception):
@@ -105,6 +116,8 @@ class StagedChanges:
         self.interpreter = interpreter
         self._find_script = find_script
         self._is_upgraded, self._is_partial = is_upgraded, is_partial
+        #: Set if the commands may pause.
+        self.long_run: LongRun | None = None
         #: Changes of all commands, by key. `has_drafts` is False if none of them has a draft.
         self.changes: dict[str, StagedChange] = {}
         self.has_drafts = False
@@ -128,6 +141,7 @@ class StagedChanges:
         self.versions: dict[str, int] = {}
         #: Steps that the command's scripts took (`services.redis.scripts.lua`), and steps of its work.
         self.script_steps = self.work_steps = 0
+        self._elements, self._pause_steps = 0, SLICE_STEPS
         #: `misses_script`: the command needed a script that this node does not know. `reads_replica`: see `replica`.
         self.misses_script = self.reads_replica = False
         #: `consumes`: the command takes elements from a queue. `_has_spliced`: it has changed a collection.
@@ -156,7 +170,8 @@ class StagedChanges:
     def begin(self) -> None:
         """Starts the next command, transaction or script."""
         self.versions = {}
-        self.script_steps = self.work_steps = 0
+        self.script_steps = self.work_steps = self._elements = 0
+        self._pause_steps = SLICE_STEPS
         self.misses_script = self.reads_replica = self.consumes = self._has_spliced = False
         self.replaced, self._new_names, self._loaded_before = [], [], self.loaded
         self._first_mark = 0, len(self.messages)
@@ -200,13 +215,22 @@ class StagedChanges:
         self.loaded = self._loaded_before
 
     def spend(self, steps: int) -> None:
-        """Counts work. Call this before the work. Raises `TooMuchWork` at the limit."""
+        """Counts work. Call this before the work. May pause, or raise `NeedsLongRun` or `TooMuchWork`."""
         self.work_steps += steps
-        if self.work_steps > WORK_STEPS_MAX:
-            raise TooMuchWork(
-                "ERR one command, transaction or script handles too many elements; use smaller ranges, fewer "
-                "members, or HSCAN, SSCAN and ZSCAN"
-            )
+        if self.work_steps > self._pause_steps:
+            if self.long_run is None:
+                raise NeedsLongRun
+            if self.work_steps > WORK_STEPS_MAX:
+                raise TooMuchWork
+            self._pause_steps = self.work_steps + SLICE_STEPS
+            self.long_run.pause()
+
+    def spend_elements(self, count: int) -> None:
+        """Works like `spend`, for elements that are handled without a pause."""
+        self._elements += count
+        if self._elements > ELEMENTS_MAX:
+            raise TooMuchWork
+        self.spend(ELEMENT_STEPS * count)
 
     def spend_bytes(self, count: int) -> None:
         self.values_bytes += count

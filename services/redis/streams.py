@@ -18,14 +18,14 @@ from mufakat_server.services.cache.layouts import (
     unpack_fields,
 )
 from mufakat_server.services.cache.replicated.collection import Collection
-from mufakat_server.services.redis.containers import ELEMENT_STEPS, Container
+from mufakat_server.services.redis.containers import Container
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 
 PART_MAX = (1 << 64) - 1
 ID_MAX = (1 << 128) - 1
 #: The cost of an entry, relative to a plain string, without its fields.
-ENTRY_WEIGHT = 6
+ENTRY_WEIGHT = 8
 
 _unpack = known_unpacker(list[Any])
 
@@ -139,7 +139,7 @@ class Stream(Container):
         found = {}
         for key, packed in zip(*self.read(start, stop, ENTRY_WEIGHT), strict=True):
             number, fields = _id_in(key), unpack_fields(packed)
-            self.staged.spend(ELEMENT_STEPS * len(fields))
+            self.staged.spend_elements(len(fields))
             found[number] = [id_text(number), fields]
         return found
 
@@ -264,7 +264,7 @@ class Group:
 
     def assign(self, changes: Mapping[int, Pending | None], before: Mapping[int, Pending]) -> None:
         """Sets or removes pending entries. `before` has those of them that are pending now."""
-        self.stream.staged.spend(ENTRY_WEIGHT * ELEMENT_STEPS * len(changes))
+        self.stream.staged.spend_elements(ENTRY_WEIGHT * len(changes))
         elements: dict[bytes, bytes | None] = {}
         for number, pending in changes.items():
             for each, value in ((before.get(number), None), (pending, b"")):

@@ -1,10 +1,11 @@
 """Defines the table of Redis commands, and the decorators `data` and `connection` that register a command."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from mufakat_server.services.api.operation import Right
+from mufakat_server.services.redis.errors import subcommand_of, wrong_arguments
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.unsupported import unsupported_message
@@ -35,6 +36,8 @@ class Command:
     is_queued: bool = True
     #: For a command that may run in parts: the number of arguments of each field or member. Otherwise 0.
     item_words: int = 0
+    #: The arity of each subcommand, if the command has some.
+    subcommands: Mapping[bytes, int] | None = None
     #: The last part of the name of the module that defines the command. The docs group the commands by it.
     family: str = ""
     #: True for `EVAL` and its variants. Their second argument counts the keys, but a script may use other keys too.
@@ -53,7 +56,9 @@ class Command:
 
     def check(self, arguments: Arguments) -> None:
         if not self.takes(len(arguments)):
-            raise RedisError(f"ERR wrong number of arguments for '{self.name}' command")
+            raise wrong_arguments(arguments[0])
+        if self.subcommands is not None:
+            subcommand_of(arguments, self.subcommands)
 
     def keys_of(self, arguments: Arguments) -> Arguments:
         first, last, step = self.keys
@@ -69,15 +74,22 @@ COMMANDS: dict[bytes, Command] = {}
 
 
 def data(
-    name: str, arity: int, keys: KeyPositions = ONE_KEY, *, writes: bool = False, item_words: int = 0
+    name: str,
+    arity: int,
+    keys: KeyPositions = ONE_KEY,
+    *,
+    writes: bool = False,
+    item_words: int = 0,
+    subcommands: Mapping[bytes, int] | None = None,
 ) -> Callable[[OnStaged], OnStaged]:
     """Registers a command on keys. It runs on a `StagedChanges`, so it also works in pipelines, `MULTI` and
     scripts."""
 
     def add(run: OnStaged) -> OnStaged:
         right: Right = "client" if writes else "reader"
-        command = Command(name, arity, right, keys, on_staged=run, item_words=item_words, family=_family_of(run))
-        COMMANDS[name.upper().encode()] = command
+        COMMANDS[name.upper().encode()] = Command(
+            name, arity, right, keys, run, item_words=item_words, subcommands=subcommands, family=_family_of(run)
+        )
         return run
 
     return add

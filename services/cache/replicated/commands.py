@@ -87,14 +87,15 @@ class Commit(Struct, frozen=True):
 
     Each of the `edits` supplies the value for a change with `KEEP_VALUE`. `messages` are published if the commit
     succeeds. With `subscriptions`, the commit fails unless the table of subscriptions has that version. With
-    `uses_reserve`, pinned lines may exceed their quota (see `pinned`).
+    `uses_reserve`, pinned lines may exceed their quota (see `pinned`). `claims` change no state; they ask the other
+    nodes to leave these keys alone until the sender's next commit (`services.redis.retry_priority`).
     """
 
     OP: ClassVar[str] = "commit"
     SINCE: ClassVar[int] = 6
     ADDED: ClassVar[dict[str, Any]] = {
         "sender": "", "number": 0, "scripts": (), "absent_since": 0, "edits": (), "messages": (),
-        "subscriptions": None, "uses_reserve": False,
+        "subscriptions": None, "uses_reserve": False, "claims": (),
     }  # fmt: skip
     FIELDS_SINCE: ClassVar[dict[str, int]] = dict.fromkeys(ADDED, 8)
     versions: tuple[tuple[str, int], ...]
@@ -108,6 +109,7 @@ class Commit(Struct, frozen=True):
     messages: tuple[Message, ...] = ()
     subscriptions: int | None = None
     uses_reserve: bool = False
+    claims: tuple[str, ...] = ()
 
 
 class SetSubscriptions(Struct, frozen=True):

@@ -26,6 +26,7 @@ class Committed(Struct, frozen=True, gc=False):
 
     sender: str
     lost_key: str
+    claims: tuple[str, ...] = ()
 
 
 class LastCommits:

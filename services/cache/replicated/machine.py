@@ -195,7 +195,7 @@ class CacheMachine(LineStore):
         # Store the result without `state`, so that a retry does not give the sender's node the MESI state M again.
         kept = {name: value for name, value in answer.items() if name not in ("state", "found")}
         self._last_commits.keep(command.sender, command.number, kept)
-        context.events.append((COMMITTED_TOPIC, Committed(command.sender, answer.get("key", ""))))
+        context.events.append((COMMITTED_TOPIC, Committed(command.sender, answer.get("key", ""), command.claims)))
         return answer
 
     def _commit(self, context: ApplyContext, command: Commit) -> dict[str, Any]:

@@ -22,7 +22,7 @@ from mufakat_server.services.redis.values import whole_number
 _BITS_MAX = 1 << 32
 #: Converting or combining this many bytes costs one step of about 0.1 us.
 _STEP_BYTES = 16
-_FIELD_TYPE = re.compile(rb"([iuIU])([1-9][0-9]?)")
+_FIELD_TYPE = re.compile(rb"([iu])([1-9][0-9]?)")
 _OPERATIONS = {b"AND": and_, b"OR": or_, b"XOR": xor, b"NOT": xor}
 
 
@@ -180,7 +180,7 @@ def _field_operations(words: Arguments) -> list[_FieldOperation]:
                 raise RedisError("ERR Invalid OVERFLOW type specified")
             continue
         found = _FIELD_TYPE.fullmatch(given[0])
-        is_signed = found is not None and found[1] in b"iI"
+        is_signed = found is not None and found[1] == b"i"
         if found is None or (width := int(found[2])) > 63 + is_signed:
             raise RedisError(
                 "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."

@@ -6,8 +6,8 @@ from typing import Any
 from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, HASH, SMALL_HASH, hashed
 from mufakat_server.services.cache.replicated.collection import Collection, Page, size_of
 from mufakat_server.services.redis.containers import FIND_STEPS, Container, sample, scan_options
-from mufakat_server.services.redis.errors import syntax_error, wrong_arguments
-from mufakat_server.services.redis.numbers import checked_sum, decimal, integer, sum_text
+from mufakat_server.services.redis.errors import wrong_arguments
+from mufakat_server.services.redis.numbers import checked_sum, decimal, draw_count, integer, sum_text
 from mufakat_server.services.redis.replies import OK, Pairs, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments, data
@@ -156,9 +156,7 @@ def hincrbyfloat(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @data("hrandfield", -2)
 def hrandfield(staged: StagedChanges, arguments: Arguments) -> Any:
-    count = integer(arguments[2]) if len(arguments) > 2 else 1
-    if [word.upper() for word in arguments[3:]] not in ([], [b"WITHVALUES"]):
-        raise syntax_error()
+    count = draw_count(arguments[2:], b"WITHVALUES")
     found = Hash(staged, arguments[1])
     keys, values = sample(found, 0, found.count, count)
     fields = found.fields_of(keys)

@@ -3,7 +3,7 @@
 from typing import Any
 
 from mufakat_server.services.cache.layouts import BITMAP, HASH, LIST, SET, SMALL_HASH, SORTED_SET, STREAM, type_of
-from mufakat_server.services.redis.errors import subcommand_of
+from mufakat_server.services.redis.errors import subcommand_of, text_of
 from mufakat_server.services.redis.expiries import LONGEST_MS
 from mufakat_server.services.redis.numbers import database_of, integer, options
 from mufakat_server.services.redis.replies import OK, RedisError
@@ -92,7 +92,10 @@ def describe(staged: StagedChanges, arguments: Arguments) -> Any:
     if stored is None:
         return None
     if subcommand == b"FREQ":
-        raise RedisError("ERR An LFU maxmemory policy is not selected, access frequency not tracked.")
+        raise RedisError(
+            "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note that when "
+            "switching between policies at runtime LRU and LFU data will take some time to adjust."
+        )
     if subcommand != b"ENCODING":
         # Values are not shared, and a node does not record when a key was read.
         return int(subcommand == b"REFCOUNT")
@@ -107,14 +110,18 @@ def describe(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("expireat", -3, writes=True)
 @data("pexpireat", -3, writes=True)
 def expire(staged: StagedChanges, arguments: Arguments) -> Any:
-    name, key, number = arguments[0].upper(), arguments[1], integer(arguments[2])
-    given = options(arguments[3:], flags="NX XX GT LT")
+    name, key = arguments[0].upper(), arguments[1]
+    for word in arguments[3:]:
+        if word.upper() not in (b"NX", b"XX", b"GT", b"LT"):
+            raise RedisError(f"ERR Unsupported option {text_of(word)}")
+    given = {word.upper().decode() for word in arguments[3:]}
     if "NX" in given and len(given) > 1:
         raise RedisError("ERR NX and XX, GT or LT options at the same time are not compatible")
     if "GT" in given and "LT" in given:
         raise RedisError("ERR GT and LT options at the same time are not compatible")
-    ttl_ms = number * (1 if name.startswith(b"P") else 1000) - (staged.wall_ms if name.endswith(b"AT") else 0)
-    if abs(ttl_ms) > LONGEST_MS:
+    given_ms = integer(arguments[2]) * (1 if name.startswith(b"P") else 1000)
+    ttl_ms = max(-1, given_ms - (staged.wall_ms if name.endswith(b"AT") else 0))
+    if ttl_ms > LONGEST_MS or given_ms < -(1 << 63):
         raise RedisError(f"ERR invalid expire time in '{name.decode().lower()}' command")
     if staged.stored(key) is None:
         return 0

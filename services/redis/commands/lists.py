@@ -6,11 +6,11 @@ from typing import Any
 
 from mufakat_server.services.cache.layouts import LIST
 from mufakat_server.services.redis.blocking import blocks, pops
-from mufakat_server.services.redis.containers import ELEMENT_STEPS, Container, span
+from mufakat_server.services.redis.containers import Container, span
 from mufakat_server.services.redis.errors import wrong_arguments
-from mufakat_server.services.redis.numbers import at_least, choice, integer, multi_pop_options, options
+from mufakat_server.services.redis.numbers import at_least, choice, integer, multi_pop_options, options, signed_count
 from mufakat_server.services.redis.replies import NO_ARRAY, OK, RedisError
-from mufakat_server.services.redis.staging import StagedChanges
+from mufakat_server.services.redis.staging import ELEMENT_STEPS, StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, TWO_KEYS, Arguments, data
 
 _SIDES = (b"LEFT", b"RIGHT")
@@ -206,7 +206,7 @@ def lrem(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("lpos", -3)
 def lpos(staged: StagedChanges, arguments: Arguments) -> Any:
     given = options(arguments[3:], valued="RANK COUNT MAXLEN")
-    rank = integer(given.get("RANK", b"1"))
+    rank = signed_count(given.get("RANK", b"1"))
     if not rank:
         raise RedisError(
             "ERR RANK can't be zero: use 1 to start from the first match, 2 from the second ... or use negative to "

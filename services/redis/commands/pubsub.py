@@ -4,13 +4,12 @@ from typing import Any
 
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SHARD
 from mufakat_server.services.redis.channels import NAME_BYTES_MAX, SENTINEL_CHANNELS, Channels
-from mufakat_server.services.redis.containers import ELEMENT_STEPS
 from mufakat_server.services.redis.errors import subcommand_of, unknown_subcommand
 from mufakat_server.services.redis.patterns import glob
 from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import Push, RedisError, Replies
 from mufakat_server.services.redis.session import Session
-from mufakat_server.services.redis.staging import StagedChanges
+from mufakat_server.services.redis.staging import ELEMENT_STEPS, StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, connection, data
 
 _KINDS = {

@@ -6,7 +6,7 @@ from typing import Any
 from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, SET, hashed
 from mufakat_server.services.redis.containers import Container, replace, sample
 from mufakat_server.services.redis.errors import syntax_error
-from mufakat_server.services.redis.numbers import at_least, integer, options
+from mufakat_server.services.redis.numbers import at_least, options, signed_count
 from mufakat_server.services.redis.replies import Members, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import ALL_KEYS, NO_KEYS, TWO_KEYS, Arguments, data
@@ -74,7 +74,8 @@ def smove(staged: StagedChanges, arguments: Arguments) -> Any:
 def srandmember(staged: StagedChanges, arguments: Arguments) -> Any:
     if len(arguments) > 3:
         raise syntax_error()
-    count, found = integer(arguments[2]) if len(arguments) == 3 else 1, Container(staged, arguments[1], SET)
+    count = signed_count(arguments[2]) if len(arguments) == 3 else 1
+    found = Container(staged, arguments[1], SET)
     members = [key[CHECKSUM_BYTES:] for key in sample(found, 0, found.count, count)[0]]
     return members if len(arguments) == 3 else next(iter(members), None)
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, SET, hashed, type_of
 from mufakat_server.services.redis.commands.sorted_sets import SCORED_WEIGHT, SortedSet, store_scored
-from mufakat_server.services.redis.containers import ELEMENT_STEPS, Container
+from mufakat_server.services.redis.containers import Container
 from mufakat_server.services.redis.errors import syntax_error
 from mufakat_server.services.redis.numbers import at_least, double, integer
 from mufakat_server.services.redis.replies import Pairs, RedisError
@@ -36,12 +36,13 @@ class _Source:
         return {member: _number(score * self.weight) for member, score in pairs}
 
     def scores(self, members: list[bytes]) -> list[float | None]:
-        self._found.staged.spend(SCORED_WEIGHT * ELEMENT_STEPS * len(members))
+        self._found.staged.spend_elements(SCORED_WEIGHT * len(members))
         if isinstance(self._found, SortedSet):
             scores = self._found.scores(members)
         else:
             scores = [None if value is None else 1.0 for _, value in self._found.find_all([*map(hashed, members)])]
-        return [None if score is None else _number(score * self.weight) for score in scores]
+        # As in Redis, NaN stays until the scores are aggregated.
+        return [None if score is None else score * self.weight for score in scores]
 
 
 def _number(score: float) -> float:
@@ -105,6 +106,6 @@ def combine(staged: StagedChanges, arguments: Arguments) -> Any:
         return store_scored(staged, arguments[1], result)
     if counts:
         return min(len(result), limit or len(result))
-    staged.spend(SCORED_WEIGHT * ELEMENT_STEPS * len(result))
+    staged.spend_elements(SCORED_WEIGHT * len(result))
     pairs = sorted(result.items(), key=lambda pair: pair[::-1])
     return Pairs(pairs) if has_scores else [member for member, _ in pairs]

@@ -22,7 +22,8 @@ def _by_rank(lowest: bytes, highest: bytes) -> Range:
 
 
 def _by_score(lowest: bytes, highest: bytes) -> Range:
-    first, last = (double(bound.removeprefix(b"("), "min or max is not a float") for bound in (lowest, highest))
+    # Redis reads an empty bound as 0.
+    first, last = (double(each.removeprefix(b"(") or b"0", "min or max is not a float") for each in (lowest, highest))
 
     def rank(found: SortedSet, score: float, is_after: bool) -> int:
         if is_after and score == inf:

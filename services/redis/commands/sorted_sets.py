@@ -14,9 +14,9 @@ from mufakat_server.services.cache.layouts import (
     score_of,
 )
 from mufakat_server.services.redis.blocking import blocks, pops
-from mufakat_server.services.redis.containers import ELEMENT_STEPS, Container, replace, sample
+from mufakat_server.services.redis.containers import Container, replace, sample
 from mufakat_server.services.redis.errors import syntax_error
-from mufakat_server.services.redis.numbers import at_least, double, integer, multi_pop_options
+from mufakat_server.services.redis.numbers import at_least, double, draw_count, multi_pop_options
 from mufakat_server.services.redis.replies import NO_ARRAY, Pairs, RedisError, double_text
 from mufakat_server.services.redis.session import ZADD_FLAGS
 from mufakat_server.services.redis.staging import StagedChanges
@@ -99,7 +99,7 @@ def _elements(members: Iterable[Scored]) -> dict[bytes, bytes]:
 
 def store_scored(staged: StagedChanges, key: bytes, members: Mapping[bytes, float]) -> int:
     """Replaces the value of a key with a sorted set, and returns its size."""
-    staged.spend(SCORED_WEIGHT * ELEMENT_STEPS * len(members))
+    staged.spend_elements(SCORED_WEIGHT * len(members))
     elements = _elements(members.items())
     keys = sorted(elements)
     replace(staged, key, SORTED_SET, keys, [elements[each] for each in keys])
@@ -125,7 +125,7 @@ def _zadd_options(arguments: Arguments) -> tuple[set[bytes], list[Scored]]:
 @data("zadd", -4, writes=True, item_words=2)
 def zadd(staged: StagedChanges, arguments: Arguments) -> Any:
     flags, given = _zadd_options(arguments)
-    staged.spend(SCORED_WEIGHT * ELEMENT_STEPS * len(given))
+    staged.spend_elements(SCORED_WEIGHT * len(given))
     return _add(staged, arguments[1], flags, given)
 
 
@@ -229,9 +229,7 @@ def zmpop(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @data("zrandmember", -2)
 def zrandmember(staged: StagedChanges, arguments: Arguments) -> Any:
-    count = integer(arguments[2]) if len(arguments) > 2 else 1
-    if [word.upper() for word in arguments[3:]] not in ([], [b"WITHSCORES"]):
-        raise syntax_error()
+    count = draw_count(arguments[2:], b"WITHSCORES")
     found = SortedSet(staged, arguments[1])
     chosen = _scored(sample(found, found.size, found.count, count)[0])
     if len(arguments) == 2:

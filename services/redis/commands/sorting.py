@@ -7,7 +7,7 @@ from mufakat_server.services.cache.layouts import LIST, SET, SORTED_SET, type_of
 from mufakat_server.services.redis.commands.hashes import Hash
 from mufakat_server.services.redis.commands.sets import members_of
 from mufakat_server.services.redis.commands.sorted_sets import SortedSet
-from mufakat_server.services.redis.containers import ELEMENT_STEPS, FIND_STEPS, Container, replace
+from mufakat_server.services.redis.containers import FIND_STEPS, Container, replace
 from mufakat_server.services.redis.errors import syntax_error
 from mufakat_server.services.redis.numbers import double, integer
 from mufakat_server.services.redis.staging import StagedChanges
@@ -82,7 +82,7 @@ def _elements(staged: StagedChanges, key: bytes) -> tuple[str, list[bytes]]:
 def sort(staged: StagedChanges, arguments: Arguments) -> Any:
     given = _options(arguments)
     kind, elements = _elements(staged, arguments[1])
-    staged.spend(SORTED_WEIGHT * ELEMENT_STEPS * len(elements))
+    staged.spend_elements(SORTED_WEIGHT * len(elements))
 
     def weight(element: bytes) -> tuple[Any, bytes]:
         value = element if given.by is None else _look_up(staged, given.by, element)

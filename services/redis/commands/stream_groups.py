@@ -192,7 +192,7 @@ def xautoclaim(staged: StagedChanges, arguments: Arguments) -> Any:
             ids_only = True
         elif word == b"COUNT" and (value := next(rest, None)) is not None:
             count = whole_number(value) or 0
-            if count < 1:
+            if not 0 < count < 1 << 59:
                 raise RedisError("ERR COUNT must be > 0")
         else:
             raise syntax_error()

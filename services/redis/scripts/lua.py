@@ -2,7 +2,7 @@
 
 A script can affect only its `StagedChanges`, and can use only the functions that `sandbox.lua` provides. A script
 blocks the event loop, so `limits.lua` stops it after 15 ms of CPU time. The current Lua operation still finishes,
-which takes at most about 7 ms more.
+which takes at most about 7 ms more. The script then runs again with pauses (`services.redis.long_runs`).
 """
 
 import time
@@ -12,12 +12,15 @@ from typing import Any
 from lupa.lua51 import LuaError, LuaRuntime
 
 from mufakat_server.services.cache.replicated.scripts import digest_of
+from mufakat_server.services.redis.long_runs import NeedsLongRun
 from mufakat_server.services.redis.replies import REDIS_VERSION, RedisError, encode
 from mufakat_server.services.redis.scripts.calls import call
 from mufakat_server.services.redis.staging import StagedChanges
 
-#: Maximum total CPU time of the scripts in one command or transaction.
-TIME_MS_MAX = 15
+#: Maximum total CPU time of the scripts in one command or transaction: without a pause, and in a long run.
+TIME_MS_MAX, LONG_TIME_MS_MAX = 15, 1000
+#: A long run pauses after this CPU time.
+SLICE_S = 0.005
 #: Script time is counted in steps of this length.
 STEP_S = 1e-7
 #: Reading the thread's CPU clock is slow, so it is done only in two cases: when a script may run longer than
@@ -28,6 +31,8 @@ MEMORY_BYTES_MAX = 16 << 20
 TEXT_BYTES_MAX = 128 << 10
 #: Maximum number of keys and arguments, because Lua limits the arguments of a function call.
 ARGUMENTS_MAX = 7000
+
+_TOO_SLOW = "it takes too long"
 
 _FOLDER = Path(__file__).parent
 _SANDBOX = (_FOLDER / "sandbox.lua").read_bytes()
@@ -78,8 +83,10 @@ class Interpreter:
         error reply has not failed, so its changes remain."""
         if len(keys) + len(arguments) > ARGUMENTS_MAX:
             raise RedisError(f"ERR a script takes at most {ARGUMENTS_MAX} keys and arguments")
-        left_s = TIME_MS_MAX / 1000 - staged.script_steps * STEP_S
+        left_s = (TIME_MS_MAX if staged.long_run is None else LONG_TIME_MS_MAX) / 1000 - staged.script_steps * STEP_S
         if left_s <= 0:
+            if staged.long_run is None:
+                raise NeedsLongRun
             raise RedisError("ERR the scripts of this transaction take too long together; use several")
         flags = _flags(text)
         if is_read_only and flags is not None and "no-writes" not in flags:
@@ -99,10 +106,10 @@ class Interpreter:
             lua = run = None
             raise self._ended(error) from None
         finally:
-            self._stage = None
             spent_s = min(time.perf_counter() - began_s, QUICK_SCRIPT_S)
             if self._end_s is not None:
-                spent_s += left_s - self._seconds_left()
+                spent_s += left_s - self._total_left_s()
+            self._stage = None
             staged.script_steps += int(spent_s / STEP_S)
         return _result(is_done, reply)
 
@@ -125,7 +132,15 @@ class Interpreter:
         if self._stopped is not None:
             return self._stopped
         # The first line is the error, and the other lines are a traceback.
-        return _limit_error(str(error).partition("\n")[0])
+        return self._limit_error(str(error).partition("\n")[0])
+
+    def _limit_error(self, why: str) -> Exception:
+        if why == _TOO_SLOW and self._stage is not None and self._stage.long_run is None:
+            return NeedsLongRun()
+        return RedisError(
+            f"ERR the script was ended: {why}. At most {LONG_TIME_MS_MAX} ms of processor time and "
+            f"{MEMORY_BYTES_MAX} bytes are allowed"
+        )
 
     def _start(self) -> LuaRuntime:
         if self._lua is None:
@@ -155,11 +170,25 @@ class Interpreter:
             )
         return self._lua
 
-    def _seconds_left(self) -> float:
-        now_s = time.thread_time()
+    def _total_left_s(self) -> float:
+        long_run = None if self._stage is None else self._stage.long_run
+        now_s = time.thread_time() if long_run is None else long_run.cpu_s()
         if self._end_s is None:
             self._end_s = now_s + self._given_s
         return self._end_s - now_s
+
+    def _seconds_left(self) -> float:
+        """Returns the time until the script must call again, or at most 0 to stop it. A long run may pause here."""
+        left_s, long_run = self._total_left_s(), None if self._stage is None else self._stage.long_run
+        if long_run is None or left_s <= 0:
+            return left_s
+        if long_run.cpu_s() - long_run.resumed_s >= SLICE_S:
+            try:
+                long_run.pause()
+            except Exception as error:
+                self._stopped = error
+                return 0
+        return min(left_s, SLICE_S)
 
     def _limit_memory(self) -> None:
         if self._lua is not None:
@@ -187,7 +216,7 @@ class Interpreter:
             self._stopped = error
             return None
         if time.perf_counter() - began_s > QUICK_CALL_S and self._seconds_left() <= 0:
-            self._stopped = _limit_error("it takes too long")
+            self._stopped = self._stopped or self._limit_error(_TOO_SLOW)
             return None
         if type(reply) is int:
             return reply
@@ -197,13 +226,6 @@ class Interpreter:
             self._stopped = RedisError(f"ERR the script reads over {MEMORY_BYTES_MAX} bytes")
             return None
         return reply if encoded is reply else (None, encoded)
-
-
-def _limit_error(why: str) -> RedisError:
-    return RedisError(
-        f"ERR the script was ended: {why}. At most {TIME_MS_MAX} ms of processor time and {MEMORY_BYTES_MAX} bytes"
-        " are allowed"
-    )
 
 
 def _no_attribute(of: object, name: object, is_setting: bool) -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from mufakat_server.services.redis.scripts import lua
 from tests.services.redis.tools import redis_cluster
 
 
@@ -14,3 +15,9 @@ async def redis():
 @pytest.fixture
 async def client(redis):
     return await redis.connect()
+
+
+@pytest.fixture
+def short_long_runs(monkeypatch):
+    """Ends an endless script quickly. It uses up its time twice: without pauses, and then in a long run."""
+    monkeypatch.setattr(lua, "LONG_TIME_MS_MAX", lua.TIME_MS_MAX)

@@ -132,7 +132,7 @@ async def test_read_only_scripts_cannot_write(client):
     assert await client("GET", "a") == b"1"
 
 
-async def test_scripts_of_one_transaction_share_one_time_limit(client):
+async def test_scripts_of_one_transaction_share_one_time_limit(client, short_long_runs):
     """MULTI must not multiply the time for which scripts can block a node."""
     for text in ("for i = 1, 100000 do end", "while true do end"):
         replies = await client.together(["MULTI"], ["GET", "a"], *[["EVAL", text, 0]] * 60, ["EXEC"])
@@ -141,7 +141,7 @@ async def test_scripts_of_one_transaction_share_one_time_limit(client):
         assert "too long together" in replies[-1][-1]
 
 
-async def test_an_interpreter_that_is_replaced_is_freed_at_once(client):
+async def test_an_interpreter_that_is_replaced_is_freed_at_once(client, short_long_runs):
     """The memory must be freed without Python's garbage collector, which rarely visits old objects."""
     gc.disable()
     # This empties the youngest generation, which then has only the objects of this test.
@@ -183,7 +183,7 @@ async def test_a_script_leaves_no_state_for_the_next_script(client):
     assert "excessively sparse" in await client("EVAL", "return cjson.encode({[1000] = 1})", 0)
 
 
-async def test_scripts_of_different_clients_have_separate_limits(redis):
+async def test_scripts_of_different_clients_have_separate_limits(redis, short_long_runs):
     clients = [await redis.connect() for _ in range(20)]
 
     told = await asyncio.gather(

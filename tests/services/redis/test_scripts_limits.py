@@ -3,8 +3,13 @@
 from itertools import count
 from types import SimpleNamespace
 
+import pytest
+
+from mufakat_server.services.redis import long_runs
 from mufakat_server.services.redis.scripts import lua
 from tests.services.redis.tools import Refused
+
+pytestmark = pytest.mark.usefixtures("short_long_runs")
 
 #: A fake process clock that always advances, as if other threads were busy. It forces a read of the thread's clock.
 CLOCK = b"local now = 0; local os = {clock = function() now = now + 1 return now end} "
@@ -123,7 +128,9 @@ async def test_the_clock_is_read_between_expensive_operations(client, monkeypatc
     """No Lua operation may block the node's other clients for long."""
     monkeypatch.setitem(lua._PARTS, b"limits", CLOCK + lua._PARTS[b"limits"])
     # Each read of the thread's clock advances it by one millisecond.
-    monkeypatch.setattr(lua, "time", SimpleNamespace(thread_time=count(step=0.001).__next__, perf_counter=float))
+    clock = SimpleNamespace(thread_time=count(step=0.001).__next__, perf_counter=float)
+    for module in (lua, long_runs):
+        monkeypatch.setattr(module, "time", clock)
     for name, operation in EXPENSIVE.items():
         text = f"""
             local zeros, text, part, row, rows = ARGV[1], ARGV[2], ARGV[3], {{}}, {{}}

@@ -1,0 +1,90 @@
+"""Compares collections and their drafts with plain lists."""
+
+from bisect import bisect_left
+from random import Random
+
+import pytest
+
+from mufakat_server.services.cache.replicated import collection
+from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.redis.drafts import Draft
+
+
+@pytest.fixture(autouse=True)
+def small_nodes(monkeypatch):
+    """A few hundred elements then give a tree of several levels."""
+    for name, value in {"LEAF_COUNT_MAX": 4, "LEAF_BYTES_MAX": 60, "CHILDREN_MAX": 3, "ROW_BYTES_MAX": 200}.items():
+        monkeypatch.setattr(collection, name, value)
+
+
+def random_splice(random, count):
+    start = random.choice([0, count, random.randint(0, count)])
+    stop = min(count, start + random.choice([0, 0, 0, 1, 1, 2, 9, 60]))
+    keys = [random.randbytes(2) for _ in range(random.choice([0, 1, 1, 3, 40]))]
+    return start, stop, keys, [random.randbytes(random.choice([0, 3, 3, 20, 70])) for _ in keys]
+
+
+def elements_of(value):
+    return list(zip(*value.read(0, value.count), strict=True))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_splices_and_reads_match_a_list_and_leave_older_versions_unchanged(seed):
+    random, value, model, versions = Random(seed), Collection("list"), [], []
+    for _ in range(300):
+        start, stop, keys, values = splice = random_splice(random, len(model))
+        value, model[start:stop] = value.splice(*splice), zip(keys, values, strict=True)
+        versions.append((value, model.copy()))
+
+        first, end = sorted(random.choices(range(len(model) + 2), k=2))
+        pages = [*value.pages(first, end, reverse=True)][::-1]
+        assert [pair for page in pages for pair in zip(*page, strict=True)] == model[first:end]
+        assert (value.count, value.size) == (len(model), sum(len(key + data) for key, data in model))
+
+    assert all(elements_of(value) == model for value, model in versions[::10])
+
+
+def test_find_matches_a_sorted_list():
+    random, value, model = Random(1), Collection("set"), []
+    for _ in range(2000):
+        key = b"%d" % random.randrange(400)
+        position = bisect_left(model, key)
+        exists = key in model
+        assert value.find(key) == (position, b"" if exists else None)
+        model[position : position + exists] = added = [] if exists else [key]
+        value = value.splice(position, position + exists, added, [b""] * len(added))
+
+
+def test_snapshot_rows_do_not_depend_on_the_history():
+    random, value = Random(2), Collection("list")
+    for _ in range(300):
+        value = value.splice(*random_splice(random, value.count))
+
+    rebuilt = Collection("list").splice(0, 0, *value.read(0, value.count))
+
+    assert rebuilt.root != value.root
+    assert ([*rebuilt.rows()], len(rebuilt)) == ([*value.rows()], len(value))
+
+
+def test_positions_beyond_the_end_do_not_fail():
+    """`apply` must accept every entry."""
+    value = Collection("list").splice(5, 9, [b""] * 30, [b"a"] * 30).splice(99, 200, [b""], [b"b"])
+
+    assert value.splice(29, 99, [], []).count == 29
+    assert value.read(29, 99)[1] == [b"a", b"b"]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_merged_splices_of_a_draft_give_the_same_collection(seed):
+    random, base = Random(seed), Collection("list")
+    for _ in range(200):
+        draft = Draft(base, "key")
+        for _ in range(random.randint(1, 6)):
+            splice = random_splice(random, draft.value.count)
+            draft = draft.after(splice, draft.value.splice(*splice))
+
+        for splice in draft.edit("key")[3]:
+            base = base.splice(*splice)
+
+        assert elements_of(base) == elements_of(draft.value)
+        base = base.splice(8, base.count, [], [])

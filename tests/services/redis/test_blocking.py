@@ -1,0 +1,156 @@
+"""Tests the blocking commands: their order, and what happens when clients or nodes fail."""
+
+import asyncio
+
+import pytest
+
+from mufakat_server.raft.errors import NoLeader
+from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.redis import waiters
+from mufakat_server.services.redis.registry import Registry
+from mufakat_server.services.redis.waiters import Waiters
+from tests.services.redis.tools import said
+
+
+async def until(condition):
+    async with asyncio.timeout(10):
+        while not condition():  # noqa: ASYNC110
+            await asyncio.sleep(0)
+
+
+def count_blocked(redis):
+    return sum(len(host.parts[Waiters]) for host in redis.cluster.hosts.values())
+
+
+async def block(redis, node, *words):
+    """Returns a new client that is blocked in this command."""
+    client, before = await redis.connect(node), count_blocked(redis)
+    redis.cluster.log.advance(1)
+    client.writer.write(said(*words))
+    await until(lambda: count_blocked(redis) > before)
+    await redis.cluster.hosts[node].parts[Registry].flush()
+    return client
+
+
+@pytest.fixture
+def patient(monkeypatch):
+    monkeypatch.setattr(waiters, "PATIENCE_SECONDS", 60)
+
+
+@pytest.mark.parametrize(
+    ("wait", "add", "reply"),
+    [
+        (("BLPOP", "other", "k", 0), ("RPUSH", "k", "a"), [b"k", b"a"]),
+        (("BLMOVE", "k", "to", "LEFT", "LEFT", 0), ("RPUSH", "k", "a"), b"a"),
+        (("BLMPOP", 0, 1, "k", "RIGHT", "COUNT", 5), ("RPUSH", "k", "a", "b"), [b"k", [b"b", b"a"]]),
+        (("BZPOPMIN", "k", 0), ("ZADD", "k", 1, "a"), [b"k", b"a", b"1"]),
+        (("BZMPOP", 0, 1, "k", "MAX"), ("ZADD", "k", 1, "a"), [b"k", [[b"a", b"1"]]]),
+        (("XREAD", "BLOCK", 0, "STREAMS", "k", "$"), ("XADD", "k", 1, "a", 1), [[b"k", [[b"1-0", [b"a", b"1"]]]]]),
+        (("BRPOP", "k", 0), ("EVAL", "redis.call('lpush', 't', 1) redis.call('rename', 't', 'k')", 0), [b"k", b"1"]),
+    ],
+)  # fmt: skip
+async def test_a_write_at_another_node_serves_a_blocked_client(redis, client, wait, add, reply):
+    blocked = await block(redis, "node2", *wait)
+
+    await client(*add)
+
+    assert await blocked.heard() == reply
+
+
+@pytest.mark.parametrize("at_once", [True, False])
+async def test_clients_of_all_nodes_are_served_in_order_of_arrival(redis, client, patient, at_once):
+    nodes = ["node3", "node1", "node1", "node2", "node3", "node2"]
+    blocked = [await block(redis, node, "BLPOP", "jobs", 0) for node in nodes]
+
+    for numbers in [range(6)] if at_once else [[number] for number in range(6)]:
+        await client("RPUSH", "jobs", *numbers)
+
+    assert [int((await each.heard())[1]) for each in blocked] == [*range(6)]
+
+
+async def test_a_new_client_does_not_overtake_a_blocked_one(redis, client, patient):
+    blocked = await block(redis, "node2", "BLPOP", "jobs", 0)
+
+    client.writer.write(said("RPUSH", "jobs", "first") + said("BLPOP", "jobs", 0))
+
+    assert await blocked.heard() == [b"jobs", b"first"]
+
+
+async def test_a_frozen_node_delays_other_clients_only_briefly(redis, client):
+    await block(redis, "node3", "BLPOP", "jobs", 0)
+    later = await block(redis, "node2", "BLPOP", "jobs", 0)
+    frozen = redis.cluster.replica("node3")
+    subscribers, frozen.subscribers = frozen.subscribers, []
+
+    await client("RPUSH", "jobs", "a")
+
+    assert await later.heard() == [b"jobs", b"a"]
+    frozen.subscribers = subscribers
+
+
+async def test_each_group_gets_an_entry_once_and_each_reader_gets_it(redis, client, patient):
+    await client.together(("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM"), ("XGROUP", "CREATE", "s", "h", "$"))
+    first, second, other = [
+        await block(redis, node, "XREADGROUP", "GROUP", group, node, "BLOCK", 0, "STREAMS", "s", ">")
+        for node, group in (("node2", "g"), ("node1", "g"), ("node3", "h"))
+    ]
+    readers = [await block(redis, "node2", "XREAD", "BLOCK", 0, "STREAMS", "s", "$") for _ in range(2)]
+
+    await client("XADD", "s", "1-0", "a", 1)
+
+    assert [(await each.heard())[0][1][0][0] for each in (first, other, *readers)] == [b"1-0"] * 4
+    await client("XGROUP", "DESTROY", "s", "g")
+    assert (await second.heard()).startswith("NOGROUP")
+
+
+async def test_a_blocked_client_costs_no_log_entries_while_other_groups_work(redis, client):
+    await client.together(("XADD", "s", "1-0", "a", 1), ("XGROUP", "CREATE", "s", "idle", "$"))
+    await block(redis, "node2", "XREADGROUP", "GROUP", "idle", "c", "BLOCK", 0, "STREAMS", "s", ">")
+    before = redis.cluster.log.index
+
+    for group in range(5):
+        await client("XGROUP", "CREATE", "s", group, 0)
+
+    assert redis.cluster.log.index - before == 5
+
+
+@pytest.mark.parametrize("pipelined", [b"", said("PING")])
+async def test_a_client_that_has_left_takes_no_element(redis, client, pipelined):
+    blocked = await block(redis, "node2", "BLPOP", "jobs", 0)
+    blocked.writer.write(pipelined)
+    await client("PING")
+    await blocked.close()
+    await until(lambda: not count_blocked(redis))
+
+    assert await client.together(("RPUSH", "jobs", "a"), ("LLEN", "jobs")) == [1, 1]
+    await redis.cluster.hosts["node2"].parts[Registry].flush()
+    assert redis.cluster.machine.subscriptions.tables == {}
+
+
+async def test_the_timeout_gives_a_null_and_the_next_command_runs(client):
+    assert await client.together(("BRPOP", "jobs", 0.01), ("PING",)) == [None, "PONG"]
+
+
+async def test_an_element_in_a_snapshot_serves_a_blocked_client(redis, client):
+    blocked = await block(redis, "node2", "BLPOP", "jobs", 0)
+
+    with redis.cluster.replica("node2").behind_a_snapshot():
+        await client("RPUSH", "jobs", "a")
+
+    assert await blocked.heard() == [b"jobs", b"a"]
+
+
+async def test_a_node_without_a_leader_unblocks_its_clients_with_an_error(redis):
+    blocked = await block(redis, "node2", "BLPOP", "jobs", 0)
+
+    redis.cluster.replica("node2").tell(LEADERLESS_TOPIC, NoLeader("no leader"))
+
+    assert (await blocked.heard()).startswith("LOADING")
+
+
+async def test_a_stopping_node_disconnects_its_blocked_clients(redis):
+    blocked = await block(redis, "node2", "BLPOP", "jobs", 0)
+
+    await redis.listeners["node2"].close()
+
+    assert await blocked.reader.read() == b""

@@ -1,0 +1,138 @@
+"""Tests commands and scripts that are too long to run without a pause."""
+
+import asyncio
+
+import pytest
+
+from mufakat_server.services.redis import batches, containers, staging
+from mufakat_server.services.redis.long_runs import LongRun
+from mufakat_server.services.redis.scripts import lua
+from tests.services.redis.tools import Refused
+
+#: Moves all members of `due` to `ready` and marks their jobs, as a job queue does with its delayed jobs.
+PROMOTE = """
+    local due = redis.call('zrange', 'due', 0, -1)
+    for _, id in ipairs(due) do
+        redis.call('zrem', 'due', id)
+        redis.call('rpush', 'ready', id)
+        redis.call('hset', 'job:' .. id, 'state', 'ready')
+    end
+    return #due
+"""
+
+
+@pytest.fixture
+def pauses(monkeypatch):
+    """Makes slices short. The event is set at each pause."""
+    paused, pause = asyncio.Event(), LongRun.pause
+    monkeypatch.setattr(staging, "SLICE_STEPS", 2_000)
+    monkeypatch.setattr(LongRun, "pause", lambda run: paused.set() or pause(run))
+    return paused
+
+
+async def delay(client, count):
+    await client("ZADD", "due", *(word for number in range(count) for word in (number, number)))
+
+
+async def test_a_script_moves_more_than_a_thousand_jobs_in_one_entry(redis, client, monkeypatch):
+    monkeypatch.setattr(lua, "LONG_TIME_MS_MAX", 10_000)
+    await delay(client, 1100)
+    before = redis.cluster.log.index
+
+    assert await client("EVAL", PROMOTE, 0) == 1100
+
+    assert redis.cluster.log.index - before == 1
+    assert await client.together(("LLEN", "ready"), ("DBSIZE",)) == [1100, 1101]
+
+
+async def test_other_keys_are_served_during_a_long_run_and_its_keys_wait(redis, client, pauses):
+    await delay(client, 200)
+    other = await redis.connect()
+    pauses.clear()
+    promoting = asyncio.ensure_future(client("EVAL", PROMOTE, 0))
+    await pauses.wait()
+
+    assert await other("INCR", "unrelated") == 1
+    assert not promoting.done()
+    assert await other("ZADD", "due", 0, "late") == 1
+    assert (await promoting, await other("ZRANGE", "due", 0, -1)) == (200, [b"late"])
+
+
+async def test_a_long_run_wins_against_a_busy_writer_at_another_node(redis, client, pauses):
+    await delay(client, 200)
+    other, added = await redis.connect("node2"), 200
+    promoting = asyncio.ensure_future(client("EVAL", PROMOTE, 0))
+
+    while not promoting.done():
+        added += await other("ZADD", "due", added, added)
+
+    assert await promoting >= 200
+    ready, due = await other.together(("LRANGE", "ready", 0, -1), ("ZRANGE", "due", 0, -1))
+    assert [*map(int, ready + due)] == [*range(added)]
+
+
+async def test_a_long_read_returns_one_version(redis, client, pauses):
+    await client("RPUSH", "l", *range(5000))
+    other = await redis.connect()
+    pauses.clear()
+    reading = asyncio.ensure_future(client("LRANGE", "l", 0, -1))
+    await pauses.wait()
+
+    assert await other("LTRIM", "l", 0, 0) == "OK"
+
+    assert [*map(int, await reading)] == [*range(5000)]
+
+
+async def test_a_script_without_commands_pauses_too(redis, client, pauses, monkeypatch):
+    monkeypatch.setattr(lua, "LONG_TIME_MS_MAX", 200)
+    other = await redis.connect()
+    looping = asyncio.ensure_future(client("EVAL", "while true do end", 0))
+    await pauses.wait()
+
+    assert await other("EVAL", "return 1", 0) == 1
+    assert not looping.done()
+    assert "too long" in await looping
+
+
+async def test_a_node_stops_during_a_long_run(redis, client, pauses):
+    client.writer.write(b'EVAL "while true do end" 0\r\n')
+    await pauses.wait()
+
+    await redis.cluster.hosts["node1"].background.stop()
+
+    assert await client.reader.read() == b""
+
+
+async def test_too_much_work_changes_nothing_in_a_transaction_or_script(client, monkeypatch):
+    await client("RPUSH", "l", *range(2000))
+    monkeypatch.setattr(staging, "ELEMENTS_MAX", 1000)
+
+    executed = (await client.together(("MULTI",), ("SET", "a", 1), ("LRANGE", "l", 0, -1), ("EXEC",)))[-1]
+    evaluated = await client("EVAL", "redis.call('set', 'a', 1) redis.call('lrange', 'l', 0, -1)", 0)
+
+    for reply in (executed, evaluated, await client("LRANGE", "l", 0, -1)):
+        assert isinstance(reply, Refused) and "too many elements" in reply
+    assert await client("GET", "a") is None
+
+
+async def test_a_command_whose_entry_would_be_too_slow_runs_in_parts_or_fails(redis, client, pauses, monkeypatch):
+    await client("ZADD", "z", *(word for number in range(6000) for word in (number, number)))
+    monkeypatch.setattr(batches, "ENTRY_STEPS_MAX", 100_000)
+    monkeypatch.setattr(containers, "JOINED_BYTES_MAX", 0)
+    before = redis.cluster.log.index
+
+    assert await client("ZADD", "z", "NX", *(word for n in range(1200) for word in (-1, f"new:{n}"))) == 1200
+
+    assert redis.cluster.log.index - before == 3
+    assert "too many elements" in await client("ZPOPMIN", "z", 900)
+    assert await client("ZCARD", "z") == 7200
+
+
+async def test_most_of_a_large_sorted_set_can_be_removed(client):
+    await delay(client, 9000)
+
+    assert await client("ZREMRANGEBYSCORE", "due", 0, 3999) == 4000
+    assert await client("ZREMRANGEBYRANK", "due", 0, -3) == 4998
+    assert await client.together(("ZRANGE", "due", 0, -1), ("ZMSCORE", "due", 8999, 5)) == [
+        [b"8998", b"8999"], [b"8999", None],
+    ]  # fmt: skip

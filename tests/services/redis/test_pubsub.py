@@ -1,0 +1,155 @@
+"""Tests publish/subscribe across nodes, and key events."""
+
+import asyncio
+
+import pytest
+
+from mufakat_server.raft.errors import NoLeader, Stopping
+from mufakat_server.services.cache.replicated.commands import SetSubscriptions
+from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
+from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
+from mufakat_server.services.redis import channels, registry
+from mufakat_server.services.redis.registry import Registry
+from tests.services.redis.tools import Refused, said
+
+
+async def subscribed(redis, node, *words):
+    client = await redis.connect(node)
+    assert (await client(*words))[0] == words[0].lower().encode()
+    return client
+
+
+async def test_subscribers_of_all_nodes_get_all_messages_in_one_order(redis):
+    subscribers = [await subscribed(redis, node, "SUBSCRIBE", "news") for node in redis.ports]
+    publishers = [await redis.connect(node) for node in redis.ports]
+    pipelines = [[("PUBLISH", "news", f"{name}{n}") for n in range(300)] for name in range(3)]
+
+    counts = await asyncio.gather(*(each.together(*words) for each, words in zip(publishers, pipelines, strict=True)))
+
+    first, *others = [[(await each.heard())[2] for _ in range(900)] for each in subscribers]
+    assert (counts, others) == ([[3] * 300] * 3, [first] * 2)
+    assert [message for message in first if message[:1] == b"1"] == [b"1%d" % n for n in range(300)]
+
+
+async def test_channels_patterns_and_shard_channels_are_counted_across_nodes(redis, client):
+    plain = await subscribed(redis, "node2", "SUBSCRIBE", "news")
+    pattern = await subscribed(redis, "node3", "PSUBSCRIBE", "n*")
+    shard = await subscribed(redis, "node3", "SSUBSCRIBE", "news")
+
+    counts = await client.together(("SPUBLISH", "news", "s"), ("PUBLISH", "news", "p"), ("PUBLISH", "old", ""))
+
+    assert counts == [1, 2, 0]
+    assert [await each.heard() for each in (plain, pattern, shard)] == [
+        [b"message", b"news", b"p"], [b"pmessage", b"n*", b"news", b"p"], [b"smessage", b"news", b"s"],
+    ]  # fmt: skip
+    assert await plain("UNSUBSCRIBE") == [b"unsubscribe", b"news", 0]
+    assert await client.together(("PUBSUB", "NUMSUB", "news"), ("PUBSUB", "NUMPAT")) == [[b"news", 0], 1]
+
+
+async def test_publish_counts_a_subscriber_that_its_node_had_not_applied(redis, client):
+    subscription = SetSubscriptions("node2", ((CHANNEL, b"news", 1),))
+    redis.cluster.replica("node2").subscribers.clear()
+    redis.cluster.replica("node1").before_append = lambda: redis.cluster.log.apply(subscription)
+
+    assert await client("PUBLISH", "news", "a") == 1
+
+
+async def test_subscribers_of_a_dead_node_are_not_counted(redis, client):
+    await subscribed(redis, "node2", "SUBSCRIBE", "news")
+
+    redis.cluster.replica("node2").close(Stopping("dead"))
+
+    assert await client("PUBLISH", "news", "a") == 0
+
+
+async def test_a_node_removes_the_subscriptions_of_its_earlier_process(redis, client):
+    redis.cluster.log.apply(SetSubscriptions("node2", ((CHANNEL, b"news", 5),)))
+
+    await redis.cluster.hosts["node2"].parts[Registry].flush()
+
+    assert await client("PUBSUB", "CHANNELS") == []
+
+
+async def test_a_message_does_not_overtake_the_confirmation(redis, client):
+    subscriber, log = await redis.connect("node2"), redis.cluster.log
+    log.way = asyncio.Event()
+    applied = asyncio.Event()
+    redis.cluster.replica("node2").before_append = applied.set
+    subscriber.writer.write(said("SUBSCRIBE", "news"))
+    await applied.wait()
+    delayed, log.way = log.way, None
+
+    assert await client("PUBLISH", "news", "a") == 1
+    await client("PING")
+    delayed.set()
+
+    assert [(await subscriber.heard())[0] for _ in range(2)] == [b"subscribe", b"message"]
+
+
+async def test_a_commit_that_is_sent_again_publishes_once(redis, client):
+    subscriber, replica = await subscribed(redis, "node2", "SUBSCRIBE", "news"), redis.cluster.replica("node1")
+    replica.troubles.append(replica.lose)
+
+    assert [await client("PUBLISH", "news", number) for number in (1, 2)] == [1, 1]
+    assert [(await subscriber.heard())[2] for _ in range(2)] == [b"1", b"2"]
+
+
+@pytest.mark.parametrize("fault", ["snapshot", "no leader"])
+async def test_a_node_that_misses_messages_disconnects_subscribers_but_not_sentinel_clients(redis, fault):
+    subscriber = await subscribed(redis, "node2", "SUBSCRIBE", "news")
+    sentinel = await subscribed(redis, "node2", "SUBSCRIBE", "+switch-master")
+    replica = redis.cluster.replica("node2")
+
+    if fault == "snapshot":
+        with replica.behind_a_snapshot():
+            pass
+    else:
+        replica.tell(LEADERLESS_TOPIC, NoLeader("no leader"))
+
+    assert await subscriber.reader.read() == b""
+    assert await sentinel("PING") == [b"pong", b""]
+
+
+@pytest.mark.parametrize("limit", ["SUBSCRIBER_BYTES_MAX", "SUBSCRIBERS_BYTES_MAX"])
+async def test_a_subscriber_that_does_not_read_is_disconnected_and_others_are_not(redis, client, monkeypatch, limit):
+    monkeypatch.setattr(channels, limit, 3 << 20)
+    slow, fast = [await subscribed(redis, "node2", "SUBSCRIBE", "news") for _ in range(2)]
+    slow.writer.transport.pause_reading()
+
+    for _ in range(100):
+        count = await client("PUBLISH", "news", b"x" * 500_000)
+        assert len((await fast.heard())[2]) == 500_000
+        if count == 1:
+            break
+
+    assert count == 1
+
+
+async def test_subscriptions_have_a_memory_limit_and_free_their_memory(redis, client, monkeypatch):
+    monkeypatch.setattr(registry, "WAITING_BYTES_MAX", 2 * registry.NAME_OVERHEAD_BYTES + 2)
+
+    assert (await client("SUBSCRIBE", "a", "b", "c")).startswith("OOM")
+    for _ in range(3):
+        assert await client.together(("SUBSCRIBE", "a"), ("RESET",)) == [[b"subscribe", b"a", 1], "RESET"]
+
+
+async def test_expired_and_deleted_keys_are_announced_but_renamed_keys_are_not(redis, client):
+    events = await subscribed(redis, "node2", "PSUBSCRIBE", "__keyevent@*__:*")
+    by_key = await subscribed(redis, "node3", "SUBSCRIBE", b"__keyspace@3__:\xff")
+    everything = await subscribed(redis, "node3", "PSUBSCRIBE", "*")
+    for words in (("SELECT", 3), ("SET", "a", 1), ("RENAME", "a", "b"), ("DEL", "b"), ("HSET", b"\xff", 1, 1)):
+        await client(*words)
+    await client("PEXPIRE", b"\xff", 50)
+
+    redis.cluster.log.advance(100)
+
+    assert [(await events.heard())[2:] for _ in range(2)] == [
+        [b"__keyevent@3__:del", b"b"], [b"__keyevent@3__:expired", b"\xff"],
+    ]  # fmt: skip
+    assert (await by_key.heard())[2] == b"expired"
+    assert await everything("PING") == [b"pong", b""]
+
+
+async def test_key_events_that_do_not_exist_cannot_be_turned_on(client):
+    assert await client("CONFIG", "SET", "notify-keyspace-events", "Egx") == "OK"
+    assert isinstance(await client("CONFIG", "SET", "notify-keyspace-events", "KEA"), Refused)
