@@ -23,7 +23,7 @@ from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.sentinel import Sentinel
-from mufakat_server.services.redis.session import QueuedBytes, Session
+from mufakat_server.services.redis.session import QueuedBytes, Session, Sessions
 from mufakat_server.services.redis.tracking import Tracking
 from mufakat_server.services.redis.waiters import Waiters
 from mufakat_server.services.redis.watches import Watches
@@ -61,6 +61,7 @@ class RedisListener:
         context.parts[Tracking] = Tracking(context.nodes[GROUP])
         context.parts[Watches] = Watches(context.nodes[GROUP])
         context.parts[Batches] = Batches(context)
+        self._sessions = context.parts[Sessions] = Sessions()
         context.parts[QueuedBytes] = QueuedBytes()
         context.parts[Cursors] = Cursors(context.environment.random)
         self._sentinel = context.parts[Sentinel] = Sentinel(context, self._channels)
@@ -119,16 +120,19 @@ class RedisListener:
         if self._by_address[address] > self.limits.connections_per_address_max:
             self.count_refused("too_many_connections")
             raise RedisError("ERR max number of clients reached for your address")
-        return Session(
+        session = Session(
             RedisCall(self.context, address),
             next(self._ids),
             has_tokens=bool(self.context.settings.auth_tokens),
             connection=connection,
             reached=transport.get_extra_info("sockname")[:2],
         )
+        self._sessions[session] = None
+        return session
 
     def _on_close(self, connection: RedisConnection) -> None:
         if connection.session is not None:
+            del self._sessions[connection.session]
             self._channels.leave(connection.session)
             forget(connection.session)
             connection.session.end_transaction()

@@ -249,6 +249,10 @@ class Session:
         return "QUEUED"
 
 
+class Sessions(dict[Session, None]):
+    """The open connections of this node, oldest first."""
+
+
 def run_one(session: Session, command: Command, arguments: Arguments, staged: StagedChanges) -> Any:
     assert command.on_staged is not None, "the command runs on keys"
     staged.database = session.database

@@ -3,15 +3,16 @@
 from typing import Any
 
 from mufakat_server.services.cache.databases import DATABASES
+from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
 from mufakat_server.services.http.guard import role_of_token
 from mufakat_server.services.redis.channels import Channels
 from mufakat_server.services.redis.commands.client_tracking import TRACKING_SUBCOMMANDS, forget
 from mufakat_server.services.redis.commands.keyspace import count_keys
-from mufakat_server.services.redis.numbers import at_least, database_of, integer
+from mufakat_server.services.redis.numbers import at_least, database_of, integer, options
 from mufakat_server.services.redis.patterns import glob
 from mufakat_server.services.redis.replies import OK, REDIS_VERSION, RedisError
 from mufakat_server.services.redis.sentinel import Sentinel, run_id
-from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.session import Session, Sessions
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import COMMANDS, NO_KEYS, Arguments, Command, connection, data
 from mufakat_server.services.redis.waiters import Waiters
@@ -147,7 +148,11 @@ def client(session: Session, arguments: Arguments) -> Any:
     if subcommand == b"INFO" and not rest:
         return _described(session)
     if subcommand == b"LIST":
-        return _described(session)
+        sessions = session.call.context.parts[Sessions]
+        if rest[:1] and rest[0].upper() == b"ID":
+            wanted = {*map(integer, rest[1:])}
+            sessions = [each for each in sessions if each.id in wanted]
+        return b"".join(map(_described, sessions))
     if subcommand in (b"NO-EVICT", b"NO-TOUCH") and len(rest) == 1:
         return OK
     if subcommand in TRACKING_SUBCOMMANDS:
@@ -162,6 +167,14 @@ def _described(session: Session) -> bytes:
         f"id={session.id} addr={session.call.asked_from} name={session.name.decode()} db={session.database} "
         f"resp={session.protocol} lib-name={library} lib-ver={version}\n"
     ).encode()
+
+
+@data("memory", -2, (2, 2, 1), subcommands={b"USAGE": -3})
+def memory(staged: StagedChanges, arguments: Arguments) -> Any:
+    """Returns the bytes that a key counts against the limit of the cache, without its tags."""
+    integer(options(arguments[3:], valued="SAMPLES").get("SAMPLES", b"0"))
+    stored = staged.stored(arguments[2])
+    return None if stored is None else LINE_OVERHEAD_BYTES + len(arguments[2]) + len(stored)
 
 
 @connection("command", -1)

@@ -137,6 +137,13 @@ async def test_a_worker_can_empty_a_queue_in_a_full_cache(redis, client):
     assert isinstance(await client("RPUSH", "jobs", "x"), int)
 
 
+async def test_memory_usage_is_what_a_key_counts_against_the_limit(redis, client):
+    await fill(client, "zset", 200)
+
+    assert await client("MEMORY", "USAGE", "k") == redis.cluster.machine.used()["bytes_max"]
+    assert await client("MEMORY", "USAGE", "none", "SAMPLES", 0) is None
+
+
 async def test_removed_collections_free_all_counted_memory(redis, client):
     for kind in ADD:
         await fill(client, kind, 200)

@@ -175,3 +175,11 @@ async def test_an_unknown_outcome_closes_the_connection(redis, client, later):
 
 def test_every_error_reason_has_a_redis_error_code():
     assert CODES.keys() == REFUSALS.keys()
+
+
+async def test_client_list_shows_the_open_connections_of_the_node(redis, client):
+    worker = await redis.connect()
+    await worker("CLIENT", "SETNAME", "worker")
+
+    assert [b"name=worker" in line for line in (await client("CLIENT", "LIST")).splitlines()] == [False, True]
+    assert (await client("CLIENT", "LIST", "ID", await worker("CLIENT", "ID"))).count(b"\n") == 1
