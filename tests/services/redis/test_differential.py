@@ -1,103 +1,293 @@
-"""Differential test: sends random commands to a node and to a real Redis server, and compares the replies.
+"""Differential test: sends random commands to a cluster and to a real Redis server, and compares the replies.
 
-The test is skipped if Redis is not installed. `tests/released` has a recorded reply for each command.
+The comparison is skipped if Redis is not installed. `tests/released` has a recorded reply for each command.
 """
 
 import asyncio
+import os
+import re
 import shutil
+import time
+from contextlib import asynccontextmanager
+from itertools import cycle, islice
 from random import Random
 
 import pytest
 
+from mufakat_server.services.redis.scripts import lua
+from mufakat_server.services.redis.table import COMMANDS
+from tests.services.redis.random_commands import Damaged, Generator
 from tests.services.redis.tools import RedisClient, Refused
+from tests.services.tiers import seeds
 
-pytestmark = pytest.mark.skipif(not shutil.which("redis-server"), reason="Redis is not installed")
+BATCHES = 600
+#: The two servers run a command at slightly different times.
+SKEW_MS = 3000
+#: A long field must not change the order of a small hash. A high `hz` ends a blocked command without delay.
+SETTINGS = "--hash-max-listpack-value 9999 --hz 500"
+SCRIPTS = {"call": "return (redis.call(unpack(ARGV)))", "pcall": "return {redis.pcall(unpack(ARGV))}"}
+#: Redis 7.0 refuses these words in a script. Later versions and the cluster run the command without blocking.
+BLOCKING = {b"BLPOP", b"BRPOP", b"BRPOPLPUSH", b"BLMOVE", b"BZPOPMIN", b"BZPOPMAX", b"BLOCK"}
+#: Redis finds a bad subcommand before it queues the command. The cluster finds it when the command runs.
+WITH_SUBCOMMANDS = {b"XGROUP", b"XINFO", b"OBJECT", b"PUBSUB"}
+#: Commands whose order is undefined, except for the keys `small` and `small_set`.
+UNORDERED = {
+    b"SMEMBERS", b"SINTER", b"SUNION", b"SDIFF", b"HGETALL", b"HKEYS", b"HVALS", b"KEYS", b"PUBSUB CHANNELS",
+    b"PUBSUB SHARDCHANNELS",
+}  # fmt: skip
+#: Commands with a random reply, and the command that lists the candidates.
+DRAWS = {
+    b"SPOP": "SMEMBERS {}", b"SRANDMEMBER": "SMEMBERS {}", b"HRANDFIELD": "HGETALL {}",
+    b"ZRANDMEMBER": "ZRANGE {} 0 -1 WITHSCORES", b"RANDOMKEY": "KEYS *",
+}  # fmt: skip
+SCANS = {b"SCAN", b"SSCAN", b"HSCAN", b"ZSCAN"}
+CONTENTS = {
+    "string": "GET {}", "hash": "HGETALL {}", "list": "LRANGE {} 0 -1", "set": "SMEMBERS {}",
+    "zset": "ZRANGE {} 0 -1 WITHSCORES", "stream": "XINFO STREAM {} FULL COUNT 0",
+}  # fmt: skip
 
-KEYS = (b"a", b"b", b"c", b"a:1")
-VALUES = (
-    b"", b"0", b"7", b"-12", b"007", b" 1", b"1.5", b"3.0e3", b"9223372036854775807", b"text", b'{"a": 1}',
-    b"\xff\0\n", b"'\"\\",
-)  # fmt: skip
-NUMBERS = (b"0", b"1", b"-1", b"3", b"-3", b"100", b"9223372036854775807", b"-9223372036854775808", b"x", b"1.5", b"")
-SECONDS = (b"100", b"200", b"0", b"-1", b"x", b"9223372036854775807")
 
-
-@pytest.fixture
-async def real(tmp_path):
-    """Starts a Redis server and yields a client for it."""
-    path = str(tmp_path / "redis")
-    options = ("--port", "0", "--unixsocket", path, "--save", "", "--appendonly", "no", "--dir", str(tmp_path))
-    process = await asyncio.create_subprocess_exec("redis-server", *options, stdout=asyncio.subprocess.PIPE)
-    while b"ready to accept connections" not in (await process.stdout.readline()).lower():
-        pass
-    client = RedisClient(*await asyncio.open_unix_connection(path))
-    yield client
-    await client.close()
-    process.terminate()
-    await process.communicate()
-
-
-def command(random: Random) -> list[bytes]:
-    """Returns a random command. Its arguments are usually valid."""
-    key, other = random.choice(KEYS), random.choice(KEYS)
-    value, number = random.choice(VALUES), random.choice(NUMBERS)
-    seconds = random.choice(SECONDS)
-    expiry = random.choice(
-        [[], [b"EX", seconds], [b"px", seconds + b"000"], [b"KEEPTTL"], [b"EX"], [b"EX", b"5", b"PX", b"5"]]
+@asynccontextmanager
+async def redis_server(folder):
+    """Starts a Redis server and yields a function that connects to it."""
+    path, clients = str(folder / "redis"), []
+    options = ("--port", "0", "--unixsocket", path, "--save", "", "--dir", str(folder), *SETTINGS.split())
+    # `SORT ALPHA` follows the locale.
+    process = await asyncio.create_subprocess_exec(
+        "redis-server", *options, stdout=asyncio.subprocess.PIPE, env={**os.environ, "LC_ALL": "C"}
     )
-    some = random.choices([b"NX", b"XX", b"GT", b"LT"], k=random.choice([0, 0, 1, 1, 2]))
-    # Avoid equal expiry times: the result of GT and LT would then depend on the speed of the two servers.
-    later = random.choice([b"%d" % random.randrange(100_000, 999_999)] * 4 + [b"0", b"-5", b"x"])
-    flags = [random.choice([b"NX", b"xx"])] if random.random() < 0.5 else []
-    get = [b"GET"] if random.random() < 0.3 else []
-    return random.choice(
-        [
-            [b"SET", key, value],
-            [b"SET", key, value, *random.sample([*flags, *get], len([*flags, *get])), *expiry],
-            [b"GET", key], [b"GETDEL", key], [b"GETSET", key, value], [b"STRLEN", key], [b"TYPE", key],
-            [b"GETEX", key, *random.choice([[], [b"PERSIST"], [b"EX", seconds], [b"EXAT", b"1"], [b"KEEPTTL"]])],
-            [b"MGET", key, other, b"none"], [b"MSET", key, value, other, number],
-            [b"MSETNX", key, value, other, number],
-            [b"MSET", key], [b"MSET", key, value, other], [b"SETNX", key, value], [b"SETEX", key, seconds, value],
-            [b"PSETEX", key, seconds + b"000", value], [b"APPEND", key, value],
-            [b"GETRANGE", key, number, random.choice(NUMBERS)],
-            [b"SETRANGE", key, random.choice([b"0", b"2", b"20", b"-1", b"x"]), value],
-            [b"INCR", key], [b"DECR", key], [b"INCRBY", key, number], [b"DECRBY", key, number],
-            [b"INCRBYFLOAT", b"f", random.choice([b"0.5", b"-3", b"1e2", b"x", b"", b"inf", b"25.0e-2"])],
-            [b"DEL", key, other], [b"DEL", key], [b"UNLINK", key], [b"EXISTS", key, other, key],
-            [b"TOUCH", key, other],
-            [b"RENAME", key, other], [b"RENAMENX", key, other],
-            [b"COPY", key, other, *random.choice([[], [b"REPLACE"], [b"DB", b"0"]])],
-            [random.choice([b"EXPIRE", b"PEXPIRE"]), key, later, *some],
-            [random.choice([b"EXPIREAT", b"PEXPIREAT"]), key, random.choice([b"1", b"410244%s" % later]), *some],
-            [b"PERSIST", key], [b"EXPIRETIME", key], [b"TTL", key], [b"GET"], [b"GET", key, other],
-            [b"NOSUCH", key, value],
-            [b"SUBSTR", key, b"0", number], [b"ECHO", value], [b"PING", value], [b"SELECT", b"0"],
-        ]
-    )  # fmt: skip
+
+    async def connect():
+        clients.append(RedisClient(*await asyncio.open_unix_connection(path)))
+        return clients[-1]
+
+    try:
+        while b"ready to accept connections" not in (await process.stdout.readuntil()).lower():
+            pass
+        yield connect
+    finally:
+        for client in clients:
+            await client.close()
+        process.kill()
+        await process.communicate()
 
 
-def alike(ours, theirs):
-    """Compares two replies. Integers may differ by one because time passes, and errors are compared by code only."""
-    if isinstance(theirs, int) and isinstance(ours, int):
-        return abs(ours - theirs) <= 1
-    if isinstance(theirs, Refused) and isinstance(ours, Refused):
-        return ours.split()[0] == theirs.split()[0]
-    return type(ours) is type(theirs) and ours == theirs
+def on(key, template):
+    return [key if word == "{}" else word.encode() for word in template.split()]
 
 
-@pytest.mark.parametrize("seed", range(4))
-async def test_a_node_replies_like_redis(redis, real, seed):
-    random = Random(seed)
-    client = await redis.connect(random.choice(["node1", "node2"]))
-    before = []
-    for _ in range(300):
-        commands = [command(random) for _ in range(random.choice([1, 1, 2, 5]))]
-        if random.random() < 0.3:
-            commands = [[b"MULTI"], *commands, [b"EXEC"]]
-        ours, theirs = await client.together(*commands), await real.together(*commands)
-        if isinstance(theirs[-1], list) and isinstance(ours[-1], list) and commands[-1] == [b"EXEC"]:
-            commands, ours, theirs = commands[1:-1], ours[-1], theirs[-1]
-        for words, our, their in zip(commands, ours, theirs, strict=True):
-            assert alike(our, their), f"{before[-8:]}\n{words}\n{our!r} {their!r}"
-            before.append(words)
+def pairs(items):
+    return list(zip(items[::2], items[1::2], strict=True))
+
+
+def leaves(reply):
+    if isinstance(reply, dict):
+        reply = [each for pair in reply.items() for each in pair]
+    return [leaf for each in reply for leaf in leaves(each)] if isinstance(reply, list) else [reply]
+
+
+def typed(reply, has_scores=False):
+    """Returns the reply in a form in which equal values of different RESP types differ."""
+    if isinstance(reply, dict):
+        return [dict, *(typed(each, has_scores) for pair in reply.items() for each in pair)]
+    if isinstance(reply, list):
+        return [type(reply), *(typed(each, has_scores) for each in reply)]
+    if has_scores and isinstance(reply, bytes) and re.fullmatch(rb"-0|-?[\d.]{16,}(e.\d+)?", reply):
+        # Redis 7.0 prints 17 digits, and later versions print the shortest text. Only large sorted sets keep -0.
+        return repr(float(reply) + 0.0).removesuffix(".0").encode()
+    return reply if isinstance(reply, bytes) else (type(reply).__name__, reply)
+
+
+def about(number, unit_ms=1):
+    return pytest.approx(number, abs=SKEW_MS / unit_ms) if isinstance(number, int) and number >= 0 else number
+
+
+def loosen_stream_info(reply):
+    """Replaces the times and the internal counters in a reply of XINFO."""
+    if not isinstance(reply, list):
+        return
+    for place, each in enumerate(reply):
+        before = reply[place - 1]
+        if isinstance(each, tuple) and each[0] == "int":
+            if before in (b"radix-tree-keys", b"radix-tree-nodes"):
+                reply[place] = ("int", pytest.approx(0, abs=float("inf")))
+            elif before == b"idle" or each[1] > 10**12:
+                reply[place] = ("int", about(each[1]))
+        loosen_stream_info(each)
+
+
+def normalized(words, reply, is_expected):
+    """Removes what Redis leaves undefined from a reply. The times in the expected reply become approximate."""
+    name, both = words[0].upper(), b" ".join(words[:2]).upper()
+    if isinstance(reply, list | dict) and UNORDERED & {name, both} and not words[1].startswith(b"small"):
+        items = reply.items() if isinstance(reply, dict) else pairs(reply) if name == b"HGETALL" else reply
+        reply = type(reply)(sorted(items))
+    if isinstance(reply, Refused):
+        # Redis cuts a quoted argument at a zero byte, may end with a space, and calls a huge timeout negative.
+        text = " ".join(re.sub("\0[^']*", "", reply).split())
+        reply = Refused(text.replace("timeout is out of range", "timeout is negative"))
+    if name == b"OBJECT" and isinstance(reply, bytes | int):
+        # Encodings, reference counts and idle times describe the server's memory.
+        return type(reply)
+    reply = typed(reply, has_scores=name.startswith((b"Z", b"BZ")))
+    if is_expected and name in (b"TTL", b"PTTL", b"EXPIRETIME", b"PEXPIRETIME"):
+        return (reply[0], about(reply[1], 1 if name.startswith(b"P") else 1000))
+    if is_expected and name == b"XINFO":
+        loosen_stream_info(reply)
+    if is_expected and name == b"XPENDING" and len(words) > 3 and isinstance(reply, list):
+        for entry in reply[1:]:
+            entry[3] = ("int", about(entry[3][1]))
+    return reply
+
+
+async def send(client, way, commands):
+    """Returns one reply for each command."""
+    if way in SCRIPTS:
+        replies = await client.together(*(("EVAL", SCRIPTS[way], 0, *words) for words in commands))
+        return [each[0] if way == "pcall" and type(each) is list else each for each in replies]
+    if way == "multi":
+        _, *queued, replies = await client.together(["MULTI"], *commands, ["EXEC"])
+        # If EXEC fails, the errors of the single commands are compared together with its error.
+        return replies if isinstance(replies, list) else [Refused(f"{each} / {replies}") for each in queued]
+    return await client.together(*commands) if way == "pipeline" else [await client(*words) for words in commands]
+
+
+class Comparison:
+    """A connection to each of the two servers."""
+
+    def __init__(self, ours, theirs, history):
+        self.ours, self.theirs, self.history = ours, theirs, history
+
+    def check(self, way, words, ours, theirs):
+        self.history.append((way, words[:12]))
+        if isinstance(ours, Refused) and isinstance(theirs, Refused):
+            # If a command has two faults, the servers may report different ones.
+            if isinstance(words, Damaged) and ours.startswith("ERR syntax error") and theirs.startswith("ERR"):
+                return
+            if words[0].upper() == b"XREAD" and theirs.startswith("WRONGTYPE") and " ID " in ours:
+                return
+        is_same = normalized(words, ours, False) == normalized(words, theirs, True)
+        assert is_same, "\n".join(map(str, [*self.history[-15:], f"ours:  {ours!r}", f"Redis: {theirs!r}"]))
+
+    async def run(self, way, commands):
+        """Sends the commands to both servers. A command with an undefined reply needs a step of its own."""
+        if way in SCRIPTS and any(word.upper() in BLOCKING for words in commands for word in words):
+            way = "multi"
+        if any(isinstance(words, Damaged) and words[0] in WITH_SUBCOMMANDS for words in commands):
+            way = "pipeline"
+        for place, words in enumerate(commands):
+            name = words[0].upper()
+            step = self.draw if name in DRAWS else self.scan if name in SCANS else None
+            step = self.add_by_clock if name == b"XADD" and b"*" in words else step
+            if step:
+                await self.run(way, commands[:place])
+                await step(way, words)
+                return await self.run(way, commands[place + 1 :])
+        replies = await send(self.ours, way, commands), await send(self.theirs, way, commands)
+        for words, ours, theirs in zip(commands, *replies, strict=True):
+            self.check(way, words, ours, theirs)
+
+    async def draw(self, way, words):
+        """Checks that the random members exist, and that the reply has the same form as that of Redis."""
+        listing = leaves(await self.theirs(*on(words[min(1, len(words) - 1)], DRAWS[words[0].upper()])))
+        (ours,), (theirs,) = await send(self.ours, way, [words]), await send(self.theirs, way, [words])
+        if isinstance(theirs, bytes | list) and theirs != [] and type(ours) is type(theirs):
+            drawn, has_values = leaves(ours), words[0].upper() in (b"HRANDFIELD", b"ZRANDMEMBER")
+            members = drawn[::2] if len(words) == 4 else drawn
+            assert set(members) <= set(listing[::2] if has_values else listing), (words, ours)
+            assert len(set(members)) == len(members) or words[2].startswith(b"-"), (words, ours)
+            if len(words) == 4:
+                known = {member: typed(value, True) for member, value in pairs(listing)}
+                assert way in SCRIPTS or all(known[member] == typed(value, True) for member, value in pairs(drawn))
+            if words[0].upper() == b"SPOP":
+                await self.theirs.together(("SADD", words[1], *leaves(theirs)), ("SREM", words[1], *drawn))
+            ours, theirs = form_of(ours), form_of(theirs)
+        self.check(way, words, ours, theirs)
+
+    async def scan(self, way, words):
+        """Compares complete scans, because cursors and pages are undefined."""
+        name, results = words[0].upper(), []
+        place = 1 if name == b"SCAN" else 2
+        if words[place : place + 1] not in ([b"0"], []):
+            # Redis reads some junk as a cursor, and a scan from an invented cursor is undefined.
+            assert isinstance(await self.ours(*words), Refused), words
+            return
+        for client in (self.ours, self.theirs):
+            found, (reply,) = [], await send(client, way, [words])
+            while isinstance(reply, list):
+                found += pairs(reply[1]) if name in (b"HSCAN", b"ZSCAN") else [(each,) for each in reply[1]]
+                if reply[0] == b"0":
+                    reply = [list(each) for each in sorted(set(found))]
+                    break
+                (reply,) = await send(client, way, [[*words[:place], reply[0], *words[place + 1 :]]])
+            results.append(reply)
+        self.check(way, words, *results)
+
+    async def add_by_clock(self, way, words):
+        """Gives Redis the ID that the cluster took from its clock."""
+        (ours,) = await send(self.ours, way, [words])
+        if isinstance(ours, bytes) and int(ours.split(b"-")[0]) == about(int(time.time() * 1000)):
+            words = [ours if word == b"*" else word for word in words]
+        self.check(way, words, ours, *await send(self.theirs, way, [words]))
+
+    async def contents(self):
+        for db in range(16):
+            await self.run("pipeline", [[b"SELECT", b"%d" % db], [b"DBSIZE"], [b"KEYS", b"*"]])
+            for key in await self.theirs("KEYS", "*"):
+                templates = ("TYPE {}", "PTTL {}", CONTENTS[await self.theirs("TYPE", key)])
+                await self.run("pipeline", [on(key, each) for each in templates])
+
+
+def form_of(reply):
+    return type(reply)(map(form_of, reply)) if isinstance(reply, list) else type(reply)()
+
+
+async def compare(seed, connect_ours, connect_theirs, before_batch):
+    random, history, comparisons = Random(seed), [], []
+    select_home = [b"SELECT", b"%d" % (seed % 2)]
+    for protocol in (2, 3, 3, 2, 2, 3):
+        comparisons.append(Comparison(await connect_ours(), await connect_theirs(), history))
+        for client in (comparisons[-1].ours, comparisons[-1].theirs):
+            client.null_array = "null array"
+            await client.together(("HELLO", protocol), select_home)
+    subscriber = comparisons.pop()
+    await subscriber.run("alone", [[b"SUBSCRIBE", b"news"], [b"PSUBSCRIBE", b"n*"], [b"SSUBSCRIBE", b"news"]])
+    for commands in islice(Generator(random).batches(), BATCHES):
+        before_batch()
+        comparison = random.choice(comparisons)
+        await comparison.run(random.choice(["alone", "pipeline", "multi", "multi", *SCRIPTS]), commands)
+        if any(words[0].upper() == b"SELECT" for words in commands):
+            await comparison.run("pipeline", [[b"DBSIZE"], select_home])
+    for comparison in comparisons[:2]:
+        await comparison.contents()
+    await comparisons[0].run("alone", [[b"PUBLISH", b"now", b"the end"]])
+    while b"the end" not in history[-1][1] or history[-1][0] != "message":
+        message = await subscriber.theirs.heard()
+        subscriber.check("message", message, await subscriber.ours.heard(), message)
+    return len(history)
+
+
+async def compare_cluster(seed, redis, connect_theirs):
+    log, nodes = redis.cluster.log, cycle(redis.ports)
+    start_ms = time.monotonic() * 1000 - log.time_ms
+
+    def follow_the_clock():
+        log.advance(int(time.monotonic() * 1000 - start_ms) - log.time_ms)
+
+    return await compare(seed, lambda: redis.connect(next(nodes)), connect_theirs, follow_the_clock)
+
+
+@pytest.mark.skipif(not shutil.which("redis-server"), reason="Redis is not installed")
+@seeds(2, nightly=40)
+async def test_a_cluster_replies_like_redis(redis, tmp_path, monkeypatch, seed):
+    # The speed of this machine must not decide a reply.
+    monkeypatch.setattr(lua, "TIME_MS_MAX", 5000)
+    async with redis_server(tmp_path) as connect:
+        assert await compare_cluster(seed, redis, connect) > BATCHES
+
+
+def test_the_random_commands_include_every_data_command():
+    batches = islice(Generator(Random(0)).batches(), 3 * BATCHES)
+    generated = {words[0] for commands in batches for words in commands}
+    on_data = {name for name, command in COMMANDS.items() if command.on_staged and not command.runs_script}
+    assert on_data - generated == {b"SCRIPT", b"TIME"}
