@@ -1,4 +1,4 @@
-"""Runs `redis-benchmark` alternately against a Mufakat node and Redis, and prints the throughput ratios.
+"""Runs `redis-benchmark` alternately against a Mufakat node and Redis, and prints the ratios of throughput and memory.
 
     python -m bench.redis_benchmark [--rounds 5] [--seconds 1.5]      (`make bench-redis`)
 
@@ -15,6 +15,7 @@ from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
+from bench.costs.elements import memory_rows
 from bench.nodes import Nodes
 from bench.program import run_program
 from bench.report import rate, spread, table
@@ -44,6 +45,10 @@ ROWS = {
     "`EVAL` that increments one key": ("eval", COUNT, "1", "count"),
     "`EVAL` that increments one of 1,000 keys": ("eval", COUNT, "1", "count:__rand_int__"),
     "`APPEND` to one key": ("append", GROWING, "x"),
+    "`HSET`": ("hset", GROWING, "field:__rand_int__", "x"),
+    "`LPUSH`": ("lpush", GROWING, "x"),
+    "`ZADD`": ("zadd", GROWING, "__rand_int__", "member:__rand_int__"),
+    "`XADD`": ("xadd", GROWING, "*", "field", "x"),
 }
 
 
@@ -95,6 +100,9 @@ def main() -> int:
         for name, words in ROWS.items():
             cells = compare((our_ports[0], their_port), words, options.rounds, options.seconds)
             print(f"| {' | '.join([name, *cells])} |", flush=True)
+        print("\n" + table(["memory per element", "Mufakat", "Redis", "ratio"], []), flush=True)
+        for cells in memory_rows(their_port):
+            print(f"| {' | '.join(cells)} |", flush=True)
     return 0
 
 

@@ -7,6 +7,7 @@ necessary after an abort.
 """
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 
 import mufakat_server.services.redis.commands  # noqa: F401  # Registers the commands for scripts.
@@ -20,6 +21,7 @@ from mufakat_server.services.redis.scripts.lua import Interpreter
 from mufakat_server.services.redis.staging import StagedChanges
 
 ROUNDS = 3
+_CONTEXT = NodeContext(Settings(), Metrics(), "boot", {})
 
 #: The statement that each script repeats. `zeros` and `digits` are 500 kB strings, and `part` is a 200 kB string.
 #: `numbers` has 2,000 numbers, `texts` has 5 copies of `part`, and `i` is the loop counter.
@@ -76,9 +78,12 @@ def measure_scripts() -> list[tuple[str, float]]:
     ]
 
 
+def new_staged(find: Callable) -> StagedChanges:
+    return StagedChanges(_CONTEXT, find, now_ms=1, interpreter=Interpreter(seed=1), find_script={}.get)
+
+
 def _seconds(interpreter: Interpreter, text: bytes) -> float:
-    context = NodeContext(Settings(), Metrics(), "boot", {})
-    draft = StagedChanges(context, {}.get, now_ms=1, interpreter=interpreter, find_script={}.get)
+    draft = new_staged({}.get)
     draft.begin()
     began = time.thread_time()
     with suppress(RedisError, NeedsLongRun):

@@ -9,7 +9,7 @@ from mufakat_server.services.cache.replicated.collection import Page, Splice, si
 from mufakat_server.services.redis.errors import syntax_error
 from mufakat_server.services.redis.numbers import cursor_of, integer, options
 from mufakat_server.services.redis.patterns import glob
-from mufakat_server.services.redis.staging import ELEMENT_STEPS, SPLICE_STEPS, StagedChanges
+from mufakat_server.services.redis.staging import ELEMENT_STEPS, StagedChanges
 from mufakat_server.services.redis.table import Arguments
 
 #: Costs in steps of about 0.1 us: opening a leaf, and searching for a key.
@@ -17,8 +17,6 @@ PAGE_STEPS, FIND_STEPS = 100, 80
 #: Maximum number of elements that one `HSCAN`, `SSCAN` or `ZSCAN` examines, and that it examines at least. Small
 #: collections need one call, as in Redis.
 SCANNED_MAX, SCANNED_MIN = 10_000, 128
-#: More splices than this may be joined, if the collection is small enough for one log entry.
-JOINED_MIN, JOINED_BYTES_MAX = 1000, 4 << 20
 
 #: The position of a key, or the position at which to insert it; and its value, or None.
 Found = tuple[int, bytes | None]
@@ -114,24 +112,9 @@ class Container:
                 new_values.append(value)
             splices.append((first, position + (before is not None), new_keys, new_values))
         # Start at the end, so that the positions of the remaining splices stay valid.
-        for splice in reversed(self._joined(splices) if len(splices) > JOINED_MIN else splices):
+        for splice in reversed(splices):
             self.splice(*splice)
         return existed
-
-    def _joined(self, splices: list[Splice]) -> list[Splice]:
-        """Replaces many splices by one that also has the elements between them, if that is less work."""
-        start, stop = splices[0][0], splices[-1][1]
-        if (stop - start) * 2 * ELEMENT_STEPS > len(splices) * SPLICE_STEPS or self.value.size > JOINED_BYTES_MAX:
-            return splices
-        old_keys, old_values = self.read(start, stop)
-        keys: list[bytes] = []
-        values: list[bytes] = []
-        done = 0
-        for first, end, new_keys, new_values in splices:
-            keys += old_keys[done : first - start] + new_keys
-            values += old_values[done : first - start] + new_values
-            done = end - start
-        return [(start, stop, keys, values)]
 
     def scan(self, arguments: Arguments, prefix: bytes, stop: int) -> tuple[bytes, list[tuple[bytes, bytes]]]:
         """Runs one step of a scan over the keys `prefix + hashed(member)`, which end at position `stop`. Returns the

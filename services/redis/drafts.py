@@ -7,6 +7,9 @@ from mufakat_server.services.cache.replicated.commands import Edit
 
 #: Approximate size of a splice in a log entry, and of each of its elements, without their contents.
 SPLICE_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES = 16, 4
+#: An edit with more than `REWRITTEN_SPLICES_MIN` splices has the whole value instead, if the value has at most this
+#: many elements per splice and this size. That is less work for the replicas.
+REWRITTEN_SPLICES_MIN, REWRITTEN_PER_SPLICE_MAX, REWRITTEN_BYTES_MAX = 500, 25, 2 << 20
 
 #: The last splice, and the chain of the earlier splices.
 _Chain = tuple[Splice, "_Chain"] | None
@@ -47,4 +50,8 @@ class Draft(Struct, frozen=True):
                 merged[-1] = min(start, first), last + max(0, stop - end), all_keys, all_values
             else:
                 merged.append((start, stop, keys.copy(), values.copy()))
-        return name, self.value.kind, self.base, merged
+        value = self.value
+        is_dense = value.count <= REWRITTEN_PER_SPLICE_MAX * len(merged) and value.size <= REWRITTEN_BYTES_MAX
+        if len(merged) > REWRITTEN_SPLICES_MIN and is_dense:
+            return name, value.kind, None, [(0, 0, *value.read(0, value.count))]
+        return name, value.kind, self.base, merged

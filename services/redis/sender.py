@@ -7,6 +7,7 @@ from typing import Any, cast
 from mufakat_server.raft.errors import NoQuorum, OutcomeUnknown, RaftError
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replicated.collection import LEAF_COUNT_MAX
 from mufakat_server.services.cache.replicated.commands import KEEP_VALUE, Change, Commit, Edit
 from mufakat_server.services.cache.writing import write
 from mufakat_server.services.node.context import NodeContext
@@ -16,10 +17,21 @@ from mufakat_server.services.replicated.machine import machine_of
 
 #: Maximum number of retries of a commit after an unknown outcome.
 RETRIES_MAX = 3
-#: Maximum cost of applying one commit of a long run, in steps of about 0.1 us, and the cost of its parts: a key, a
-#: key that is written or whose value is removed, a tag, a splice after merging, and an element or message.
-ENTRY_STEPS_MAX = 700_000
-KEY_STEPS, WRITE_STEPS, TAG_STEPS, SPLICE_STEPS, ELEMENT_STEPS = 40, 200, 50, 150, 4
+#: Maximum cost of applying one commit of a long run, in arbitrary steps, and the cost of its parts: a key, a
+#: key that is written or whose value is removed, a tag, a splice after merging, and an element or message. The limit is
+#: twice that of other entries, because BullMQ moves up to 1,000 jobs in one script and cannot go on if that fails.
+ENTRY_STEPS_MAX = 1_500_000
+KEY_STEPS, WRITE_STEPS, TAG_STEPS, SPLICE_STEPS, ELEMENT_STEPS = 50, 250, 50, 280, 10
+
+
+def changes_and_edits(staged: StagedChanges) -> tuple[tuple[Change, ...], tuple[Edit, ...]]:
+    """Returns the fields of a commit. Each draft becomes an edit and a change with `KEEP_VALUE`."""
+    changes = staged.changes
+    edits: tuple[Edit, ...] = ()
+    if staged.has_drafts:
+        edits = tuple(value.edit(name) for name, value, *_ in changes.values() if isinstance(value, Draft))
+        changes = {**changes, **{name: (name, KEEP_VALUE, *changes[name][2:]) for name, *_ in edits}}
+    return cast(tuple[Change, ...], tuple(changes.values())), edits
 
 
 def entry_steps(staged: StagedChanges) -> int:
@@ -29,7 +41,8 @@ def entry_steps(staged: StagedChanges) -> int:
         if value is not None or staged.versions.get(name) != 0:
             steps += WRITE_STEPS + TAG_STEPS * len(tags)
         if isinstance(value, Draft):
-            steps += sum(SPLICE_STEPS + ELEMENT_STEPS * len(splice[2]) for splice in value.edit(name)[3])
+            each = SPLICE_STEPS if value.value.count > LEAF_COUNT_MAX else SPLICE_STEPS // 2
+            steps += sum(each + ELEMENT_STEPS * len(splice[2]) for splice in value.edit(name)[3])
     return steps
 
 
@@ -71,12 +84,8 @@ class Sender:
     async def _send(
         self, versions: Mapping[str, int], staged: StagedChanges, subscriptions: int | None
     ) -> dict[str, Any]:
-        changes = staged.changes.values()
-        edits: tuple[Edit, ...] = ()
-        if staged.has_drafts:
-            edits = tuple(value.edit(name) for name, value, *_ in changes if isinstance(value, Draft))
-            changes = {**staged.changes, **{n: (n, KEEP_VALUE, *staged.changes[n][2:]) for n, *_ in edits}}.values()
-        values = tuple(versions.items()), cast(tuple[Change, ...], tuple(changes)), self._node.id
+        changes, edits = changes_and_edits(staged)
+        values = tuple(versions.items()), changes, self._node.id
         if not self.is_known:
             return await write(self._call, Commit(*values))
         self._number += 1

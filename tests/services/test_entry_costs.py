@@ -15,13 +15,13 @@ COUNTED = [case for case in CASES if case.is_counted]
 @pytest.mark.parametrize("case", [case for case in COUNTED if not case.is_slow], ids=lambda case: case.what)
 def test_the_most_expensive_entry_is_bounded(case):
     """The cost is counted in instructions, which makes it deterministic."""
-    assert case.count(following_max=1).instructions < INSTRUCTIONS_MAX
+    assert case.count(following_max=1).instructions < case.allowance * INSTRUCTIONS_MAX
 
 
 @pytest.mark.nightly
 @pytest.mark.parametrize("case", COUNTED, ids=lambda case: case.what)
 def test_ten_follow_up_entries_are_bounded_too(case):
-    assert case.count(following_max=10).instructions < INSTRUCTIONS_MAX
+    assert case.count(following_max=10).instructions < case.allowance * INSTRUCTIONS_MAX
 
 
 def test_each_command_has_a_case():

@@ -17,11 +17,14 @@ from mufakat_server.services.cache.replicated.commands import (
     PutItem,
     PutMany,
     ReturnLeases,
+    SetSubscriptions,
 )
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.scripts import SCRIPTS_BYTES_MAX
 from mufakat_server.services.cache.replicated.store import COUNTED_MAX
 from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
+from mufakat_server.services.redis.registry import ROWS_PER_ENTRY_MAX
+from mufakat_server.services.redis.sender import ENTRY_STEPS_MAX, KEY_STEPS, SPLICE_STEPS, WRITE_STEPS
 from mufakat_server.services.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
 
 MINUTE_MS = 60_000
@@ -126,6 +129,24 @@ def load_scripts() -> Ready:
     return Ready(group, (Commit((), (), "n1", "sender", 1 << 40, large),))
 
 
+def scatter() -> Ready:
+    group, count, change = Group(CacheMachine), ENTRY_STEPS_MAX // SPLICE_STEPS, ("k", b"", None, (), False)
+    group.apply(Commit((), (change,), "n1", edits=(("k", "list", None, [(0, 0, *[[b"x"] * 50 * count] * 2)]),)))
+    splices = [(50 * number, 50 * number + 1, [b""], [b""]) for number in range(count)]
+    return Ready(group, (Commit((), (change,), "n1", edits=(("k", "list", "k", splices),)),))
+
+
+def write_most() -> Ready:
+    keys = [f"key-{number}" for number in range(ENTRY_STEPS_MAX // (KEY_STEPS + WRITE_STEPS))]
+    written = tuple((key, b"1", MINUTE_MS, (), True) for key in keys)
+    return Ready(Group(CacheMachine), (Commit(tuple((key, 0) for key in keys), written, "n1"),))
+
+
+def subscribe() -> Ready:
+    rows = tuple((0, b"%01024d" % number, 1) for number in range(ROWS_PER_ENTRY_MAX))
+    return Ready(Group(CacheMachine), (SetSubscriptions("n1", rows),))
+
+
 CASES = (
     Case("write one more of 700,000 lines", (Put,), grow, is_slow=True),
     Case("write a large line where lines of 16 tags are evicted", (Put,), partial(evict, Put("k", VALUE, "n1"))),
@@ -149,4 +170,7 @@ CASES = (
     Case("invalidate a tag and count its lines", (Invalidate,), invalidate),
     Case("give 500 leases back", (ReturnLeases,), give_back),
     Case("load large scripts in the place of 16,000 small ones", (Commit,), load_scripts),
+    Case("change a large collection in as many places as allowed", (Commit,), scatter, allowance=2),
+    Case("commit as many keys as a script on collections may write", (Commit,), write_most, allowance=2),
+    Case("subscribe to 500 channels", (SetSubscriptions,), subscribe),
 )

@@ -112,6 +112,8 @@ class Case:
     is_counted: bool = True
     #: True if the state takes more than a second to build. Only the nightly tests count such a case.
     is_slow: bool = False
+    #: The case may take this many times `INSTRUCTIONS_MAX`.
+    allowance: int = 1
 
     def measure(self) -> Cost:
         """Measures the CPU time of the entry and of all follow-up entries."""

@@ -13,6 +13,7 @@ No result depends on the shape of the tree. A replica that was restored from a s
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
+from itertools import accumulate
 from operator import attrgetter
 
 from msgspec import Struct
@@ -155,14 +156,15 @@ def _splice(node: _Node, start: int, stop: int, keys: list[bytes], values: list[
             size -= size_of(all_keys[start:stop], all_values[start:stop])
         all_keys[start:stop], all_values[start:stop] = keys, values
         return _leaves(all_keys, all_values, size)
-    # Find the child that contains `start`. Lists and streams usually change in the last child.
+    # Find the child that contains `start`. Lists and streams usually change in the last or the first child.
     first = len(children) - 1
     offset = node.count - children[first].count
-    if start < offset:
+    if start < children[0].count:
         first = offset = 0
-        while offset + children[first].count <= start:
-            offset += children[first].count
-            first += 1
+    elif start < offset:
+        ends = [*accumulate(map(_COUNT, children))]
+        first = bisect_right(ends, start)
+        offset = ends[first - 1]
     child = children[first]
     new = _splice(child, start - offset, min(stop - offset, child.count), keys, values)
     offset += child.count

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from mufakat_server.services.redis import batches, containers, staging
+from mufakat_server.services.redis import batches, drafts, staging
 from mufakat_server.services.redis.long_runs import LongRun
 from mufakat_server.services.redis.scripts import lua
 from tests.services.redis.tools import Refused
@@ -117,14 +117,14 @@ async def test_too_much_work_changes_nothing_in_a_transaction_or_script(client, 
 
 async def test_a_command_whose_entry_would_be_too_slow_runs_in_parts_or_fails(redis, client, pauses, monkeypatch):
     await client("ZADD", "z", *(word for number in range(6000) for word in (number, number)))
-    monkeypatch.setattr(batches, "ENTRY_STEPS_MAX", 100_000)
-    monkeypatch.setattr(containers, "JOINED_BYTES_MAX", 0)
+    monkeypatch.setattr(batches, "ENTRY_STEPS_MAX", 190_000)
+    monkeypatch.setattr(drafts, "REWRITTEN_BYTES_MAX", 0)
     before = redis.cluster.log.index
 
     assert await client("ZADD", "z", "NX", *(word for n in range(1200) for word in (-1, f"new:{n}"))) == 1200
 
     assert redis.cluster.log.index - before == 3
-    assert "too many elements" in await client("ZPOPMIN", "z", 900)
+    assert "too many elements" in await client("ZPOPMIN", "z", 1500)
     assert await client("ZCARD", "z") == 7200
 
 
