@@ -47,6 +47,8 @@ SENTINEL_CHANNELS = frozenset(
     failover-end-for-timeout
     """.split()
 )
+#: Some libraries subscribe to the Sentinel channels with this pattern, and need it most when there is no leader.
+ALL = b"*"
 
 #: Key events reach only the channels and patterns with this prefix, because no setting turns them off.
 KEY_EVENTS_PREFIX = b"__key"
@@ -75,8 +77,7 @@ class Channels:
         self._ignore_keys: Callable[[], None] | None = None
         self._node.subscribe(MESSAGES_TOPIC, self._enqueue)
         self._node.subscribe(RESTORED_TOPIC, lambda _: self._disconnect_all("the node installed a snapshot"))
-        # Some libraries subscribe to the Sentinel channels with `*`, and need them most when there is no leader.
-        self._node.subscribe(LEADERLESS_TOPIC, lambda _: self._disconnect_all("the node has no leader", but=b"*"))
+        self._node.subscribe(LEADERLESS_TOPIC, lambda _: self._disconnect_all("the node has no leader", but=ALL))
 
     def add(self, session: Session, kind: int, names: Iterable[bytes]) -> None:
         """Subscribes the client to all these names, or raises `RedisError` and subscribes it to none."""
@@ -115,6 +116,7 @@ class Channels:
         """Waits until all messages that were published before this call are delivered. Returns False if this node
         has no leader. Change subscriptions next, without an `await`."""
         try:
+            await self._context.wait_started(GROUP)
             await self._node.read_index()
         except RaftError:
             has_leader = False
@@ -149,6 +151,9 @@ class Channels:
                 self._enqueue([by_key, (_KEY_EVENT, b"__keyevent@%d__:%b" % (database, event), key)])
 
     def _enqueue(self, messages: Iterable[Message]) -> None:
+        if GROUP in self._context.starting:
+            # The node is replaying its log, so these messages are old.
+            return
         for message in messages:
             kind, channel, _ = message
             if channel in self._subscribers[SHARD if kind == SHARD else CHANNEL] or self._subscribers[PATTERN]:

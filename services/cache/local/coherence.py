@@ -99,6 +99,9 @@ class Coherence:
         if line is None or line.version != version:
             return
         size = line.counted_bytes + CACHED_RESPONSES * min(len(line.value), CACHED_RESPONSE_BYTES_MAX)
+        if not isinstance(line.value, bytes):
+            # A collection is shared with the replica, and may be larger than the whole table.
+            size -= len(line.value)
         self._held.put(key, LocalLine(version, size))
 
     def is_surely_absent(self, key: str) -> bool:

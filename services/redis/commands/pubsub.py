@@ -3,7 +3,7 @@
 from typing import Any
 
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SHARD
-from mufakat_server.services.redis.channels import NAME_BYTES_MAX, SENTINEL_CHANNELS, Channels
+from mufakat_server.services.redis.channels import ALL, NAME_BYTES_MAX, SENTINEL_CHANNELS, Channels
 from mufakat_server.services.redis.errors import subcommand_of, unknown_subcommand
 from mufakat_server.services.redis.patterns import glob
 from mufakat_server.services.redis.registry import Registry
@@ -37,6 +37,10 @@ async def subscribe(session: Session, arguments: Arguments) -> Any:
     word, names, parts = arguments[0].lower(), arguments[1:], session.call.context.parts
     kind = _KINDS[word]
     is_counted = not _is_local(kind, names) and await parts[Channels].catch_up()
+    if not (is_counted or _is_local(kind, names) or names == [ALL]):
+        # Close the connection. Libraries subscribe again after they reconnect, but not after an error.
+        session.is_ending = True
+        return Replies()
     count, known, replies = _count(session, kind), set(names) & session.subscriptions.get(kind, {}).keys(), Replies()
     parts[Channels].add(session, kind, names)
     for name in names:

@@ -110,6 +110,17 @@ async def test_a_node_that_misses_messages_disconnects_subscribers_but_not_senti
     assert await sentinel("PING") == [b"pong", b""]
 
 
+async def test_a_node_without_a_leader_accepts_only_sentinel_subscriptions(redis):
+    redis.cluster.replica("node2").unreadable = NoLeader("no leader")
+    refused = await redis.connect("node2")
+
+    refused.writer.write(said("SUBSCRIBE", "news"))
+
+    assert await refused.reader.read() == b""
+    await subscribed(redis, "node2", "SUBSCRIBE", "+switch-master")
+    await subscribed(redis, "node2", "PSUBSCRIBE", "*")
+
+
 @pytest.mark.parametrize("limit", ["SUBSCRIBER_BYTES_MAX", "SUBSCRIBERS_BYTES_MAX"])
 async def test_a_subscriber_that_does_not_read_is_disconnected_and_others_are_not(redis, client, monkeypatch, limit):
     monkeypatch.setattr(channels, limit, 3 << 20)
