@@ -29,6 +29,7 @@ from msgspec.inspect import (
     type_info,
 )
 
+import mufakat_server.services.redis.commands  # noqa: F401  # Registers the commands.
 from mufakat_server.common.config import SETTINGS
 from mufakat_server.common.names import has_alias
 from mufakat_server.services.api.answers import NotDone, NotKept
@@ -38,10 +39,11 @@ from mufakat_server.services.cache.replicated.directory import STATES, TRANSITIO
 from mufakat_server.services.cache.replicated.directory import Event as OfLine
 from mufakat_server.services.http.openapi.schemas import aliases_in, is_ignored, may_be_left_out
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
+from mufakat_server.services.redis.table import COMMANDS
 
 FOLDER = Path(__file__).resolve().parent
 #: Pages that contain generated tables.
-PAGES = ("http-api.md", "guarantees.md", "limits.md", "coherence.md")
+PAGES = ("http-api.md", "guarantees.md", "limits.md", "coherence.md", "redis.md")
 
 #: Fields that any response may have. The page describes them once, so the tables omit them.
 _OF_EVERY_ANSWER = frozenset({"ok", "replayed", "detail", "reason"})
@@ -264,9 +266,29 @@ def _shown(number: int, units: dict[str, int]) -> str:
 
 
 #: Marker text -> function that generates the table. The tables of operations are handled separately.
+#: The heading for the Redis commands of each module, by the start of the module's name.
+_REDIS_FAMILIES = {
+    "Strings": ("strings",), "Bitmaps": ("bitmaps",), "Hashes": ("hashes",), "Lists": ("lists",), "Sets": ("sets",),
+    "Sorted sets": ("sorted",), "Streams": ("stream",), "Keys": ("key", "sorting"), "Publish/subscribe": ("pubsub",),
+    "Transactions, scripts": ("transactions", "scripts"), "Connection, server": ("connections", "discovery"),
+}  # fmt: skip
+
+
+def redis_commands() -> Iterator[str]:
+    yield "| group | commands |"
+    yield "|---|---|"
+    rows: dict[str, list[str]] = {heading: [] for heading in _REDIS_FAMILIES}
+    for command in COMMANDS.values():
+        (heading,) = (heading for heading, names in _REDIS_FAMILIES.items() if command.family.startswith(names))
+        rows[heading].append(command.name.upper())
+    for heading, names in rows.items():
+        yield f"| {heading} | `{' '.join(sorted(names))}` |"
+
+
 _TABLES: Mapping[str, Callable[[], Iterable[str]]] = {
     "refusals": refusals,
     "transitions": transitions,
+    "redis commands": redis_commands,
     **{f"operations that {promise}": _promising(promise) for promise in ("change", "read", "look")},
     "bounds of requests": of_requests,
     "limits of groups": of_groups,

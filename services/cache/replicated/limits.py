@@ -22,7 +22,8 @@ LIMITS = (
     ),
     Limit(
         "bytes_max", 256 << 20, 1 << 20, 1 << 40,
-        "Bytes of keys, values and tags, plus 350 per line, 64 per tag on a line and 640 per distinct tag.",
+        "Bytes of keys, values and tags, plus 350 per line, 64 per tag on a line, 640 per distinct tag, 200 per "
+        "Redis collection and 12 per element.",
     ),
     Limit(
         "fill_leases_max", 100_000, 0, 10_000_000,

@@ -225,7 +225,8 @@ def info(session: Session, arguments: Arguments) -> Any:
             "tcp_port": context.settings.redis_port,
         },
         "Clients": {"connected_clients": int(clients), "blocked_clients": len(context.parts[Waiters])},
-        "Memory": {"used_memory": found.bytes},
+        # Job queues warn unless they find `noeviction`. It is true for their data; only plain strings are evicted.
+        "Memory": {"used_memory": found.bytes, "maxmemory_policy": "noeviction", "mufakat_evicts": "plain strings"},
         "Persistence": {"loading": 0, "aof_enabled": 1},
         "Stats": {"evicted_keys": found.evicted, "expired_keys": found.expired},
         "Replication": {"role": "master" if sentinel.serves() else "slave", "connected_slaves": 0},
