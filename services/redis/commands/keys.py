@@ -83,7 +83,7 @@ def move(staged: StagedChanges, arguments: Arguments) -> Any:
     return is_moved
 
 
-@data("object", -2, (2, 2, 1))
+@data("object", -2, (2, 2, 1), subcommands=_OBJECT)
 def describe(staged: StagedChanges, arguments: Arguments) -> Any:
     subcommand = subcommand_of(arguments, _OBJECT)
     if subcommand == b"HELP":

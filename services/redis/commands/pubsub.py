@@ -102,7 +102,7 @@ def publish(staged: StagedChanges, arguments: Arguments) -> Any:
     return count
 
 
-@data("pubsub", -2, NO_KEYS)
+@data("pubsub", -2, NO_KEYS, subcommands=_PUBSUB)
 def pubsub(staged: StagedChanges, arguments: Arguments) -> Any:
     subcommand, names = subcommand_of(arguments, _PUBSUB), arguments[2:]
     if subcommand == b"HELP":

@@ -3,12 +3,14 @@
 from typing import Any
 
 from mufakat_server.services.cache.replicated.scripts import digest_of
+from mufakat_server.services.redis.errors import subcommand_of
 from mufakat_server.services.redis.numbers import integer
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.scripts.symfony import find_replacement
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
 
+_SCRIPT = {b"LOAD": 3, b"EXISTS": -3, b"FLUSH": -2, b"KILL": 2, b"HELP": 2}
 _HELP = (
     "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
     "EXISTS <sha1> [<sha1> ...]",
@@ -82,23 +84,18 @@ def _load(staged: StagedChanges, text: bytes) -> bytes:
     return staged.load_script(text).encode()
 
 
-@data("script", -2, NO_KEYS, writes=True)
+@data("script", -2, NO_KEYS, writes=True, subcommands=_SCRIPT)
 def script(staged: StagedChanges, arguments: Arguments) -> Any:
-    subcommand, rest = arguments[1].upper(), arguments[2:]
-    if subcommand == b"LOAD" and len(rest) == 1:
+    subcommand, rest = subcommand_of(arguments, _SCRIPT), arguments[2:]
+    if subcommand == b"LOAD":
         return _load(staged, rest[0])
-    if subcommand == b"EXISTS" and rest:
+    if subcommand == b"EXISTS":
         return [int(_is_there(staged, digest.decode("latin-1").lower())) for digest in rest]
-    if subcommand == b"FLUSH" and len(rest) <= 1:
-        if rest and rest[0].upper() not in (b"SYNC", b"ASYNC"):
+    if subcommand == b"FLUSH":
+        if [word.upper() for word in rest] not in ([], [b"SYNC"], [b"ASYNC"]):
             raise RedisError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
         staged.flush_scripts()
         return OK
-    if subcommand == b"KILL" and not rest:
+    if subcommand == b"KILL":
         raise RedisError("NOTBUSY No scripts in execution right now.")
-    if subcommand == b"HELP" and not rest:
-        return list(_HELP)
-    name = arguments[1].decode("utf-8", "replace")
-    if subcommand in (b"LOAD", b"EXISTS", b"FLUSH", b"KILL", b"HELP"):
-        raise RedisError(f"ERR wrong number of arguments for 'script|{name.lower()}' command")
-    raise RedisError(f"ERR unknown subcommand '{name[:128]}'. Try SCRIPT HELP.")
+    return list(_HELP)

@@ -46,7 +46,7 @@ def _group_options(arguments: Arguments, subcommand: bytes) -> tuple[bool, int |
     return creates, None if read < 0 else read
 
 
-@data("xgroup", -2, (2, 2, 1), writes=True)
+@data("xgroup", -2, (2, 2, 1), writes=True, subcommands=_XGROUP)
 def xgroup(staged: StagedChanges, arguments: Arguments) -> Any:
     subcommand = subcommand_of(arguments, _XGROUP)
     if subcommand == b"HELP":

@@ -14,7 +14,7 @@ from mufakat_server.services.redis.table import Arguments, data
 _XINFO = {b"STREAM": -3, b"GROUPS": 3, b"CONSUMERS": 4, b"HELP": 2}
 
 
-@data("xinfo", -2, (2, 2, 1))
+@data("xinfo", -2, (2, 2, 1), subcommands=_XINFO)
 def xinfo(staged: StagedChanges, arguments: Arguments) -> Any:
     subcommand = subcommand_of(arguments, _XINFO)
     if subcommand == b"HELP":

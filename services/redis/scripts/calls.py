@@ -4,6 +4,7 @@ from collections.abc import Sized
 from typing import Any
 
 from mufakat_server.services.cache.layouts import type_of
+from mufakat_server.services.redis.errors import wrong_arguments
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import COMMANDS
@@ -25,6 +26,8 @@ def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bo
     """Runs a command and returns its reply. A failed command raises `RedisError` and changes nothing."""
     name = name.upper()
     if name == b"PING":
+        if len(arguments) > 1:
+            raise wrong_arguments(name)
         return arguments[0] if arguments else "PONG"
     command = COMMANDS.get(name)
     if command is None:
@@ -33,8 +36,12 @@ def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bo
     if command.on_staged is None or name in SCRIPTING:
         raise RedisError("ERR This Redis command is not allowed from script")
     words = [name, *arguments]
-    if not command.takes(len(words)):
-        raise RedisError("ERR Wrong number of args calling Redis command from script")
+    if command.subcommands is not None and arguments and arguments[0].upper() not in command.subcommands:
+        raise RedisError("ERR Unknown Redis command called from script")
+    try:
+        command.check(words)
+    except RedisError:
+        raise RedisError("ERR Wrong number of args calling Redis command from script") from None
     if is_read_only and command.right != "reader":
         raise RedisError("ERR Write commands are not allowed from read-only scripts.")
     if name == b"MGET" and sum(len(_string_of(staged, key)) for key in arguments) > VALUES_BYTES_MAX:
