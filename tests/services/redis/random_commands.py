@@ -91,11 +91,11 @@ FAMILIES = {
         GETRANGE|SUBSTR string index index
         SETRANGE string offset value
         INCRBY|DECRBY string integer
-        INCRBYFLOAT float|float|list fraction
+        RPUSH sorted a ; INCRBYFLOAT float|float|sorted fraction
         SET sum value ; INCRBYFLOAT sum step
         LCS string string [LEN|IDX|IDX|MINMATCHLEN,count|WITHMATCHLEN]...
-        PING value ; ECHO value
-        NOSUCH [value]...
+        ECHO|PING value
+        NOSUCH [value] [value]
     """,
     "bitmap": """
         MSET string value string value
@@ -120,7 +120,7 @@ FAMILIES = {
         HSET hash sum value ; HINCRBYFLOAT =hash sum step
         HRANDFIELD hash [draws|draws,WITHVALUES]
         HSET small member,value... ; HDEL small member ; HGETALL|HKEYS|HVALS small
-        HSET hash a 1 ; HSCAN =hash 0 [MATCH,pattern] [COUNT,count]
+        HSCAN hash 0 [MATCH,pattern] [COUNT,count]
     """,
     "list": """
         DEL list ; RPUSH =list many|member......
@@ -152,7 +152,7 @@ FAMILIES = {
         SINTERCARD n set# [LIMIT,count]
         SPOP|SRANDMEMBER set [draws]
         SADD small_set index... ; SREM small_set index ; SMEMBERS small_set
-        SADD set a ; SSCAN =set 0 [MATCH,pattern] [COUNT,count]
+        SSCAN set 0 [MATCH,pattern] [COUNT,count]
     """,
     # The order of a range by name is undefined unless all scores are equal. The key `lex` has such scores.
     "zset": """
@@ -182,7 +182,7 @@ FAMILIES = {
         ZDIFF|ZDIFFSTORE,zset n scored# [WITHSCORES|WITHSCORES|WEIGHTS,weight#]
         ZINTERCARD n scored# [LIMIT,count|LIMIT,count|WITHSCORES]
         ZRANDMEMBER zset [draws|draws,WITHSCORES]
-        ZADD zset 1 a ; ZSCAN =zset 0 [MATCH,pattern] [COUNT,count]
+        ZSCAN zset 0 [MATCH,pattern] [COUNT,count]
     """,
     # How much `~` trims depends on the history of a stream, so these templates use a new stream.
     "stream": """
@@ -241,7 +241,7 @@ FAMILIES = {
         OBJECT ENCODING|REFCOUNT|IDLETIME|FREQ key
         KEYS pattern
         SCAN 0 [MATCH,pattern] [COUNT,count] [TYPE,kind]
-        HSCAN|SSCAN|ZSCAN key 0 ; TYPE =key
+        MEMORY USAGE key ; TYPE =key
         DBSIZE|RANDOMKEY
     """,
     "server": """

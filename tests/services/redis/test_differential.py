@@ -14,7 +14,6 @@ from random import Random
 
 import pytest
 
-from mufakat_server.services.redis.scripts import lua
 from mufakat_server.services.redis.table import COMMANDS
 from tests.services.redis.random_commands import Damaged, Generator
 from tests.services.redis.tools import RedisClient, Refused
@@ -28,8 +27,6 @@ SETTINGS = "--hash-max-listpack-value 9999 --hz 500"
 SCRIPTS = {"call": "return (redis.call(unpack(ARGV)))", "pcall": "return {redis.pcall(unpack(ARGV))}"}
 #: Redis 7.0 refuses these words in a script. Later versions and the cluster run the command without blocking.
 BLOCKING = {b"BLPOP", b"BRPOP", b"BRPOPLPUSH", b"BLMOVE", b"BZPOPMIN", b"BZPOPMAX", b"BLOCK"}
-#: Redis finds a bad subcommand before it queues the command. The cluster finds it when the command runs.
-WITH_SUBCOMMANDS = {b"XGROUP", b"XINFO", b"OBJECT", b"PUBSUB"}
 #: Commands whose order is undefined, except for the keys `small` and `small_set`.
 UNORDERED = {
     b"SMEMBERS", b"SINTER", b"SUNION", b"SDIFF", b"HGETALL", b"HKEYS", b"HVALS", b"KEYS", b"PUBSUB CHANNELS",
@@ -126,8 +123,8 @@ def normalized(words, reply, is_expected):
         # Redis cuts a quoted argument at a zero byte, may end with a space, and calls a huge timeout negative.
         text = " ".join(re.sub("\0[^']*", "", reply).split())
         reply = Refused(text.replace("timeout is out of range", "timeout is negative"))
-    if name == b"OBJECT" and isinstance(reply, bytes | int):
-        # Encodings, reference counts and idle times describe the server's memory.
+    if name in (b"OBJECT", b"MEMORY") and isinstance(reply, bytes | int):
+        # Encodings, reference counts, idle times and sizes describe the server's memory.
         return type(reply)
     reply = typed(reply, has_scores=name.startswith((b"Z", b"BZ")))
     if is_expected and name in (b"TTL", b"PTTL", b"EXPIRETIME", b"PEXPIRETIME"):
@@ -173,8 +170,6 @@ class Comparison:
         """Sends the commands to both servers. A command with an undefined reply needs a step of its own."""
         if way in SCRIPTS and any(word.upper() in BLOCKING for words in commands for word in words):
             way = "multi"
-        if any(isinstance(words, Damaged) and words[0] in WITH_SUBCOMMANDS for words in commands):
-            way = "pipeline"
         for place, words in enumerate(commands):
             name = words[0].upper()
             step = self.draw if name in DRAWS else self.scan if name in SCANS else None
@@ -221,7 +216,11 @@ class Comparison:
                     break
                 (reply,) = await send(client, way, [[*words[:place], reply[0], *words[place + 1 :]]])
             results.append(reply)
-        self.check(way, words, *results)
+        # Redis does not check the options if the key is missing.
+        if name == b"SCAN" or not isinstance(results[0], Refused) or results[1] != []:
+            self.check(way, words, *results)
+        else:
+            assert not await self.theirs("EXISTS", words[1]), (words, results)
 
     async def add_by_clock(self, way, words):
         """Gives Redis the ID that the cluster took from its clock."""
@@ -279,9 +278,7 @@ async def compare_cluster(seed, redis, connect_theirs):
 
 @pytest.mark.skipif(not shutil.which("redis-server"), reason="Redis is not installed")
 @seeds(2, nightly=40)
-async def test_a_cluster_replies_like_redis(redis, tmp_path, monkeypatch, seed):
-    # The speed of this machine must not decide a reply.
-    monkeypatch.setattr(lua, "TIME_MS_MAX", 5000)
+async def test_a_cluster_replies_like_redis(redis, tmp_path, seed):
     async with redis_server(tmp_path) as connect:
         assert await compare_cluster(seed, redis, connect) > BATCHES
 
