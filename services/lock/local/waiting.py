@@ -67,9 +67,11 @@ def _cancel_one(request: CancelledRequest) -> CancelWait:
 class Wait:
     """One waiting request. The object lasts through all attempts to propose it, until the client has a response."""
 
-    __slots__ = ("command", "outcome")
+    __slots__ = ("command", "outcome", "refusal")
 
     def __init__(self, command: Acquire | AcquireMany) -> None:
+        #: The error with which the node has refused and cancelled the request.
+        self.refusal: RaftError | None = None
         self.begin(command)
 
     def begin(self, command: Acquire | AcquireMany) -> None:
@@ -186,6 +188,9 @@ class LockWaits:
                 unknown = None
             if answer.get("reason") != CANCELLED:
                 return answer
+            if wait.refusal is not None:
+                # Do not propose the request again. Its cancellation could end the grant of a new attempt.
+                raise unknown or wait.refusal
             left_ms = round((until - loop.time()) * 1000)
             if left_ms <= 0:
                 if unknown is not None:
@@ -250,6 +255,7 @@ class LockWaits:
 
     def _refuse(self, wait: Wait, error: RaftError) -> None:
         if wait.fail(error):
+            wait.refusal = error
             self._cancel(wait.command)
 
     def _on_leaderless(self, error: RaftError) -> None:

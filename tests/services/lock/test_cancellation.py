@@ -13,6 +13,7 @@ from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, RaftError, Stop
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.lock.local import absent_nodes
 from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, CancelWaits, Release
+from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.replicated import cancellations
 from mufakat_server.services.replicated.cancellations import Cancellations
@@ -99,6 +100,26 @@ class TestNodesAndQuorums:
         granted = await cluster.post("/lock/acquire", BODY)
 
         assert granted["token"] == 1
+
+    async def test_a_wait_that_a_leaderless_node_has_cancelled_is_not_proposed_again(self, cluster):
+        """The cancellation may be applied after the new attempt, and would release the lock of a granted client."""
+        replica, proposed, lost = cluster.replica(), asyncio.Event(), asyncio.Event()
+        propose = replica.propose
+
+        async def lose_first(command, **options):
+            replica.propose = propose
+            proposed.set()
+            await lost.wait()
+            raise OutcomeUnknown("lost")
+
+        replica.propose = lose_first
+        asking = asyncio.create_task(cluster.post("/lock/acquire", BODY, status=504))
+        await proposed.wait()
+        replica.tell(LEADERLESS_TOPIC, NoLeader("none"))
+        await eventually(lambda: cluster.log.index == 1)
+        lost.set()
+
+        assert (await asking)["reason"] == "outcome_unknown"
 
     async def test_first_attempt_without_a_leader_returns_no_leader(self, cluster):
         cluster.replica().troubles = [NoLeader("none")]
