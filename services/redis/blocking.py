@@ -94,6 +94,8 @@ async def _block(describe: Describe, command: Command, session: Session, argumen
             has_time = await waiters.sleep(waiter, deadline)
             # Also try at the deadline. This node may be behind, and a null reply must not hide an element.
             reply = await attempt()
+            if reply is NO_ARRAY and waiter.error is not None:
+                raise waiter.error
             if reply is not NO_ARRAY or not has_time:
                 return reply
     finally:

@@ -316,6 +316,9 @@ class RedisConnection(asyncio.Protocol):
             command, count = COMMANDS.get(following[0].upper()), len(following)
             if command is None or command.on_session is not None or not command.takes(count) or count > KEYS_MAX:
                 break
+            if command.subcommands is not None:
+                # Only `Session.answer` checks subcommands.
+                break
             size += sum(map(len, following))
             if size > BYTES_PER_TURN if batch else command.is_read:
                 break

@@ -148,6 +148,19 @@ async def test_a_node_without_a_leader_unblocks_its_clients_with_an_error(redis)
     assert (await blocked.heard()).startswith("LOADING")
 
 
+async def test_a_node_without_a_leader_does_not_report_a_timeout(redis):
+    """The key may have an element that this node has not received."""
+    replica = redis.cluster.replica("node2")
+    replica.behind = asyncio.Event()
+    blocked = await block(redis, "node2", "BLPOP", "jobs", 0.05)
+    await until(lambda: replica.read_rounds)
+
+    replica.tell(LEADERLESS_TOPIC, NoLeader("no leader"))
+    replica.behind.set()
+
+    assert (await blocked.heard()).startswith("LOADING")
+
+
 async def test_a_stopping_node_disconnects_its_blocked_clients(redis):
     blocked = await block(redis, "node2", "BLPOP", "jobs", 0)
 

@@ -142,6 +142,7 @@ async def test_memory_usage_is_what_a_key_counts_against_the_limit(redis, client
 
     assert await client("MEMORY", "USAGE", "k") == redis.cluster.machine.used()["bytes_max"]
     assert await client("MEMORY", "USAGE", "none", "SAMPLES", 0) is None
+    assert "wrong number" in (await client.together(("SET", "a", 1), ("MEMORY", "USAGE")))[1]
 
 
 async def test_removed_collections_free_all_counted_memory(redis, client):
