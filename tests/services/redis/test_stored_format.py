@@ -1,0 +1,56 @@
+"""Tests that the current code reads the recorded log entries and snapshot (`tests.services.redis.stored_format`)."""
+
+import lzma
+
+import pytest
+from msgspec import msgpack
+
+from mufakat_server.raft.errors import NoQuorum
+from tests.services.redis.stored_format import PATH, VERSION, WAITING_NODE, Recording, run_all
+from tests.services.redis.tools import redis_cluster
+
+RECORDED = msgpack.decode(lzma.decompress(PATH.read_bytes()), type=Recording)
+
+
+@pytest.fixture
+async def redis():
+    async with redis_cluster(VERSION) as redis:
+        # Otherwise the node would remove its recorded subscriptions, because their clients are gone.
+        redis.cluster.replica(WAITING_NODE).subscribers.clear()
+        yield redis
+
+
+async def check_replies(redis):
+    assert await run_all(redis, [command for command, _ in RECORDED.replies]) == RECORDED.replies
+
+
+async def test_recorded_entries_give_the_recorded_snapshot_and_replies(redis):
+    for entry in RECORDED.entries:
+        redis.cluster.log.append(entry)
+
+    assert list(redis.cluster.replica().machine.snapshot()) == RECORDED.snapshot
+    await check_replies(redis)
+
+
+async def test_recorded_snapshot_has_every_kind_and_gives_the_recorded_replies(redis):
+    log = redis.cluster.log
+    log.index += len(RECORDED.entries)
+    for node in log.nodes:
+        with node.behind_a_snapshot():
+            node.machine = log.service.replicated()
+            node.machine.restore(RECORDED.snapshot)
+
+    keys = "small", "hash", "set", "list", "bitmap", "zset", "stream"
+    assert [redis.cluster.machine.line(key).value.kind for key in keys] == ["small hash", *keys[1:]]
+    await check_replies(redis)
+
+
+async def test_recorded_entries_publish_their_messages(redis, client):
+    """The entries must keep their indexes, so the table of subscriptions must not learn about this client."""
+    redis.cluster.replica().troubles += [NoQuorum("no entry")] * 2
+    await client.together(("SUBSCRIBE", "news"), ("SSUBSCRIBE", "shard"))
+    for entry in RECORDED.entries:
+        redis.cluster.log.append(entry)
+
+    assert await client.heard() == [b"message", b"news", b"\xff"]
+    assert await client.heard() == [b"smessage", b"shard", b"part"]
