@@ -4,10 +4,12 @@ import re
 import urllib.request
 
 import pytest
+import redis
 from playwright.sync_api import expect
 
 from tests.browser.tools import LARGE, SCREENS, SCRIPT, give_role, press, reject
 from tests.cluster.tools import ask
+from tests.redis_clients.work import redis_ports
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -127,6 +129,20 @@ def test_edited_value_keeps_its_ttl_and_its_tags(page, site):
 
     _, line = ask(cache, "/cache/line?key=tea")
     assert (line["tags"], line["expires_in_s"]) == (["drinks", "cold"], None)
+
+
+def test_collection_of_another_database_is_shown_but_cannot_be_edited(page, site):
+    with redis.Redis("127.0.0.1", redis_ports(site)["cache1"], db=2) as client:
+        client.rpush("é ".encode() + b"\xff", SCRIPT, *range(1499))
+    page.goto("/#/cache?prefix=é")
+    page.get_by_label("Redis database").select_option("2")
+    page.get_by_role("row").filter(has_text="list").get_by_role("link", name=re.compile("db 2 ?é %FF")).click()
+
+    expect(page.get_by_text("1,500 elements. Only the first 1,000 are shown.")).to_be_visible()
+    expect(page.locator("pre")).to_contain_text("<img src=x")
+    expect(page.get_by_role("button", name="Edit")).to_have_count(0)
+    press(page, "Delete")
+    expect(page.get_by_text("Nothing is cached in this database")).to_be_visible()
 
 
 def test_dead_letters_show_their_reason_and_are_redriven_with_counts(page, site):

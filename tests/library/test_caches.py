@@ -179,3 +179,12 @@ async def test_oversized_value_is_rejected_immediately(mk, key):
             await mk.cache().put(key, "x" * 1_200_000)
 
     assert "too_large" == refused.value.reason
+
+
+async def test_escaped_name_from_a_listing_can_be_used_as_a_key(mk):
+    await mk.cache(prefix="\x103:").put("%FF +&", 1)
+
+    (row,) = (await mk.ask("cache.lines", {"prefix": "\x103:%FF +"}, changes=False))["lines"]
+
+    assert (row["type"], await mk.cache().get(row["key"])) == ("string", 1)
+    assert await mk.cache().delete(row["key"])

@@ -6,6 +6,7 @@ import click
 
 from mufakat_cli.commands import ServiceCommands
 from mufakat_cli.connection import Cluster, with_cluster_and_json
+from mufakat_cli.databases import ESCAPE, escaped, name_in, readable
 from mufakat_cli.errors import NotFound
 from mufakat_cli.output import NONE, in_bytes, print_json, print_table, print_value, seconds, visible
 from mufakat_cli.values import HELP, Seconds, value_of
@@ -15,6 +16,15 @@ if TYPE_CHECKING:
 
 _TTL = click.option("--ttl", type=Seconds(above=True), help="Time until the value expires.")
 _IF_VERSION = click.option("--if-version", type=click.IntRange(0), metavar="VERSION", help="Required version.")
+_DB = click.option(
+    "--db",
+    type=click.IntRange(0, 15),
+    metavar="N",
+    help="The Redis database. In the key, %FF then means a byte and %25 a percent sign, as `lines` prints them.",
+)
+_DB_OF_PREFIX = click.option(
+    "--db", type=click.IntRange(0, 15), metavar="N", help="Only keys of this Redis database; 0: only its binary keys."
+)
 
 
 @click.group("cache", cls=ServiceCommands)
@@ -24,10 +34,14 @@ def command() -> None:
 
 @command.command("get")
 @click.argument("key")
+@_DB
 @with_cluster_and_json
-def get_command(cluster: Cluster, key: str) -> None:
-    """Print the value of KEY: a string as it is, other values as JSON. Exit code 5: the key does not exist."""
-    response = cluster.ask("cache.get", changes=False, key=key)
+def get_command(cluster: Cluster, key: str, db: int | None) -> None:
+    """Print the value of KEY: a string as it is, other values as JSON. Exit code 5: the key does not exist.
+
+    A Redis collection is JSON with its `$type`, its `length` and its first `items`, at most 1,000.
+    """
+    response = cluster.ask("cache.get", changes=False, key=name_in(db, key))
     if not response["ok"]:
         raise NotFound(f"There is no value for `{key}`.", response)
     cluster.print_response(response, lambda: print_value(response["val"]))
@@ -39,6 +53,7 @@ def get_command(cluster: Cluster, key: str) -> None:
     f"\n\n{HELP}",
 )
 @click.argument("key")
+@_DB
 @click.argument("value")
 @click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
 @_TTL
@@ -48,6 +63,7 @@ def get_command(cluster: Cluster, key: str) -> None:
 def put_command(
     cluster: Cluster,
     key: str,
+    db: int | None,
     value: str,
     ttl: float | None,
     tags: tuple[str, ...],
@@ -55,18 +71,19 @@ def put_command(
     *,
     is_text: bool,
 ) -> None:
-    given = value_of(value, is_text=is_text)
-    response = cluster.ask("cache.put", key=key, val=given, ttl=ttl, tags=tags or None, if_version=if_version)
+    name, given = name_in(db, key), value_of(value, is_text=is_text)
+    response = cluster.ask("cache.put", key=name, val=given, ttl=ttl, tags=tags or None, if_version=if_version)
     cluster.print_response(response, lambda: click.echo(response["version"]))
 
 
 @command.command("delete")
 @click.argument("key")
+@_DB
 @_IF_VERSION
 @with_cluster_and_json
-def delete_command(cluster: Cluster, key: str, if_version: int | None) -> None:
+def delete_command(cluster: Cluster, key: str, db: int | None, if_version: int | None) -> None:
     """Delete KEY. Exit code 5: the key does not exist."""
-    response = cluster.ask("cache.delete", key=key, if_version=if_version)
+    response = cluster.ask("cache.delete", key=name_in(db, key), if_version=if_version)
     if not response["deleted"]:
         raise NotFound(f"There is no value for `{key}`.", response)
     cluster.print_response(response, lambda: None)
@@ -85,24 +102,26 @@ def invalidate_command(cluster: Cluster, tag: str) -> None:
 
 @command.command("incr")
 @click.argument("key")
+@_DB
 @click.option("--by", type=int, default=1, show_default=True)
 @_TTL
 @with_cluster_and_json
-def incr_command(cluster: Cluster, key: str, by: int, ttl: float | None) -> None:
+def incr_command(cluster: Cluster, key: str, db: int | None, by: int, ttl: float | None) -> None:
     """Add to the number under KEY and print the sum. A missing key counts as 0."""
-    response = cluster.ask("cache.incr", key=key, by=by, ttl=ttl)
+    response = cluster.ask("cache.incr", key=name_in(db, key), by=by, ttl=ttl)
     cluster.print_response(response, lambda: click.echo(response["value"]))
 
 
 @command.command("line")
 @click.argument("key")
+@_DB
 @with_cluster_and_json
-def line_command(cluster: Cluster, key: str) -> None:
+def line_command(cluster: Cluster, key: str, db: int | None) -> None:
     """Show which nodes cache KEY, and in which MESI state.
 
     M: the node wrote the value last. E: only this node has a copy. S: other nodes may have a copy, too.
     """
-    response = cluster.read("cache.line", key=key)
+    response = cluster.read("cache.line", key=name_in(db, key))
     if not response["ok"]:
         raise NotFound(f"There is no value for `{key}`.", response)
     cluster.print_response(response, lambda: _print_lines([response]))
@@ -110,11 +129,21 @@ def line_command(cluster: Cluster, key: str) -> None:
 
 @command.command("lines")
 @click.option("--prefix", default="", help="Only keys with this prefix.")
+@_DB_OF_PREFIX
 @click.option("--after", metavar="KEY", help="Start after this key.")
 @click.option("--limit", type=click.IntRange(1), default=100, show_default=True, help="Maximum number of rows.")
 @with_cluster_and_json
-def lines_command(cluster: Cluster, prefix: str, after: str | None, limit: int) -> None:
-    """List keys and the nodes that cache them (see `line`)."""
+def lines_command(cluster: Cluster, prefix: str, db: int | None, after: str | None, limit: int) -> None:
+    """List keys and the nodes that cache them (see `line`).
+
+    The column DB appears if a key is binary or in another Redis database. Pass its number as --db to use that key.
+    """
+    if after and after.startswith(visible(ESCAPE)):
+        # The hint about more rows and --json print the cursor in this form.
+        after = ESCAPE + after.removeprefix(visible(ESCAPE))
+    elif after and db is not None:
+        after = escaped(db, after)
+    prefix = prefix if db is None else escaped(db, prefix)
     response = cluster.read_pages("cache.lines", "lines", limit, prefix=prefix, after=after)
     cluster.print_response(response, lambda: _print_lines(response["lines"]))
 
@@ -122,8 +151,9 @@ def lines_command(cluster: Cluster, prefix: str, after: str | None, limit: int) 
 @command.command("watch")
 @click.argument("key", required=False)
 @click.option("--prefix", default="", help="Watch all keys with this prefix.")
+@_DB_OF_PREFIX
 @with_cluster_and_json
-def watch_command(cluster: Cluster, key: str | None, prefix: str) -> None:
+def watch_command(cluster: Cluster, key: str | None, prefix: str, db: int | None) -> None:
     """Print the changes of KEY, or of all keys, until you press Ctrl-C. With --json, print one document per line.
 
     The event `gap` means that changes may have been missed, so read the values that you need again. The first event
@@ -131,6 +161,10 @@ def watch_command(cluster: Cluster, key: str | None, prefix: str) -> None:
     """
     if key is not None and prefix:
         raise click.UsageError("Give a KEY or a --prefix.")
+    if key is not None:
+        key = name_in(db, key)
+    elif db is not None:
+        prefix = escaped(db, prefix)
 
     async def watch(client: "Client") -> None:
         async for change in client.cache(prefix=prefix).watch(key):
@@ -140,16 +174,22 @@ def watch_command(cluster: Cluster, key: str | None, prefix: str) -> None:
                 event = {"event": change.cause, "key": name, "version": change.version, "id": change.position}
                 print_json(event, is_one_of_many=True)
             else:
-                click.echo(f"{change.cause:<10}  {visible(name)}".rstrip())
+                shown, database = readable(name)
+                where = "" if database is None else f"  (db {database})"
+                click.echo(f"{change.cause:<10}  {visible(shown)}{where}".rstrip())
 
     cluster.run(watch)
 
 
 def _print_lines(lines: list[dict[str, Any]]) -> None:
     nodes = sorted({node for line in lines for node in line["states"]})
+    has_db = any(line["key"].startswith(ESCAPE) for line in lines)
     rows = [
         (
-            line["key"],
+            key,
+            *[NONE if database is None else database] * has_db,
+            # Older releases send no type.
+            line.get("type", "string"),
             *(line["states"].get(node, NONE) for node in nodes),
             line["version"],
             in_bytes(line["bytes"]),
@@ -157,5 +197,6 @@ def _print_lines(lines: list[dict[str, Any]]) -> None:
             " ".join(line["tags"]),
         )
         for line in lines
+        for key, database in [readable(line["key"])]
     ]
-    print_table(("KEY", *nodes, "VERSION", "SIZE", "TIME LEFT", "TAGS"), rows)
+    print_table(("KEY", *["DB"] * has_db, "TYPE", *nodes, "VERSION", "SIZE", "TIME LEFT", "TAGS"), rows)

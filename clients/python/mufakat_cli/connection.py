@@ -5,6 +5,7 @@ through the client library, which retries them and finds the nodes that can serv
 """
 
 import functools
+import shlex
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import contextmanager
 from types import TracebackType
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 import click
 
 from mufakat_cli.errors import TOKEN_WANTED, BadUsage, CommandFailed, Conflict, NoCluster, UnknownOutcome
-from mufakat_cli.output import Number, note, print_json
+from mufakat_cli.output import Number, note, print_json, visible
 
 if TYPE_CHECKING:
     from asyncio import Runner
@@ -189,7 +190,7 @@ class Cluster:
             return
         print_text()
         if response.get("next") is not None:
-            note(f"More rows are available: --after {response['next']}")
+            note(f"More rows are available: --after {shlex.quote(visible(str(response['next'])))}")
 
 
 def with_cluster(command: Callable[..., None]) -> Callable[..., None]:

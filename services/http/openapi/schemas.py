@@ -23,6 +23,18 @@ _INTEGER_FORMAT = "int64"
 #: Matches Markdown links. They are removed, because they point to docs that a node does not serve.
 _LINK = re.compile(r"\[([^]]+)\]\([^)]+\)")
 
+#: Matches an escaped name; see `services.cache.databases`. It cannot express that a key of database 0 has such a name
+#: only if the key is not valid text.
+_ESCAPED_NAME = r"^\u0010(1[0-5]|[0-9]):([ -$&-~]|%([0189A-F][0-9A-F]|25|7F))*$"
+#: The request fields of the cache that contain keys.
+_CACHE_KEY_FIELDS = ("key", "keys", "delete", "if_versions")
+
+#: Descriptions of response fields, keyed by `service.field`.
+_RESPONSE_FIELD_DOCS = {
+    "cache.type": "The Redis type: `string` (any JSON, or a bitmap), `hash`, `list`, `set`, `zset` or `stream`.",
+    "cache.val": "The value: any JSON. A Redis collection is an object with its `$type`, its `length` and its first "
+    "`items`, at most 1,000. Writing that object back replaces the collection with a `string`.",
+}
 #: Descriptions of request fields, keyed by `field` or `service.field`. A struct may describe its field, too. The
 #: struct's text is then appended to the text from this table, so it should not repeat it.
 _FIELD_DOCS = {
@@ -30,7 +42,8 @@ _FIELD_DOCS = {
     "address": "The client address of the server, as `host:port`",
     "after": "The pagination cursor: the last name on the previous page",
     "by": "The amount to add, which may be negative",
-    "cache.key": "The cache key",
+    "cache.key": "The cache key. A Redis key that is binary or not in database 0 has an escaped name: U+0010, "
+    "the database, a colon and the percent-encoded key",
     "client_id": "The owner that holds or requests the lock",
     "dead_ttl": "Seconds after which a dead letter is dropped; 0: never",
     "delay": "Seconds before the message can be delivered",
@@ -172,10 +185,18 @@ def _request_schema(kind: type[Struct], schema: Schema) -> Schema:
             shown |= {"description": "Accepted but ignored.", "x-ignored": True}
         else:
             shown["description"] = _description(_service(kind), name, shown.get("description", ""))
+        if _service(kind) == "cache" and name in _CACHE_KEY_FIELDS:
+            _allow_escaped_names(shown)
     if not schema["required"]:
         del schema["required"]
     rules = list(_rules(kind, properties))
     return {**schema, "allOf": rules} if len(rules) > 1 else {**schema, **(rules[0] if rules else {})}
+
+
+def _allow_escaped_names(field: Schema) -> None:
+    """Extends the pattern of a field that is a key, an optional key, a list of keys or a mapping from keys."""
+    key = field.get("items") or field.get("propertyNames") or field.get("anyOf", [field])[0]
+    key["pattern"] += f"|{_ESCAPED_NAME}"
 
 
 def _description(service: str, name: str, special: str) -> str:
@@ -212,6 +233,8 @@ def _response_schema(kind: type[Struct], schema: Schema) -> Schema:
     schema["required"] = []
     for field in msgspec.structs.fields(kind):
         shown = schema["properties"][field.encode_name]
+        if text := _RESPONSE_FIELD_DOCS.get(f"{_service(kind)}.{field.encode_name}"):
+            shown["description"] = text
         if field.default is UNSET:
             continue
         schema["required"].append(field.encode_name)

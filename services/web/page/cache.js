@@ -3,12 +3,14 @@
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact/standalone.module.js";
 import { bytes, count } from "./format.js";
 import { useHistories } from "./histories.js";
-import { Name } from "./names.js";
+import { escapedPrefix, Name } from "./names.js";
 import { Countdown, Pager, Problem, Search, useAnswer } from "./parts.js";
 import { change, to, withoutEmpty } from "./route.js";
 import { Value } from "./value.js";
 
 const ROWS_MAX = 50;
+/** The Redis databases whose keys have a common prefix. Database 0 has none. */
+const DATABASES = Array.from({ length: 15 }, (_, index) => index + 1);
 /** A node records a sample every five seconds. */
 const MINUTE_SAMPLES = 12;
 const STATES = { M: "modified", E: "exclusive", S: "shared", I: "invalid" };
@@ -35,26 +37,33 @@ function HitRate({ site }) {
 }
 
 function Grid({ site, asked }) {
-  const body = withoutEmpty({ prefix: asked.prefix, after: asked.after, limit: ROWS_MAX });
+  const start = asked.db ? escapedPrefix(asked.db, asked.prefix ?? "") : asked.prefix ?? "";
+  const body = withoutEmpty({ prefix: start, after: asked.after, limit: ROWS_MAX });
   const { answer, problem, at, again } = useAnswer(site, "cache.lines", body, { every: 3000 });
-  const changed = useChanges(site, asked.prefix ?? "", answer?.lines, at, again);
+  const changed = useChanges(site, start, answer?.lines, at, again);
   const nodes = site.of("cache").map(({ id }) => id);
   const lines = answer?.lines.map((line) => ({ ...line, ...changed.get(line.key) })) ?? [];
   return html`<section class="card" aria-label="Lines">
     <div class="title">
       <${Search} label="Begins with" value=${asked.prefix}
         onChange=${(prefix) => change({ prefix, after: "" }, { replace: true })} />
+      <label class="search"><span>Redis database</span>
+        <select value=${asked.db ?? ""} onChange=${(event) => change({ db: event.target.value, after: "" })}>
+          <option value="">${asked.prefix ? "0" : "all"}</option>${DATABASES.map((db) => html`<option value=${db}>${db}</option>`)}
+        </select></label>
       <ul class="key" aria-label="What the letters mean">${Object.entries(STATES).map(([letter, word]) => html`
         <li><span class="mesi ${letter}">${letter}</span> ${word}</li>`)}</ul>
     </div>
     <${Problem} error=${problem} />
-    ${answer && !lines.length ? html`<p class="quiet">Nothing is cached${asked.prefix ? " whose key begins so" : ""}.</p>` : null}
+    ${answer && !lines.length ? html`<p class="quiet">Nothing is cached${asked.db ? " in this database" : ""}${asked.prefix ? " whose key begins so" : ""}.</p>` : null}
     ${lines.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Lines"><table class="grid">
-      <thead><tr><th scope="col">Key</th>${nodes.map((id) => html`<th scope="col" class="cell">${id}</th>`)}
+      <thead><tr><th scope="col">Key</th><th scope="col">Type</th>
+        ${nodes.map((id) => html`<th scope="col" class="cell">${id}</th>`)}
         <th scope="col" class="number">Version</th><th scope="col" class="number">Size</th>
         <th scope="col" class="number">Ends in</th><th scope="col">Invalidations</th></tr></thead>
       <tbody>${lines.map((line) => html`<tr key=${line.key} class=${line.key === asked.key ? "chosen" : null}>
         <th scope="row"><a href=${to("cache", { ...asked, key: line.key })}><${Name} of=${line.key} /></a></th>
+        <td>${line.type ?? "string"}</td>
         ${nodes.map((id) => html`<td class="cell"><${Cell} state=${line.states[id] ?? "I"} /></td>`)}
         <td class="number">${count(line.version)}</td>
         <td class="number">${bytes(line.bytes)}</td>

@@ -2,7 +2,7 @@
 
 import { html, useEffect, useState } from "../vendor/htm-preact/standalone.module.js";
 import { Details } from "./details.js";
-import { duration, plural } from "./format.js";
+import { count, duration, plural } from "./format.js";
 import { KEEPS_NUMBERS, parseWritten, stringify } from "./json.js";
 import { Name, visible } from "./names.js";
 import { AskFirst, Countdown, Problem, useAnswer } from "./parts.js";
@@ -43,6 +43,8 @@ export function Value({ site, name }) {
   });
   // The value and its metadata can be written back together only if both responses have the same version.
   const isWhole = found && line.answer && version === (found.hit ? found.version : 0);
+  // The type comes from the line, because any JSON value can have a field `$type`. Older nodes send no type.
+  const isCollection = (line.answer?.type ?? "string") !== "string";
   const remove = async () => {
     await site.ask("cache.delete", { key: name, if_version: found.version });
     setTold("Deleted.");
@@ -63,11 +65,19 @@ export function Value({ site, name }) {
     <${Problem} error=${problem ?? value.problem} />
     ${told ? html`<p class="done" role="status">${told}</p>` : null}
     ${draft ? html`<${Edit} draft=${draft} setDraft=${setDraft} onWrite=${write} version=${line.answer ? version : draft.version} />` : html`
-      <pre class="value">${found?.hit ? stringify(found.val, 2) : ""}</pre>
+      ${isCollection && found?.val?.$type === line.answer.type ? html`<${Extent} collection=${found.val} />` : null}
+      <pre class="value" tabindex="0">${found?.hit ? stringify(found.val, 2) : ""}</pre>
       ${line.answer?.ok ? html`<${Facts} line=${line.answer} at=${line.at} onInvalidate=${site.may("client") ? invalidate : null} />` : null}
-      ${site.may("client") && isWhole && KEEPS_NUMBERS
+      ${site.may("client") && isWhole && !isCollection && KEEPS_NUMBERS
         ? html`<button onClick=${() => setDraft(draftOf(found, line.answer, line.at))}>Edit</button>` : null}`}
   <//>`;
+}
+
+/** Says how much of a collection its JSON shows. Writing this JSON back would replace the collection with a string. */
+function Extent({ collection: { $type, length, items } }) {
+  const shown = Object.keys(items ?? []).length;
+  return html`<p>A Redis ${$type} with ${plural(length, "element")}.
+    ${shown < length ? html` <strong>Only the first ${count(shown)} are shown.</strong>` : ""} Use a Redis client to change it.</p>`;
 }
 
 function Facts({ line, at, onInvalidate }) {

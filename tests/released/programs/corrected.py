@@ -4,6 +4,7 @@ Keep both lists short.
 """
 
 _REMEMBERED = "`up` after `down` began with no data where it was not told the same again. It goes on as it was."
+_SUPPORTED = "The command was refused, because the cache had only strings in one database. It now works as in Redis."
 _BASE = "Any base image of before still does, and what it needs besides is the same; see the changelog."
 _BASE_IMAGE = '.variables.MUFAKAT_BASE_IMAGE was "python:3.11-slim", and is "python:3.13-slim"'
 
@@ -21,6 +22,9 @@ CORRECTED: dict[str, str] = {
     "a6f0564.library: Cache.get_or_set without a cluster: ": (
         "A program could not go on with what it can compute itself, because the cache was away."
     ),
+    '34a1b20.redis_protocol: LPUSH list 1:  was "-ERR", and is ":1"': _SUPPORTED,
+    '34a1b20.redis_protocol: HSET hash a 1:  was "-ERR", and is ":1"': _SUPPORTED,
+    '34a1b20.redis_protocol: SELECT 1:  was "-ERR", and is "+OK"': _SUPPORTED,
     f"fc3f489: .docker-compose.combined.yml{_BASE_IMAGE}": _BASE,
     f"fc3f489: .docker-compose.yml{_BASE_IMAGE}": _BASE,
     f"a6f0564: .docker-compose.combined.yml{_BASE_IMAGE}": _BASE,

@@ -30,6 +30,9 @@ def before_call(context: Any, case: Any, kwargs: Any) -> None:
     for fields in (case.body, case.query):
         if isinstance(fields, dict) and isinstance(fields.get("wait"), int | float) and 0 < fields["wait"] <= 3_600:
             fields["wait"] = WAIT_S
+        for name in ("key", "keys"):
+            if isinstance(fields, dict) and name in fields:
+                fields[name] = outside_database_0(fields[name])
     if case.operation.definition.raw["operationId"] == "queue.enq" and isinstance(case.body, dict):
         # The OpenAPI links that follow need an explicit queue name.
         case.body.setdefault("queue", "default")
@@ -37,6 +40,13 @@ def before_call(context: Any, case: Any, kwargs: Any) -> None:
     if isinstance(added, dict) and is_address(added.get("address")):
         # A node connects to a new member. Use the node's own address, so that the test contacts no other host.
         added["address"] = urlsplit(case.operation.base_url).netloc
+
+
+def outside_database_0(keys: Any) -> Any:
+    """Moves escaped names to database 1. No pattern can say that database 0 has them only for binary keys."""
+    if isinstance(keys, list):
+        return [outside_database_0(each) for each in keys]
+    return keys.replace("\x100:", "\x101:") if isinstance(keys, str) else keys
 
 
 def is_address(value: Any) -> bool:
