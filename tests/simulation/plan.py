@@ -8,6 +8,7 @@ from random import Random
 
 from mufakat_server.raft.driver import TURN_WORK_MAX
 from mufakat_server.raft.flow_control import CONTENDED_QUOTA, QUOTA
+from mufakat_server.services.redis.staging import SLICE_STEPS
 
 #: The kinds of faults, each with its weight if it is enabled.
 FAULT_WEIGHTS = {
@@ -75,6 +76,8 @@ REDIS_PORT = 6379
 LEASES_MS = (150, 400, 600, 1_500)
 #: A work budget so small that starting or catching up takes many turns of the Raft driver.
 TURN_WORK_FEW = 30
+#: Choices for the work of a Redis command between two pauses. With 300, a command with two splices needs a long run.
+SLICES_STEPS = (SLICE_STEPS, 1_000, 300)
 SERVICES = ("lock", "queue", "cache")
 GROUPS: tuple[tuple[str, ...], ...] = (("lock",), ("queue",), ("cache",), SERVICES)
 #: Faults that are disabled in runs with the cache. Read leases assume a bounded difference between clock rates at
@@ -126,6 +129,10 @@ class Plan:
     #: Quota of pending proposals for one stream: when it is alone, and when it competes with others
     #: (`raft.flow_control`).
     share: tuple[int, int] = (QUOTA, CONTENDED_QUOTA)
+    #: Number of further clients, which use Redis's collections and channels.
+    collection_clients: int = 0
+    #: Work of a Redis command between two pauses (`services.redis.long_runs`).
+    slice_steps: int = SLICE_STEPS
     #: The last fault before healing (`Nemesis.end`), injected while clients are still waiting. Empty means none.
     ending: str = ""
     faults: dict[str, int] = field(default_factory=dict)
@@ -194,6 +201,7 @@ def draw_plan(seed: int, group: str = "") -> Plan:
         plan.manners.pop("sends_much", None)
     if "cache" in plan.groups:
         plan.settings["MUFAKAT_REDIS_PORT"] = str(REDIS_PORT)
+        plan.collection_clients, plan.slice_steps = beside.choice((0, 0, 2, 4)), beside.choice(SLICES_STEPS)
         for kind in OUTSIDE_OF_LEASES:
             plan.faults.pop(kind, None)
     return plan

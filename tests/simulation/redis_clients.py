@@ -192,17 +192,19 @@ class RedisCacheClient(CacheClient):
         """Returns the connection to the node, and opens it if necessary. Raises `NotDone` if that fails."""
         wire = self._wires.get(node)
         if wire is None or wire.reader.at_eof() or wire.writer.is_closing():
-            asked_us = self.now_us
-            try:
-                async with asyncio.timeout(PATIENCE_S):
-                    streams = await asyncio.open_connection(self.world.nodes[node].host.address, REDIS_PORT)
-            except TimeoutError:
-                self.run.on_slow(self, node, "a connection for Redis", asked_us)
-                raise NotDone from None
-            except OSError:
-                raise NotDone from None
-            wire = self._wires[node] = RedisWire(*streams)
+            wire = self._wires[node] = await self._connect(node)
         return wire
+
+    async def _connect(self, node: str) -> RedisWire:
+        asked_us = self.now_us
+        try:
+            async with asyncio.timeout(PATIENCE_S):
+                return RedisWire(*await asyncio.open_connection(self.world.nodes[node].host.address, REDIS_PORT))
+        except TimeoutError:
+            self.run.on_slow(self, node, "a connection for Redis", asked_us)
+            raise NotDone from None
+        except OSError:
+            raise NotDone from None
 
     async def _hear_all(
         self, node: str, wire: RedisWire, commands: list[tuple[Any, ...]],
@@ -247,7 +249,7 @@ class RedisCacheClient(CacheClient):
         if deed.kind == "read":
             deed.value = None if reply is None else reply.decode()
         elif deed.kind == "incr":
-            deed.value = reply
+            deed.value = int(reply)
         elif deed.kind == "remove":
             deed.found = bool(reply)
         elif deed.kind == "swap" and not reply and deed.ttl_s and self.now_us - deed.asked_us > deed.ttl_s * EARLY_US:

@@ -8,6 +8,7 @@ from unittest.mock import patch
 from mufakat_server.raft import flow_control
 from mufakat_server.raft.transport import client
 from mufakat_server.services.cache.local import changes
+from mufakat_server.services.redis import staging
 from mufakat_server.services.simulation import sockets
 from tests.simulation.plan import Plan
 
@@ -24,6 +25,7 @@ def planned_bounds(plan: Plan) -> Iterator[None]:
         (changes, "BUFFER_MAX", plan.buffer_max),
         (flow_control, "QUOTA", alone_max),
         (flow_control, "CONTENDED_QUOTA", beside_max),
+        (staging, "SLICE_STEPS", plan.slice_steps),
     ]
     if "thin_lines" in plan.faults:
         bounds += [

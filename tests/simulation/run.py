@@ -31,6 +31,7 @@ from tests.simulation.cache_clients import CacheProbe
 from tests.simulation.cache_history import Record as CacheRecord
 from tests.simulation.cache_scenarios import TRIALS as CACHE_TRIALS
 from tests.simulation.client import Client
+from tests.simulation.collection_clients import CollectionClient, CollectionProbe, CollectionRecord, check_collections
 from tests.simulation.lock_clients import LockClient, LockProbe, LockRecord, check_locks, locks_are_free
 from tests.simulation.lock_invariants import LockInvariants
 from tests.simulation.lock_scenarios import node_dies_while_its_client_waits
@@ -102,6 +103,7 @@ class Run:
         self.locks = LockRecord()
         self.queues = QueueRecord()
         self.caches = CacheRecord()
+        self.collections = CollectionRecord()
         self.failed: str = ""
         self.detail: str = ""
         self.world.on_exit = self._on_exit
@@ -169,11 +171,14 @@ class Run:
         world.start()
         self._until(self.world.all_serve, START_S, "all nodes serve")
         self.phase = "faults"
-        for number in range(plan.client_count):
+        for number in range(plan.client_count + plan.collection_clients):
             if number in self.left_out.clients:
                 continue
             group = plan.groups[number % len(plan.groups)]
-            client = CLIENTS[group](self, f"{group}{number}")
+            if number < plan.client_count:
+                client = CLIENTS[group](self, f"{group}{number}")
+            else:
+                client = CollectionClient(self, f"redis{number}")
             self.clients.append(client)
             client.start()
         if "queue" in plan.groups:
@@ -215,6 +220,7 @@ class Run:
         check_locks(self)
         check_queues(self)
         check_caches(self)
+        check_collections(self)
 
     def set_links(self) -> None:
         """Applies the plan's network settings to the links between all existing hosts."""
@@ -252,6 +258,10 @@ class Run:
             self._until_told(drain, lambda: queues_are_empty(drain), "all queues are empty")
             for trial in trials_of(drain):
                 self._until_told(drain, partial(trial, self, drain), trial.__name__)
+        if self.plan.collection_clients:
+            collections = CollectionProbe(self, "redis probe")
+            self._until_told(collections, collections.all_are_woken, "every node wakes its Redis clients")
+            self._until_told(collections, collections.read_the_rest, "the list and the stream are read")
         if "cache" in self.plan.groups:
             caches = CacheProbe(self)
             for try_out in CACHE_TRIALS:
@@ -356,7 +366,7 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     outcome.faults = run.nemesis.count
     # Leave out the log counters, because the rate limit for similar log lines depends on real time.
     cover = sorted(each for each in world.cover.items() if not each[0].startswith("log: "))
-    told = repr((run.locks.holds, run.queues, run.caches.deeds, run.caches.watches, cover))
+    told = repr((run.locks.holds, run.queues, run.caches.deeds, run.caches.watches, run.collections, cover))
     outcome.digest = zlib.crc32(told.encode(), world.loop.digest)
     if outcome.failure:
         outcome.story = [f"{at_us / 1_000_000:9.3f} {text[:200]}" for at_us, text in world.story][-STORY_LINES:]

@@ -25,10 +25,11 @@ def shrink(seed: int, tell: Callable[[str], None] = print) -> Outcome:
     least = forked(lambda: run_seed(seed))
     assert least.failure, f"seed {seed} does not fail"
     kind = kind_of(least)
+    plan = draw_plan(seed)
     goes_on = True
     while goes_on:
         goes_on = False
-        for candidate in _candidates(draw_plan(seed).client_count, least.faults, least.left_out):
+        for candidate in _candidates(plan.client_count + plan.collection_clients, least.faults, least.left_out):
             outcome = forked(partial(run_seed, seed, candidate))
             if kind_of(outcome) == kind:
                 least, goes_on = outcome, True

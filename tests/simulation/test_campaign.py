@@ -61,7 +61,7 @@ def test_options_that_would_be_ignored_are_rejected(arguments, capsys):
 
 
 def test_every_planted_bug_matches_the_source():
-    assert len(load_bugs()) >= 176
+    assert len(load_bugs()) >= 197
     for bug in load_bugs().values():
         with planted(bug):
             pass

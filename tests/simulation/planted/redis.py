@@ -1,4 +1,4 @@
-"""Planted bugs in the Redis protocol: missing conflict checks, and commits that are applied twice."""
+"""Planted bugs in the Redis protocol: missing conflict checks, repeated commits, and lost or repeated elements."""
 
 from tests.simulation.planted import Bug
 
@@ -26,5 +26,37 @@ BUGS = (
         '"NX": True',
         group="cache",
         symptom="two clients hold one lock",
+    ),
+    Bug(
+        "redis_merged_splices_remove_too_little",
+        "services.redis.drafts:Draft.edit",
+        "last + max(0, stop - end)",
+        'last + max(0, stop - end) * (self.value.kind != "list")',
+        group="cache",
+        symptom="two pops from a list in one log entry remove only one element",
+    ),
+    Bug(
+        "redis_undone_command_keeps_its_messages",
+        "services.redis.staging:StagedChanges.undo",
+        "while len(self.messages) > messages:",
+        "while False:",
+        group="cache",
+        symptom="a command that runs again, for example as a long run, publishes its messages twice",
+    ),
+    Bug(
+        "redis_subscriber_stays_after_a_snapshot",
+        "services.redis.channels:Channels._disconnect_all",
+        "self._disconnect(session, why)",
+        "pass",
+        group="cache",
+        symptom="a subscriber misses the messages of the entries that a snapshot replaced",
+    ),
+    Bug(
+        "redis_write_wakes_no_blocked_client",
+        "services.redis.waiters:Waiters._on_transitions",
+        "each.version_after != each.version_before",
+        "each.version_after == each.version_before",
+        group="cache",
+        symptom="a blocked client gets its element only at its timeout",
     ),
 )
