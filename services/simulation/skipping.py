@@ -35,6 +35,7 @@ TASKS = {
     "Joining.run",
     "PeerLink._keep_connected",
     "PeerLink._post",
+    "RedisListener.look",
     "carry_out_moves",
     "drop_absent_waiters",
     "fire_schedules",
