@@ -192,8 +192,8 @@ SESSIONS = {
     """,
     "a key of another database is named as the listing prints it": r"""
         cache put --db 12 'K é%ff%' one -> \d+
-        cache lines --db 12 --prefix K -> KEY +DB +TYPE .*\n.*-\d+%20é%FF%25 +12 +string .*
-        cache lines --db 12 --after '\u001012:K!' -> KEY +TYPE .*
+        cache lines --db 12 --prefix K -> KEY +DB .*\n.*-\d+%20é%FF%25 +12 .*
+        cache lines --db 12 --after '\u001012:K!' -> KEY .*
         cache get --db 12 K%20é%FF%25 -> one
         cache get --db 0 K%20é%FF%25 -> 5! no value
         cache incr --db 0 K%25      -> 1

@@ -183,13 +183,14 @@ def watch_command(cluster: Cluster, key: str | None, prefix: str, db: int | None
 
 def _print_lines(lines: list[dict[str, Any]]) -> None:
     nodes = sorted({node for line in lines for node in line["states"]})
+    # These two columns appear only if needed, so that scripts for older releases find the other columns.
     has_db = any(line["key"].startswith(ESCAPE) for line in lines)
+    has_type = any(line.get("type", "string") != "string" for line in lines)
     rows = [
         (
             key,
             *[NONE if database is None else database] * has_db,
-            # Older releases send no type.
-            line.get("type", "string"),
+            *[line.get("type", "string")] * has_type,
             *(line["states"].get(node, NONE) for node in nodes),
             line["version"],
             in_bytes(line["bytes"]),
@@ -199,4 +200,5 @@ def _print_lines(lines: list[dict[str, Any]]) -> None:
         for line in lines
         for key, database in [readable(line["key"])]
     ]
-    print_table(("KEY", *["DB"] * has_db, "TYPE", *nodes, "VERSION", "SIZE", "TIME LEFT", "TAGS"), rows)
+    optional = ["DB"] * has_db + ["TYPE"] * has_type
+    print_table(("KEY", *optional, *nodes, "VERSION", "SIZE", "TIME LEFT", "TAGS"), rows)
