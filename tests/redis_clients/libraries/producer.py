@@ -14,9 +14,11 @@ SENTINELS = [("127.0.0.1", port) for port in PORTS]
 ARRIVAL_SECONDS_MAX = 25
 
 
-def connect():
+def connect(**options):
     """Returns a client for the producer."""
-    return Sentinel(SENTINELS).master_for(MASTER) if MASTER else Redis("127.0.0.1", FOLLOWERS[0])
+    if MASTER:
+        return Sentinel(SENTINELS).master_for(MASTER, **options)
+    return Redis("127.0.0.1", FOLLOWERS[0], **options)
 
 
 def produce(send, arrived, errors):

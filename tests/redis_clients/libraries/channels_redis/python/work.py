@@ -1,6 +1,7 @@
 """Runs both channel layers of channels_redis. One consumer reads its own channel, and the other reads a group."""
 
 import asyncio
+import os
 
 from channels_redis.core import RedisChannelLayer
 from channels_redis.pubsub import RedisPubSubChannelLayer
@@ -8,7 +9,8 @@ from producer import FOLLOWERS, MASTER, SENTINELS, produce
 from redis import RedisError
 
 LAYERS = {"core": RedisChannelLayer, "pubsub": RedisPubSubChannelLayer}
-HOSTS = [{"host": "127.0.0.1", "port": port} for port in FOLLOWERS]
+# The core layer blocks for 5 seconds, which is also the default socket timeout of redis-py 8.
+HOSTS = [{"host": "127.0.0.1", "port": port, "socket_timeout": 15} for port in FOLLOWERS]
 arrived, channels = {}, {}
 
 
@@ -38,6 +40,8 @@ async def main():
         asyncio.run_coroutine_threadsafe(send(producers, number), loop).result()
 
     await asyncio.to_thread(produce, send_from_thread, lambda: arrived, RedisError)
+    # A consumer sometimes ignores its cancellation, also with Redis. Then `asyncio.run` would never return.
+    os._exit(0)
 
 
 asyncio.run(main())

@@ -7,8 +7,9 @@ from producer import FOLLOWERS, connect, produce
 from redis import Redis, RedisError
 from redis_lock import Lock, NotAcquired
 
-clients = {f"worker{index}": Redis("127.0.0.1", port) for index, port in enumerate(FOLLOWERS)}
-clients["producer"] = connect()
+# A waiting client blocks for up to `expire` seconds. The default socket timeout of redis-py 8 is shorter.
+clients = {f"worker{index}": Redis("127.0.0.1", port, socket_timeout=15) for index, port in enumerate(FOLLOWERS)}
+clients["producer"] = connect(socket_timeout=15)
 clients["producer"].set("numbers", json.dumps({name: [] for name in clients}))
 
 
