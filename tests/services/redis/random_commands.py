@@ -53,6 +53,7 @@ WORDS = {
     "step": _words("1 -2"),
     # Redis overflows on the extreme integers in these places.
     "tally": _words("0 1 2 3 10 150", "-1 -2"),
+    "operand": _words("0 1 -1 3 -3 100 -200 70000", "MAX 1.5"),
     "rank": _words("1 2 3 -1 -2", "0 MAX"),
     "score": _words("0 1 1 2 3 -1 1.5 0.1 1e3", "inf -inf +inf nan -0 1e100 1e-7 1e999 .5 1_0 MAX"),
     "weight": _words("1 2 -1 0 0.5", "inf -inf nan"),
@@ -104,7 +105,7 @@ FAMILIES = {
         BITCOUNT string [index,index|index,index,BIT|index,index,BYTE]
         BITPOS string bit [index|index,index|index,index,BIT|index,index,BYTE]
         BITOP AND|OR|XOR|NOT string string...
-        BITFIELD string [OVERFLOW,WRAP|OVERFLOW,SAT|OVERFLOW,FAIL] SET,width,position,integer|GET,width,position...
+        BITFIELD string [OVERFLOW,WRAP|OVERFLOW,SAT|OVERFLOW,FAIL] SET,width,position,operand|GET,width,position...
         BITFIELD string [OVERFLOW,WRAP|OVERFLOW,SAT|OVERFLOW,FAIL] INCRBY,width,position,integer...
         BITFIELD_RO string [GET,width,position|GET,width,position|SET,width,position,1|OVERFLOW,SAT]...
     """,

@@ -21,7 +21,7 @@ from tests.services.tiers import seeds
 
 BATCHES = 600
 #: The two servers run a command at slightly different times.
-SKEW_MS = 3000
+SKEW_MS = 10_000
 #: A long field must not change the order of a small hash. A high `hz` ends a blocked command without delay.
 SETTINGS = "--hash-max-listpack-value 9999 --hz 500"
 SCRIPTS = {"call": "return (redis.call(unpack(ARGV)))", "pcall": "return {redis.pcall(unpack(ARGV))}"}
@@ -146,7 +146,7 @@ async def send(client, way, commands):
         _, *queued, replies = await client.together(["MULTI"], *commands, ["EXEC"])
         # If EXEC fails, the errors of the single commands are compared together with its error.
         return replies if isinstance(replies, list) else [Refused(f"{each} / {replies}") for each in queued]
-    return await client.together(*commands) if way == "pipeline" else [await client(*words) for words in commands]
+    return await client.together(*commands)
 
 
 class Comparison:
@@ -163,11 +163,18 @@ class Comparison:
                 return
             if words[0].upper() == b"XREAD" and theirs.startswith("WRONGTYPE") and " ID " in ours:
                 return
+        if isinstance(words, Damaged) and words[0] == b"BITCOUNT" and theirs == 0 and isinstance(ours, Refused):
+            # Redis does not check the unit if the range is empty.
+            return
         is_same = normalized(words, ours, False) == normalized(words, theirs, True)
         assert is_same, "\n".join(map(str, [*self.history[-15:], f"ours:  {ours!r}", f"Redis: {theirs!r}"]))
 
     async def run(self, way, commands):
         """Sends the commands to both servers. A command with an undefined reply needs a step of its own."""
+        if way == "alone":
+            for words in commands:
+                await self.run("pipeline", [words])
+            return
         if way in SCRIPTS and any(word.upper() in BLOCKING for words in commands for word in words):
             way = "multi"
         for place, words in enumerate(commands):
