@@ -36,12 +36,12 @@ BUGS = (
         symptom="two pops from a list in one log entry remove only one element",
     ),
     Bug(
-        "redis_undone_command_keeps_its_messages",
-        "services.redis.staging:StagedChanges.undo",
-        "while len(self.messages) > messages:",
-        "while False:",
+        "redis_long_run_ignores_conflicts",
+        "services.redis.batches:Batches._replicate",
+        "if version != CHANGED}",
+        "if version != CHANGED and staged.long_run is None}",
         group="cache",
-        symptom="a command that runs again, for example as a long run, publishes its messages twice",
+        symptom="the commit of a long run overwrites a change that arrived after its last pause",
     ),
     Bug(
         "redis_subscriber_stays_after_a_snapshot",
