@@ -1,4 +1,4 @@
-"""Runs `redis-benchmark` alternately against a Mufakat node and Redis, and prints the ratios of throughput and memory.
+"""Compares a Mufakat node with Redis: the throughput of `redis-benchmark`, and the memory per element.
 
     python -m bench.redis_benchmark [--rounds 5] [--seconds 1.5]      (`make bench-redis`)
 

@@ -15,11 +15,9 @@ A command that takes too long for a batch runs alone and with pauses (`services.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence, Set
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any
-
-from msgspec import Struct
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.runtime import settle
@@ -28,73 +26,23 @@ from mufakat_server.services.api.answers import check
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import Row, read_rows
-from mufakat_server.services.cache.replicated.commands import KEYS_MAX, SetSubscriptions
+from mufakat_server.services.cache.replicated.commands import SetSubscriptions
 from mufakat_server.services.cache.replicated.scripts import Scripts
 from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.redis.batch_builder import CHANGED_BYTES_MAX, BatchBuilder, OnDone, Request, Run
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.late_replies import LateReplies
 from mufakat_server.services.redis.long_runs import LongRun, NeedsLongRun
-from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.retry_priority import RetryPriority
 from mufakat_server.services.redis.scripts.lua import Interpreter
-from mufakat_server.services.redis.sender import ENTRY_STEPS_MAX, Sender, entry_steps
-from mufakat_server.services.redis.staging import (
-    CHANGED,
-    NotUpgraded,
-    RowNotRead,
-    StagedChange,
-    StagedChanges,
-    TooMuchWork,
-)
+from mufakat_server.services.redis.sender import Sender
+from mufakat_server.services.redis.staging import CHANGED, RowNotRead, StagedChanges
 
 #: Maximum number of small commits in progress. Two keep the nodes busy; more would only make the batches smaller.
 COMMITS_MAX = 2
 #: Maximum number of large commits (above `CHANGED_BYTES_MAX`) in progress, in addition to the small commits.
 LARGE_COMMITS_MAX = 8
-#: Maximum number of retries of a command after conflicts with other nodes, and of a long run.
-TRIES_MAX, LONG_TRIES_MAX = 200, 20
-#: Limits of a batch: commands, bytes changed, bytes read or written, and CPU time (in steps of 0.1 us).
-#: A command that changes more than `CHANGED_BYTES_MAX` gets its own batch.
-COMMANDS_MAX = 500
-CHANGED_BYTES_MAX = 32 << 10
-VALUES_BYTES_MAX = 512 << 10
-STEPS_MAX = 100_000
-
-_TOO_MANY_KEYS = RedisError(f"ERR at most {KEYS_MAX} keys can be used together; use fewer keys")
-_NOT_UPGRADED = RedisError("ERR this command works after all nodes of the cache have been upgraded")
-_OVERTAKEN = RedisError("TRYAGAIN other clients kept changing these keys; the command had no effect")
-
-#: One command, transaction or script. It may run several times.
-Run = Callable[[StagedChanges], Any]
-#: Callback with the versions that a command read, the keys that it changed, and the log index (0 without an entry).
-OnDone = Callable[[Mapping[str, int], Set[str], int], None]
-
-
-class _Request(Struct, eq=False):
-    """Consecutive commands of one client. A client has one request at a time."""
-
-    runs: Sequence[Run]
-    answered: asyncio.Future[list[Any]]
-    #: Called when the request has succeeded. A request that has `on_done` gets its own batch.
-    on_done: OnDone | None
-    #: For each command that has run: its reply or error, the versions that it read, and its undo log.
-    outcomes: list[Any] = []
-    versions: list[Mapping[str, int]] = []
-    replaced: list[list[tuple[str, StagedChange | None]]] = []
-    #: The key that the request waits for because a pending commit changes it, or empty.
-    blocked_by: str = ""
-    #: True if a linearizable read has completed since the request arrived.
-    has_read: bool = False
-    #: True if the request has waited for this node to catch up with the log, and the error if that has failed.
-    has_caught_up: bool = False
-    catch_up_error: RaftError | None = None
-    #: True if the request has waited for the log version that supports collections and messages.
-    has_waited: bool = False
-    #: Number of failed commits.
-    losses: int = 0
-    #: If the first command needs a long run: the keys that its attempts have used. Otherwise None.
-    long_names: set[str] | None = None
 
 
 class _Conflict(Exception):
@@ -106,7 +54,7 @@ def _live_line(store: LineStore, now_ms: int, name: str) -> Row | None:
     return None if line is None or (line.expires_at is not None and line.expires_at <= now_ms) else line
 
 
-def _correct(request: _Request, late: LateReplies) -> None:
+def _correct(request: Request, late: LateReplies) -> None:
     request.outcomes = [
         late.corrected(outcome, [name for name, _ in replaced if name in versions])
         for outcome, versions, replaced in zip(request.outcomes, request.versions, request.replaced, strict=True)
@@ -121,23 +69,18 @@ class Batches:
         self._node = context.nodes[GROUP]
         self._coherence: Coherence = context.parts[Coherence]
         self._call = RedisCall(context, "")
-        self._priority = RetryPriority(self._node, context.waiter_prefix)
+        self._priority = RetryPriority(self._node, context.waiter_prefix, self._start_if_waiting)
         self._senders = [Sender(context, self._call) for _ in range(COMMITS_MAX + LARGE_COMMITS_MAX)]
         self._idle = list(self._senders)
         #: Number of large commits in progress.
         self._large = 0
-        self._waiting: dict[_Request, None] = {}
-        #: Requests that wait until this node has caught up with the log. They list keys, or they need a script that
-        #: this node does not know and that may have been loaded at another node.
-        self._behind: list[_Request] = []
-        #: Requests that wait for the log version. They are not in `_waiting` meanwhile.
-        self._early: list[_Request] = []
-        #: Number of upcoming commands that each get their own batch. Set when a batch exceeds a storage quota.
-        self._singles = 0
+        self._waiting: dict[Request, None] = {}
+        self._builder = BatchBuilder()
         seed = context.environment.random.getrandbits(31)
         #: A paused script occupies its interpreter, so long runs have their own.
         self._interpreter, self._long_interpreter = Interpreter(seed), Interpreter(seed + 1)
-        self._has_long_run = False
+        #: The request that has its long run now.
+        self._long_request: Request | None = None
         #: Held by the long run of a command that needs no batch.
         self._long_read = asyncio.Lock()
         #: Local script cache, used while a group member runs a release that does not replicate scripts.
@@ -149,7 +92,7 @@ class Batches:
         An outcome is a reply, a `RedisError` or an error of `Call.replicate`. The list has at least one outcome. If
         it is shorter than `runs`, the remaining commands did not fit into the batch and did not run.
         """
-        request = _Request(runs, asyncio.get_running_loop().create_future(), on_done)
+        request = Request(runs, asyncio.get_running_loop().create_future(), on_done)
         self._waiting[request] = None
         self._start()
         return request.answered
@@ -200,6 +143,10 @@ class Batches:
         if self._idle and self._small < COMMITS_MAX:
             self._context.background.start("run Redis commands", self._work(self._idle.pop()))
 
+    def _start_if_waiting(self) -> None:
+        if self._waiting:
+            self._start()
+
     @property
     def _small(self) -> int:
         """The number of small commits in progress."""
@@ -207,7 +154,7 @@ class Batches:
 
     async def _work(self, sender: Sender) -> None:
         """Runs and replicates batches until no waiting command can run or too many commits are in progress."""
-        batch: list[_Request] = []
+        batch: list[Request] = []
         try:
             if self._context.starting:
                 await self._wait_started()
@@ -216,10 +163,11 @@ class Batches:
                 is_long = bool(batch) and batch[0].long_names is not None
                 if is_long:
                     staged, batch = await self._run_long(sender, batch[0])
-                while self._early:
-                    del self._waiting[self._early[-1]]
-                    self._context.background.start("wait for the log version", self._wait_upgraded(self._early.pop()))
-                if self._behind and not is_long:
+                while self._builder.early:
+                    request = self._builder.early.pop()
+                    del self._waiting[request]
+                    self._context.background.start("wait for the log version", self._wait_upgraded(request))
+                if self._builder.behind and not is_long:
                     await self._catch_up()
                     continue
                 if not batch:
@@ -267,7 +215,7 @@ class Batches:
 
     async def _catch_up(self) -> None:
         """Waits until this node has applied all entries that were committed when the `_behind` requests arrived."""
-        behind, self._behind = self._behind, []
+        behind, self._builder.behind = self._builder.behind, []
         failure = None
         try:
             await self._call.linearizable()
@@ -276,7 +224,7 @@ class Batches:
         for request in behind:
             request.has_caught_up, request.catch_up_error = True, failure
 
-    async def _wait_upgraded(self, request: _Request) -> None:
+    async def _wait_upgraded(self, request: Request) -> None:
         try:
             await self._call.wait_for_version(SetSubscriptions.SINCE)
         except BaseException:
@@ -286,27 +234,33 @@ class Batches:
         self._waiting[request] = None
         self._start()
 
-    def _run(self, sender: Sender) -> tuple[StagedChanges, list[_Request]]:
+    def _run(self, sender: Sender) -> tuple[StagedChanges, list[Request]]:
         """Runs as many waiting commands as fit into one batch."""
-        changing = {name for each in self._senders if each is not sender for name in each.changing}
-        staged, batch = self._stage(None), list[_Request]()
+        # A long run waits only for pending commits and earlier long runs. Its keys and the keys that other nodes have
+        # claimed are reserved: later commands must not keep them busy.
+        busy = {name for each in self._senders if each is not sender for name in each.changing}
+        reserved = self._priority.claimed()
+        if self._long_request is not None:
+            reserved |= self._long_request.long_names or set()
+        changing = busy | reserved if reserved else busy
+        staged, batch = self._stage(None), list[Request]()
         for request in self._waiting:
-            if request.blocked_by in changing or (batch and request.on_done is not None):
-                continue
             if request.long_names is None:
-                is_full = self._run_one(request, staged, changing)
+                if request.blocked_by in changing or (batch and request.on_done is not None):
+                    continue
+                is_full = self._builder.add(request, staged, changing, reserved)
                 if request.outcomes:
                     batch.append(request)
                 if request.long_names is None and (is_full or request.on_done is not None):
                     break
             if request.long_names is not None:
-                if not self._has_long_run and changing.isdisjoint(request.long_names):
+                if self._long_request is None and busy.isdisjoint(request.long_names):
                     return staged, batch or [request]
-                # Later commands must not keep these keys busy.
-                changing |= request.long_names
+                for names in (busy, reserved, changing):
+                    names |= request.long_names
         return staged, batch
 
-    async def _run_long(self, sender: Sender, request: _Request) -> tuple[StagedChanges, list[_Request]]:
+    async def _run_long(self, sender: Sender, request: Request) -> tuple[StagedChanges, list[Request]]:
         """Runs the first command of a request with pauses. The batch is empty if the request cannot be committed."""
         names, rows = request.long_names, dict[str, Row | None]()
         assert names is not None, "the request needs a long run"
@@ -323,8 +277,8 @@ class Batches:
                 if (line and line.version) != (row and row.version):
                     raise _Conflict
 
-        # Other commands of this node wait for these keys, but must not wait for a sender.
-        sender.changing, self._has_long_run = names, True
+        # Count the sender as large, so that commands on other keys do not wait for it.
+        self._long_request = request
         self._large += 1
         self._start()
         staged = self._stage(find)
@@ -334,7 +288,7 @@ class Batches:
             await self._priority.wait(names)
             staged = self._stage(find)
             staged.interpreter, staged.long_run = self._long_interpreter, LongRun(check)
-            await staged.long_run.run(partial(self._run_one, request, staged, frozenset()))
+            await staged.long_run.run(partial(self._builder.add, request, staged, frozenset(), frozenset()))
         except _Conflict:
             request.losses += 1
             return staged, []
@@ -343,75 +297,14 @@ class Batches:
             settle(request.answered, [error])
             return staged, []
         finally:
-            sender.changing, self._has_long_run = frozenset(), False
+            self._long_request = None
             self._large -= 1
-        if not request.outcomes and self._behind:
+        if not request.outcomes and self._builder.behind:
             await self._catch_up()
             return staged, []
         return staged, [request] if request.outcomes else []
 
-    def _run_one(self, request: _Request, staged: StagedChanges, changing: Set[str]) -> bool:
-        """Runs the commands of a request until a command has to wait. Returns whether the batch is full."""
-        request.blocked_by, request.outcomes, request.versions, request.replaced = "", [], [], []
-        for run in request.runs:
-            outcome = self._outcome(staged, run, request)
-            if (staged.misses_script or staged.reads_replica) and not request.has_caught_up:
-                self._behind.append(request)
-                staged.reject()
-                return False
-            if outcome is _NOT_UPGRADED and not request.has_waited:
-                self._early += [] if request.outcomes else [request]
-                staged.reject()
-                return False
-            if changing and not changing.isdisjoint(staged.versions):
-                request.blocked_by = next(name for name in staged.versions if name in changing)
-                staged.reject()
-                return False
-            has_many_keys, is_long = len(staged.names) > KEYS_MAX, staged.long_run is not None
-            is_full = has_many_keys or is_long or staged.changed_bytes > CHANGED_BYTES_MAX
-            if isinstance(outcome, NeedsLongRun) and not request.outcomes:
-                request.long_names, request.losses = {*staged.versions}, 0
-                staged.reject()
-                return False
-            if (is_full and staged.commands) or isinstance(outcome, NeedsLongRun):
-                staged.reject()
-                return True
-            # Job queues remove many jobs with one script, so the cost of the entry decides if there are collections.
-            if has_many_keys and not staged.work_steps:
-                staged.reject()
-                outcome = _TOO_MANY_KEYS
-            elif (has_many_keys or is_long) and entry_steps(staged) > ENTRY_STEPS_MAX:
-                staged.reject()
-                outcome = TooMuchWork()
-            request.outcomes.append(outcome)
-            request.versions.append(staged.versions)
-            request.replaced.append(staged.replaced)
-            staged.accept()
-            if (
-                is_full
-                or staged.commands >= (1 if self._singles else COMMANDS_MAX)
-                or staged.values_bytes > VALUES_BYTES_MAX
-                or staged.steps > STEPS_MAX
-            ):
-                return True
-        return False
-
-    def _outcome(self, staged: StagedChanges, run: Run, request: _Request) -> Any:
-        """Runs one command and returns its reply or its error."""
-        staged.begin()
-        if request.losses > (TRIES_MAX if staged.long_run is None else LONG_TRIES_MAX):
-            return _OVERTAKEN
-        try:
-            reply = run(staged)
-            # Without a leader, a listing fails. A missing script is still reported, so that the client sends it.
-            if staged.reads_replica and request.catch_up_error is not None:
-                raise request.catch_up_error
-            return reply
-        except Exception as error:
-            staged.undo()
-            return _NOT_UPGRADED if isinstance(error, NotUpgraded) else error
-
-    async def _replicate(self, sender: Sender, staged: StagedChanges, batch: list[_Request]) -> int | None:
+    async def _replicate(self, sender: Sender, staged: StagedChanges, batch: list[Request]) -> int | None:
         """Commits a batch. Returns its log index, 0 if it needed no entry, or None if the commands must run again.
 
         Raises:
@@ -448,14 +341,14 @@ class Batches:
             return index
         if answer["reason"] == "quota" and len(read) > 1:
             # Perhaps only some of the commands exceed the quota, so retry them one by one.
-            self._singles = len(read)
+            self._builder.singles = len(read)
         elif answer["reason"] != "version_mismatch":
             check(answer)
         for request in batch:
             request.losses += 1
         return None
 
-    def _is_current(self, request: _Request) -> bool:
+    def _is_current(self, request: Request) -> bool:
         """Returns whether the replies of read-only commands are current, so that they need no log entry.
 
         A command that read several keys always needs an entry. Only the entry's version check proves that all the
@@ -472,8 +365,8 @@ class Batches:
                     return False
         return True
 
-    def _settle(self, staged: StagedChanges, batch: list[_Request], index: int) -> None:
-        self._singles = max(0, self._singles - sum(len(request.outcomes) for request in batch))
+    def _settle(self, staged: StagedChanges, batch: list[Request], index: int) -> None:
+        self._builder.singles = max(0, self._builder.singles - sum(len(request.outcomes) for request in batch))
         if not self._senders[0].is_known:
             for text in staged.loaded.values():
                 self._scripts.load(text)

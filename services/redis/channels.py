@@ -28,8 +28,10 @@ from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import Push, RedisError, encode
 from mufakat_server.services.redis.session import Session
 
-#: Maximum length of a channel or pattern, and maximum number of patterns per client and of distinct ones per node.
-NAME_BYTES_MAX, CLIENT_PATTERNS_MAX, PATTERNS_MAX = 1024, 100, 1000
+#: Maximum length of a channel or pattern, and maximum number of patterns per client.
+NAME_BYTES_MAX, CLIENT_PATTERNS_MAX = 1024, 100
+#: Maximum number and total length of a node's distinct patterns. A message is compared with all without a pause.
+PATTERNS_MAX, PATTERNS_BYTES_MAX = 1000, 48 << 10
 #: Maximum bytes that wait for one subscriber (as in Redis), and for all subscribers of the node.
 SUBSCRIBER_BYTES_MAX, SUBSCRIBERS_BYTES_MAX = 32 << 20, 256 << 20
 #: Maximum memory of the messages that were applied but not distributed yet, and the overhead of one message.
@@ -37,6 +39,8 @@ QUEUED_BYTES_MAX, MESSAGE_OVERHEAD_BYTES = 64 << 20, 200
 #: Work for one iteration of the event loop: deliveries and compared patterns, and writes to sockets. A delivery or
 #: write counts once more for each `COUNTED_BYTES`.
 DELIVERIES_PER_TURN, WRITES_PER_TURN, COUNTED_BYTES = 2_000, 200, 16 << 10
+#: Comparing this many pairs of bytes of patterns and channels counts as one delivery.
+COUNTED_PAIRS = 2_000
 
 SWITCHED, DOWN, UP = b"+switch-master", b"+sdown", b"-sdown"
 #: The three channels above, plus other Sentinel channels that client libraries subscribe to.
@@ -85,8 +89,11 @@ class Channels:
         new = [name for name in dict.fromkeys(names) if name not in own]
         if any(len(name) > NAME_BYTES_MAX for name in new):
             raise RedisError(f"ERR a channel or pattern has at most {NAME_BYTES_MAX} bytes")
-        if kind == PATTERN and (len(own) + len(new) > CLIENT_PATTERNS_MAX or len({*table, *new}) > PATTERNS_MAX):
-            raise RedisError(f"ERR a client has at most {CLIENT_PATTERNS_MAX} patterns, and a node {PATTERNS_MAX}")
+        if kind == PATTERN:
+            if len(own) + len(new) > CLIENT_PATTERNS_MAX:
+                raise RedisError(f"ERR a client has at most {CLIENT_PATTERNS_MAX} patterns")
+            if len(patterns := {*table, *new}) > PATTERNS_MAX or sum(map(len, patterns)) > PATTERNS_BYTES_MAX:
+                raise RedisError(f"ERR a node has at most {PATTERNS_MAX} patterns, of {PATTERNS_BYTES_MAX} bytes")
         self._registry.reserve(new)
         for name in new:
             session.subscriptions.setdefault(kind, {})[name] = None
@@ -194,7 +201,8 @@ class Channels:
         while left > 0 and self._queue and not isinstance(message := self._queue[0], asyncio.Future):
             self._queue.popleft()
             self._queued_bytes -= _bytes_of(message)
-            left -= 1 + len(self._subscribers[PATTERN])
+            patterns = self._subscribers[PATTERN]
+            left -= 1 + len(patterns) + sum(map(len, patterns)) * len(message[1]) // COUNTED_PAIRS
             for session, encoded in self._deliveries(message):
                 taken.setdefault(session, []).append(encoded)
                 left -= 1 + len(encoded) // COUNTED_BYTES
@@ -208,7 +216,7 @@ class Channels:
             receivers += [
                 ([b"pmessage", pattern], sessions)
                 for pattern, sessions in self._subscribers[PATTERN].items()
-                if glob(pattern).fullmatch(channel) and (kind == CHANNEL or pattern.startswith(KEY_EVENTS_PREFIX))
+                if (kind == CHANNEL or pattern.startswith(KEY_EVENTS_PREFIX)) and glob(pattern).fullmatch(channel)
             ]
         for head, sessions in receivers:
             encoded: dict[int, bytes] = {}

@@ -2,18 +2,20 @@
 
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Any
 
 from mufakat_server.services.cache.layouts import CHECKSUM_BYTES
 from mufakat_server.services.cache.replicated.collection import Page, Splice, size_of
 from mufakat_server.services.redis.errors import syntax_error
 from mufakat_server.services.redis.numbers import cursor_of, integer, options
-from mufakat_server.services.redis.patterns import glob
+from mufakat_server.services.redis.patterns import PAIRS_PER_STEP, glob
+from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import ELEMENT_STEPS, StagedChanges
 from mufakat_server.services.redis.table import Arguments
 
 #: Costs in steps of about 0.1 us: opening a leaf, and searching for a key.
 PAGE_STEPS, FIND_STEPS = 100, 80
+#: Maximum cost of matching one text, which cannot pause.
+MATCH_STEPS_MAX = 500_000
 #: Maximum number of elements that one `HSCAN`, `SSCAN` or `ZSCAN` examines, and that it examines at least. Small
 #: collections need one call, as in Redis.
 SCANNED_MAX, SCANNED_MIN = 10_000, 128
@@ -135,17 +137,26 @@ class Container:
             more_keys, more_values = self.read(start + count, end, weight=3)
             keys, values = keys + more_keys, values + more_values
         pairs = zip([key[member_at:] for key in keys], values, strict=True)
-        return b"%d" % following, [pair for pair in pairs if pattern.fullmatch(pair[0])]
+        return b"%d" % following, [pair for pair in pairs if matches(self.staged, pattern, pair[0])]
 
 
-def scan_options(arguments: Arguments) -> tuple[int, int, Any]:
-    """Returns the cursor, the count and the compiled pattern of `HSCAN`, `SSCAN` or `ZSCAN`."""
+def matches(staged: StagedChanges, pattern: bytes, text: bytes) -> bool:
+    """Returns whether the text matches a glob pattern. The worst case compares all pairs of their bytes."""
+    steps = ELEMENT_STEPS + len(pattern) * len(text) // PAIRS_PER_STEP
+    if steps > MATCH_STEPS_MAX:
+        raise RedisError("ERR the pattern is too long for a member of this size")
+    staged.spend(steps)
+    return pattern == b"*" or glob(pattern).fullmatch(text) is not None
+
+
+def scan_options(arguments: Arguments) -> tuple[int, int, bytes]:
+    """Returns the cursor, the count and the pattern of `HSCAN`, `SSCAN` or `ZSCAN`."""
     cursor = cursor_of(arguments[2])
     given = options(arguments[3:], valued="MATCH COUNT")
     count = integer(given.get("COUNT", b"10"))
     if count < 1:
         raise syntax_error()
-    return cursor, max(SCANNED_MIN, min(count, SCANNED_MAX)), glob(given.get("MATCH", b"*"))
+    return cursor, max(SCANNED_MIN, min(count, SCANNED_MAX)), given.get("MATCH", b"*")
 
 
 def replace(staged: StagedChanges, key: bytes, kind: str, keys: list[bytes], values: list[bytes]) -> None:

@@ -7,6 +7,8 @@ from mufakat_server.services.redis.replies import RedisError
 
 #: Maximum length of a pattern.
 PATTERN_BYTES_MAX = 1024
+#: Matching compares this many pairs of bytes in about 0.1 us.
+PAIRS_PER_STEP = 100
 
 
 @lru_cache(4096)

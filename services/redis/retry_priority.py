@@ -9,7 +9,7 @@ A long run (`services.redis.long_runs`) needs more time and has many keys. After
 """
 
 import asyncio
-from collections.abc import Set
+from collections.abc import Callable, Set
 from contextlib import suppress
 
 from mufakat_server.raft.node import RaftNode
@@ -20,9 +20,12 @@ PRIORITY_SECONDS_MAX, CLAIM_SECONDS_MAX = 0.05, 2.0
 
 
 class RetryPriority:
-    """Tracks the senders that have priority for a key."""
+    """Tracks the senders that have priority for a key. `on_released` is called when a claim has ended."""
 
-    def __init__(self, node: RaftNode, own_prefix: str) -> None:
+    def __init__(self, node: RaftNode, own_prefix: str, on_released: Callable[[], None]) -> None:
+        self._on_released = on_released
+        #: The keys that senders of other nodes have claimed, and the timer that ends each claim.
+        self._claims: dict[str, tuple[tuple[str, ...], asyncio.TimerHandle]] = {}
         #: The prefix of the ids of this node's senders.
         self._own_prefix = own_prefix
         #: Sender -> (keys, end of its priority), in order of failure.
@@ -30,6 +33,10 @@ class RetryPriority:
         #: Set when `_failed` changes.
         self._changed = asyncio.Event()
         node.subscribe(COMMITTED_TOPIC, self._on_committed)
+
+    def claimed(self) -> set[str]:
+        """Returns the keys that other nodes have claimed. Leave them out of batches, because `wait` would be long."""
+        return {key for keys, _ in self._claims.values() for key in keys} if self._claims else set()
 
     async def wait(self, names: Set[str]) -> bool:
         """Waits until no other node has priority for one of these keys. Returns True if it had to wait."""
@@ -51,7 +58,16 @@ class RetryPriority:
                     return None if sender.startswith(self._own_prefix) else until
         return None
 
+    def _release(self, sender: str) -> None:
+        self._claims.pop(sender)[1].cancel()
+        self._on_released()
+
     def _on_committed(self, committed: Committed) -> None:
+        if committed.sender in self._claims:
+            self._release(committed.sender)
+        if committed.claims and not committed.sender.startswith(self._own_prefix):
+            timer = asyncio.get_running_loop().call_later(CLAIM_SECONDS_MAX, self._release, committed.sender)
+            self._claims[committed.sender] = committed.claims, timer
         if committed.lost_key or committed.claims:
             now = asyncio.get_running_loop().time()
             self._failed = {sender: row for sender, row in self._failed.items() if row[1] > now}

@@ -17,10 +17,10 @@ from mufakat_server.services.replicated.machine import machine_of
 
 #: Maximum number of retries of a commit after an unknown outcome.
 RETRIES_MAX = 3
-#: Maximum cost of applying one commit of a long run, in arbitrary steps, and the cost of its parts: a key, a
-#: key that is written or whose value is removed, a tag, a splice after merging, and an element or message. The limit is
-#: twice that of other entries, because BullMQ moves up to 1,000 jobs in one script and cannot go on if that fails.
+#: Maximum cost of applying one commit of a long run, in steps. That is about twice the time of other entries,
+#: because BullMQ moves up to 1,000 jobs in one script and cannot go on if that fails.
 ENTRY_STEPS_MAX = 1_500_000
+#: The cost of a key, of a key that is written or deleted, of a tag, of a merged splice, and of an element or message.
 KEY_STEPS, WRITE_STEPS, TAG_STEPS, SPLICE_STEPS, ELEMENT_STEPS = 50, 250, 50, 280, 10
 
 
@@ -91,7 +91,7 @@ class Sender:
         self._number += 1
         command = Commit(
             *values, self._id, self._number, tuple(staged.loaded.values()), staged.absent_since, edits,
-            tuple(staged.messages), subscriptions, bool(edits) and staged.uses_reserve,
+            tuple(staged.messages), subscriptions, bool(changes) and staged.uses_reserve,
         )  # fmt: skip
         unknown: OutcomeUnknown | None = None
         for _ in range(1 + RETRIES_MAX):

@@ -12,7 +12,8 @@ from mufakat_server.common.parsers import Address
 from mufakat_server.services.api.operation import Right
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.http.guard import check_right
-from mufakat_server.services.redis.batches import Batches, Run
+from mufakat_server.services.redis.batch_builder import Run
+from mufakat_server.services.redis.batches import Batches
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.replies import RedisError

@@ -300,12 +300,15 @@ class StagedChanges:
             raise RowNotRead
         return None if row is None or row.expires_at is None else max(1, row.expires_at - self.now_ms)
 
-    def copy_of(self, key: bytes) -> tuple[bytes | Draft, int | None] | None:
-        """Returns the value and the time to live of a key, as arguments for `store`. A missing key gives None."""
-        stored = self.stored(key)
+    def copy_of(self, key: bytes) -> tuple[bytes | Draft, int | None, bool] | None:
+        """Returns the value, the time to live and the pin of a key, for `store`. A missing key gives None."""
+        name, stored = self.name(key), self.stored(key)
+        if stored is None:
+            return None
         if isinstance(stored, Collection):
-            return self._draft(self.name(key), stored), self.ttl_ms(key)
-        return None if stored is None else (stored, self.ttl_ms(key))
+            return self._draft(name, stored), self.ttl_ms(key), False
+        is_pinned = self.context.parts[Coherence].machine.is_pinned(name)
+        return stored, self.ttl_ms(key), is_pinned or (name in self.changes and self.changes[name][4])
 
     # Writing
 
@@ -317,9 +320,9 @@ class StagedChanges:
         key: bytes,
         stored: bytes | Draft,
         ttl_ms: int | None = None,
+        is_pinned: bool = False,
         *,
         tags: tuple[str, ...] = (),
-        is_pinned: bool = False,
     ) -> None:
         """Writes a value that is already JSON, or a copy of a collection."""
         name = self.name(key)
@@ -347,6 +350,7 @@ class StagedChanges:
         self._check_upgraded()
         self.spend(SPLICE_STEPS)
         after, name = before.splice(*splice), self.name(key)
+        self._has_spliced = True
         if not after.root.count:
             self.remove(key)
             return after
@@ -355,7 +359,7 @@ class StagedChanges:
         self.spend_bytes(changed.size - draft.size)
         ttl_ms = KEEP_EXPIRY if earlier is None else None if earlier[1] is None else earlier[2]
         self._change((name, changed, ttl_ms, self._tags(name), False))
-        self.has_drafts = self._has_spliced = True
+        self.has_drafts = True
         return after
 
     def expire(self, key: bytes, ttl_ms: int | None) -> None:
@@ -371,8 +375,11 @@ class StagedChanges:
         """Removes a key. Only a deletion is reported to the subscribers of key events."""
         name = self.name(key)
         before = self.changes.get(name)
-        was_written = before is not None and (before[1] is not None or before[2] == TRANSIENT)
-        self._change((name, None, TRANSIENT if was_written else None if is_deletion else MOVED, (), False))
+        if before is not None and before[1] is None:
+            reason = before[2]
+        else:
+            reason = MOVED if not is_deletion else None if before is None else TRANSIENT
+        self._change((name, None, reason, (), False))
 
     def publish(self, message: Message) -> None:
         self._check_upgraded()

@@ -24,6 +24,8 @@ from mufakat_server.services.redis.staging import StagedChanges
 
 PART_MAX = (1 << 64) - 1
 ID_MAX = (1 << 128) - 1
+#: Maximum length of the name of a group or consumer. Each pending entry repeats both names.
+NAME_BYTES_MAX = 256
 #: The cost of an entry, relative to a plain string, without its fields.
 ENTRY_WEIGHT = 8
 
@@ -75,8 +77,14 @@ def _id_in(key: bytes) -> int:
     return int.from_bytes(key[-ID_BYTES:])
 
 
+def _checked(name: bytes) -> bytes:
+    if len(name) > NAME_BYTES_MAX:
+        raise RedisError(f"ERR the name of a group or consumer has at most {NAME_BYTES_MAX} bytes")
+    return name
+
+
 def _named(name: bytes) -> bytes:
-    return len(name).to_bytes(4) + name
+    return len(name).to_bytes(4) + _checked(name)
 
 
 def count_after(value: Collection, number: int) -> int:
@@ -228,7 +236,7 @@ class Group:
 
     def touch(self, consumer: bytes) -> None:
         """Creates the consumer, or updates the time of its last command."""
-        self.stream.put(CONSUMER + self._named + consumer, pack_known((self.stream.staged.wall_ms,)))
+        self.stream.put(CONSUMER + self._named + _checked(consumer), pack_known((self.stream.staged.wall_ms,)))
 
     def forget(self, consumer: bytes) -> int:
         """Removes a consumer and its pending entries. Returns the number of these entries."""

@@ -41,7 +41,7 @@ KEEP_EXPIRY = -1
 #: `ttl_ms` of a removal if the same commit also wrote the key. The key may be missing both before and after the
 #: commit, but Redis's `WATCH` must see a change.
 TRANSIENT = 0
-#: `ttl_ms` of a removal if the value has moved to another key. Redis reports no deletion for such a key.
+#: `ttl_ms` of a removal that works like `TRANSIENT`, but for which Redis reports no deletion, as after `RENAME`.
 MOVED = -2
 
 #: `(key, kind, base, splices)`: the key gets a collection of this kind. The splices are applied in order to the

@@ -231,7 +231,7 @@ class CacheMachine(LineStore):
         if len(written) < len(changes):
             for key, ttl_ms in [(key, ttl_ms) for key, value, ttl_ms, *_ in changes if value is None]:
                 self._remove(context, key, self._row(key), "move" if ttl_ms == MOVED else "delete")
-                if ttl_ms == TRANSIENT and context.version >= REMOVALS_SINCE:
+                if ttl_ms in (TRANSIENT, MOVED) and context.version >= REMOVALS_SINCE:
                     self._removals.add(key, context.index)
                     context.events.append((TRANSIENT_TOPIC, key))
         for key, value, expires_at, tags, is_pinned in written:

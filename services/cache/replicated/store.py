@@ -387,6 +387,9 @@ class LineStore:
         """Returns whether `key` has a line, even a dead one. A read of a dead line must go through the log."""
         return self._row(key) is not None
 
+    def is_pinned(self, key: str) -> bool:
+        return key in self._pinned.by_key
+
     def lease_token(self, key: str) -> int | None:
         lease = self.fill_lease(key)
         return None if lease is None else lease.token

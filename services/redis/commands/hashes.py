@@ -5,7 +5,7 @@ from typing import Any
 
 from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, HASH, SMALL_HASH, hashed
 from mufakat_server.services.cache.replicated.collection import Collection, Page, size_of
-from mufakat_server.services.redis.containers import FIND_STEPS, Container, sample, scan_options
+from mufakat_server.services.redis.containers import FIND_STEPS, Container, matches, sample, scan_options
 from mufakat_server.services.redis.errors import wrong_arguments
 from mufakat_server.services.redis.numbers import checked_sum, decimal, draw_count, integer, sum_text
 from mufakat_server.services.redis.replies import OK, Pairs, RedisError
@@ -169,8 +169,8 @@ def hrandfield(staged: StagedChanges, arguments: Arguments) -> Any:
 def hscan(staged: StagedChanges, arguments: Arguments) -> Any:
     found = Hash(staged, arguments[1])
     if found.is_small:
-        fits = scan_options(arguments)[2].fullmatch
-        cursor, pairs = b"0", [pair for pair in zip(*found.read(0, found.count), strict=True) if fits(pair[0])]
+        pattern, all_pairs = scan_options(arguments)[2], zip(*found.read(0, found.count), strict=True)
+        cursor, pairs = b"0", [pair for pair in all_pairs if matches(staged, pattern, pair[0])]
     else:
         cursor, pairs = found.scan(arguments, b"", found.count)
     return [cursor, [each for pair in pairs for each in pair]]

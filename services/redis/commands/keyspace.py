@@ -8,6 +8,7 @@ import asyncio
 from collections import OrderedDict
 from collections.abc import AsyncIterator
 from functools import partial
+from math import inf
 from random import Random
 from typing import Any
 
@@ -17,7 +18,7 @@ from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import existing_keys
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.cache.replicated.store import LineStore
-from mufakat_server.services.redis.containers import FIND_STEPS
+from mufakat_server.services.redis.containers import FIND_STEPS, matches
 from mufakat_server.services.redis.errors import syntax_error
 from mufakat_server.services.redis.numbers import cursor_of, database_of, integer, one_of, options
 from mufakat_server.services.redis.patterns import glob, prefix_of
@@ -33,6 +34,8 @@ SCANNED_MAX = 10_000
 #: Maximum number of open `SCAN` cursors at this node. An unknown cursor, such as one from another node, restarts
 #: the scan. A key may then be returned twice, but no key is omitted.
 CURSORS_MAX = 10_000
+#: A page of `SWAPDB` ends after the key that reaches this size.
+SWAPPED_BYTES_MAX = 1 << 20
 
 #: All escaped names sort before this string, and all other names after it.
 _ESCAPED_END = chr(ord(ESCAPE) + 1)
@@ -96,8 +99,7 @@ def _staged_keys(staged: StagedChanges, database: int, pattern: bytes = b"*") ->
     lines = [store.line(name) for name in names if name not in staged.changes]
     names = [line.key for line in lines if line is not None and line.is_live(staged.now_ms)]
     names += [name for name, change in staged.changes.items() if change[1] is not None]
-    fits = glob(pattern).fullmatch
-    return [key for number, key in map(key_in, names) if number == database and fits(key)]
+    return [key for number, key in map(key_in, names) if number == database and matches(staged, pattern, key)]
 
 
 async def _all_keys(session: Session, database: int, pattern: bytes = b"*") -> list[bytes]:
@@ -126,7 +128,9 @@ def _scan_options(arguments: Arguments) -> tuple[int, int, bytes, str | None]:
     if count < 1:
         raise syntax_error()
     wanted = given["TYPE"].decode("latin-1").lower() if "TYPE" in given else None
-    return cursor, min(count, SCANNED_MAX), given.get("MATCH", b"*"), wanted
+    pattern = given.get("MATCH", b"*")
+    # The time for matching a page grows with the length of the pattern.
+    return cursor, min(count, SCANNED_MAX // (1 + len(pattern) // 32)), pattern, wanted
 
 
 @data("scan", -2, NO_KEYS)
@@ -212,8 +216,13 @@ def _swapped(arguments: Arguments) -> tuple[int, int]:
     return database_of(arguments[1], "invalid first DB index"), database_of(arguments[2], "invalid second DB index")
 
 
-def _swap(databases: tuple[int, int], found: list[bytes], staged: StagedChanges) -> None:
-    for key in found:
+def _swap(databases: tuple[int, int], found: list[bytes], bytes_max: float, staged: StagedChanges) -> int:
+    """Swaps keys until it has written `bytes_max`, and returns their number."""
+    # Escaped names are longer, and a full cache must not stop the command halfway.
+    staged.consumes, before = True, staged.changed_bytes
+    for count, key in enumerate(found):
+        if staged.changed_bytes - before > bytes_max:
+            return count
         values = []
         for database in databases:
             with staged.selecting(database):
@@ -223,12 +232,13 @@ def _swap(databases: tuple[int, int], found: list[bytes], staged: StagedChanges)
                 staged.remove(key, is_deletion=False)
                 if value is not None:
                     staged.store(key, *value)
+    return len(found)
 
 
 @data("swapdb", 3, NO_KEYS, writes=True)
 def swapdb_staged(staged: StagedChanges, arguments: Arguments) -> Any:
     databases = _swapped(arguments)
-    _swap(databases, sorted({key for database in databases for key in _staged_keys(staged, database)}), staged)
+    _swap(databases, sorted({key for database in databases for key in _staged_keys(staged, database)}), inf, staged)
     return OK
 
 
@@ -237,6 +247,8 @@ async def swapdb(session: Session, arguments: Arguments) -> Any:
     """Swaps the keys that existed when the command started, one page at a time."""
     databases, step = _swapped(arguments), KEYS_MAX // 2
     found = sorted({key for database in databases for key in await _all_keys(session, database)})
-    for first in range(0, len(found), step):
-        await session.run_alone(partial(_swap, databases, found[first : first + step]), is_read=False)
+    first = 0
+    while first < len(found):
+        swap = partial(_swap, databases, found[first : first + step], SWAPPED_BYTES_MAX)
+        first += await session.run_alone(swap, is_read=False)
     return OK

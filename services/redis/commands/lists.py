@@ -47,7 +47,9 @@ class List(Container):
             if element in values:
                 self.staged.spend(ELEMENT_STEPS * len(values))
                 found = [first + index for index, value in enumerate(values) if value == element]
-                yield from reversed(found) if reverse else found
+                for position in reversed(found) if reverse else found:
+                    self.staged.spend_elements(2)
+                    yield position
 
 
 @data("lpush", -3, writes=True)

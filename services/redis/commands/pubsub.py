@@ -4,8 +4,8 @@ from typing import Any
 
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SHARD
 from mufakat_server.services.redis.channels import ALL, NAME_BYTES_MAX, SENTINEL_CHANNELS, Channels
+from mufakat_server.services.redis.containers import matches
 from mufakat_server.services.redis.errors import subcommand_of, unknown_subcommand
-from mufakat_server.services.redis.patterns import glob
 from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import Push, RedisError, Replies
 from mufakat_server.services.redis.session import Session
@@ -17,8 +17,6 @@ _KINDS = {
     b"punsubscribe": PATTERN, b"sunsubscribe": SHARD, b"publish": CHANNEL, b"spublish": SHARD,
 }  # fmt: skip
 _PUBSUB = {b"CHANNELS": -2, b"NUMSUB": -2, b"NUMPAT": 2, b"SHARDCHANNELS": -2, b"SHARDNUMSUB": -2, b"HELP": 2}
-#: In the worst case, matching compares each byte of a pattern with each byte of a channel. A step is this many pairs.
-_PAIRS_PER_STEP = 200
 
 
 def _count(session: Session, kind: int) -> int:
@@ -82,11 +80,6 @@ def _rows(staged: StagedChanges, kind: int) -> list[dict[bytes, int]]:
     return [rows for _, rows in staged.context.parts[Registry].rows(kind)]
 
 
-def _matches(staged: StagedChanges, pattern: bytes, channel: bytes) -> bool:
-    staged.spend(ELEMENT_STEPS + len(pattern) * len(channel) // _PAIRS_PER_STEP)
-    return glob(pattern).fullmatch(channel) is not None
-
-
 @data("publish", 3, NO_KEYS, writes=True)
 @data("spublish", 3, NO_KEYS, writes=True)
 def publish(staged: StagedChanges, arguments: Arguments) -> Any:
@@ -98,7 +91,7 @@ def publish(staged: StagedChanges, arguments: Arguments) -> Any:
     staged.publish((kind, channel, payload))
     count = sum(rows.get(channel, 0) for rows in _rows(staged, kind))
     for rows in _rows(staged, PATTERN) if kind == CHANNEL else ():
-        count += sum(number for pattern, number in rows.items() if _matches(staged, pattern, channel))
+        count += sum(number for pattern, number in rows.items() if matches(staged, pattern, channel))
     return count
 
 
@@ -114,5 +107,5 @@ def pubsub(staged: StagedChanges, arguments: Arguments) -> Any:
     if len(names) > 1:
         raise unknown_subcommand(arguments, "unknown subcommand or wrong number of arguments for")
     staged.spend(ELEMENT_STEPS * sum(map(len, tables)))
-    found = {name: None for rows in tables for name in rows if not names or _matches(staged, names[0], name)}
+    found = {name: None for rows in tables for name in rows if not names or matches(staged, names[0], name)}
     return len(found) if subcommand == b"NUMPAT" else [*found]

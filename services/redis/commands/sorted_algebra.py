@@ -36,6 +36,7 @@ class _Source:
         return {member: _number(score * self.weight) for member, score in pairs}
 
     def scores(self, members: list[bytes]) -> list[float | None]:
+        self._found.staged.spend_bytes(sum(map(len, members)))
         self._found.staged.spend_elements(SCORED_WEIGHT * len(members))
         if isinstance(self._found, SortedSet):
             scores = self._found.scores(members)

@@ -1,6 +1,8 @@
 """Implements the Redis commands on a range of a sorted set: by rank, by score, or by member (lexicographic)."""
 
 from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
 from math import inf, nextafter
 from typing import Any
 
@@ -9,8 +11,12 @@ from mufakat_server.services.redis.containers import span
 from mufakat_server.services.redis.errors import syntax_error
 from mufakat_server.services.redis.numbers import double, integer
 from mufakat_server.services.redis.replies import Pairs, RedisError
-from mufakat_server.services.redis.staging import StagedChanges
-from mufakat_server.services.redis.table import TWO_KEYS, Arguments, data
+from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.staging import StagedChanges, TooMuchWork
+from mufakat_server.services.redis.table import TWO_KEYS, Arguments, connection, data
+
+#: Number of members in each part of a removal that is too much work for one log entry.
+REMOVED_PER_PART = 2000
 
 #: A parsed range. It returns `(start, stop)`, the ranks that it covers in a sorted set.
 Range = Callable[[SortedSet], tuple[int, int]]
@@ -62,8 +68,40 @@ def zcount(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("zremrangebyscore", 4, writes=True)
 @data("zremrangebylex", 4, writes=True)
 def zremrange(staged: StagedChanges, arguments: Arguments) -> Any:
+    return _remove(arguments, None, staged)
+
+
+def _remove(arguments: Arguments, count_max: int | None, staged: StagedChanges) -> int:
     ranks, found = _parser_of(arguments[0].upper())(*arguments[2:]), SortedSet(staged, arguments[1])
-    return found.remove_range(*ranks(found))
+    start, stop = ranks(found)
+    return found.remove_range(start, stop if count_max is None else min(stop, start + count_max))
+
+
+@connection("zremrangebyrank", 4)
+@connection("zremrangebyscore", 4)
+@connection("zremrangebylex", 4)
+async def zremrange_in_parts(session: Session, arguments: Arguments) -> Any:
+    """These commands have no `LIMIT`, so a periodic cleanup could never get past a range that is too large."""
+
+    def remove(count_max: int | None, staged: StagedChanges) -> int:
+        staged.database = session.database
+        return _remove(arguments, count_max, staged)
+
+    with suppress(TooMuchWork):
+        return await session.run_alone(partial(remove, None), is_read=False)
+    total = 0
+    while True:
+        removed = await session.run_alone(partial(remove, REMOVED_PER_PART), is_read=False)
+        total += removed
+        if removed < REMOVED_PER_PART:
+            return total
+        if arguments[0].upper() == b"ZREMRANGEBYRANK":
+            # The remaining members have moved toward the removed ones.
+            first, last = int(arguments[2]), int(arguments[3])
+            if -removed <= first < 0 or 0 <= last < removed:
+                return total
+            first, last = first + removed * (first < 0), last - removed * (last >= 0)
+            arguments = [*arguments[:2], b"%d" % first, b"%d" % last]
 
 
 @data("zrange", -4)

@@ -53,7 +53,9 @@ def _options(arguments: Arguments) -> _Options:
 def _look_up(staged: StagedChanges, pattern: bytes, element: bytes) -> bytes | None:
     """Returns the value that a pattern such as `weight:*` or `user:*->name` names for an element."""
     staged.spend(FIND_STEPS)
+    staged.spend_elements(1)
     if pattern == b"#":
+        staged.spend_bytes(len(element))
         return element
     before, star, after = pattern.partition(b"*")
     if not star:

@@ -97,7 +97,9 @@ def _wait(staged: StagedChanges, arguments: Arguments) -> Wait | None:
         staged.replica()
     # Replace `$` with an id, so that later attempts return the entries that have arrived since now.
     numbers = [_after(staged, key, word) for key, word in zip(given.keys, given.ids, strict=True)]
-    demands = [Demand(name, STREAM, None, partial(_has_new, n)) for name, n in zip(names, numbers, strict=True)]
+    # If a key is named twice, its lower id decides.
+    lowest = dict(sorted(zip(names, numbers, strict=True), reverse=True))
+    demands = [Demand(name, STREAM, None, partial(_has_new, number)) for name, number in lowest.items()]
     return Wait([*arguments[: -len(numbers)], *map(id_text, numbers)], given.timeout_ms, demands)
 
 

@@ -194,17 +194,22 @@ def incrbyfloat(staged: StagedChanges, arguments: Arguments) -> Any:
 
 def _common_runs(staged: StagedChanges, first: bytes, second: bytes) -> list[tuple[int, int, int]]:
     """Returns the runs of a longest common subsequence, the last run first: their two starts and their length."""
-    staged.spend((len(first) + len(second)) * (_LCS_BYTE_STEPS + len(second) // _LCS_STEP_BITS))
+    # The table has a bit for each pair of bytes.
+    staged.spend_bytes(len(first) * len(second) // 8)
+    steps = _LCS_BYTE_STEPS + len(second) // _LCS_STEP_BITS
     masks, rows = [0] * 256, [(1 << len(second)) - 1]
     for at, byte in enumerate(second):
+        staged.spend(steps)
         masks[byte] |= 1 << at
     # Each row of the usual table is one integer. A bit is 0 where the length in that row grows.
     for byte in first:
+        staged.spend(steps)
         matched = rows[-1] & masks[byte]
         rows.append((rows[-1] + matched | rows[-1] - matched) & rows[0])
     runs: list[tuple[int, int, int]] = []
     row, column = len(first), len(second)
     while row and column:
+        staged.spend(steps)
         if first[row - 1] == second[column - 1]:
             length = runs.pop()[2] if runs and runs[-1][:2] == (row, column) else 0
             row, column = row - 1, column - 1

@@ -46,6 +46,7 @@ def patient(monkeypatch):
         (("BZPOPMIN", "k", 0), ("ZADD", "k", 1, "a"), [b"k", b"a", b"1"]),
         (("BZMPOP", 0, 1, "k", "MAX"), ("ZADD", "k", 1, "a"), [b"k", [[b"a", b"1"]]]),
         (("XREAD", "BLOCK", 0, "STREAMS", "k", "$"), ("XADD", "k", 1, "a", 1), [[b"k", [[b"1-0", [b"a", b"1"]]]]]),
+        (("XREAD", "BLOCK", 0, "STREAMS", "k", "k", 0, 9), ("XADD", "k", 1, 1, 1), [[b"k", [[b"1-0", [b"1"] * 2]]]]),
         (("BRPOP", "k", 0), ("EVAL", "redis.call('lpush', 't', 1) redis.call('rename', 't', 'k')", 0), [b"k", b"1"]),
     ],
 )  # fmt: skip

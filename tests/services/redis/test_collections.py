@@ -125,6 +125,14 @@ async def test_a_full_cache_refuses_elements_and_evicts_only_plain_strings(redis
     assert await client.together(("LLEN", "jobs"), ("MGET", "id", "cached")) == [accepted[-1], [b"1", None]]
 
 
+async def test_locks_and_counters_of_queues_stay_pinned_when_they_move(redis, client):
+    await client.together(("RPUSH", "q", 1), ("MULTI",), ("INCR", "done"), ("LPOP", "q"), ("EXEC",))
+    for words in (("SET", "lock", 1, "NX", "EX", 9), ("SET", "plain", 1), ("RENAME", "lock", "l"), ("SWAPDB", 0, 1)):
+        await client(*words)
+
+    assert [redis.cluster.machine.is_pinned(f"\x101:{key}") for key in ("done", "l", "plain")] == [True, True, False]
+
+
 async def test_a_worker_can_empty_a_queue_in_a_full_cache(redis, client):
     redis.cluster.log.apply(SetLimits((("bytes_max", 1 << 20),)))
     while not isinstance(await client("RPUSH", "jobs", "x" * 5000), Refused):

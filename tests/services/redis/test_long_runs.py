@@ -4,8 +4,11 @@ import asyncio
 
 import pytest
 
-from mufakat_server.services.redis import batches, drafts, staging
+from mufakat_server.services.cache.replicated.commands import Commit
+from mufakat_server.services.redis import batch_builder, drafts, staging
+from mufakat_server.services.redis.commands import sorted_ranges
 from mufakat_server.services.redis.long_runs import LongRun
+from mufakat_server.services.redis.retry_priority import CLAIM_SECONDS_MAX
 from mufakat_server.services.redis.scripts import lua
 from tests.services.redis.tools import Refused
 
@@ -56,6 +59,29 @@ async def test_other_keys_are_served_during_a_long_run_and_its_keys_wait(redis, 
     assert not promoting.done()
     assert await other("ZADD", "due", 0, "late") == 1
     assert (await promoting, await other("ZRANGE", "due", 0, -1)) == (200, [b"late"])
+
+
+async def test_a_long_run_wins_against_plain_writes_at_its_own_node(redis, client, pauses):
+    await delay(client, 200)
+    other = await redis.connect()
+    promoting = asyncio.ensure_future(client("EVAL", "redis.call('get', 'hot') " + PROMOTE, 0))
+
+    while not promoting.done():
+        await other("SET", "hot", 1)
+
+    assert await promoting == 200
+
+
+async def test_a_claim_delays_only_the_claimed_keys_and_ends_with_the_next_commit(redis, client):
+    log, others = redis.cluster.log, [await redis.connect() for _ in range(3)]
+    log.apply(Commit((), (), "node2", "node2:boot:9", 1, claims=("hot",)))
+    waiting = asyncio.gather(*(each("SET", "hot", 1) for each in others))
+
+    assert [await client("INCR", "other") for _ in range(3)] == [1, 2, 3]
+    assert redis.cluster.machine.line("hot") is None
+    log.apply(Commit((), (), "node2", "node2:boot:9", 2))
+    async with asyncio.timeout(CLAIM_SECONDS_MAX / 2):
+        assert await waiting == ["OK"] * 3
 
 
 async def test_a_long_run_wins_against_a_busy_writer_at_another_node(redis, client, pauses):
@@ -117,7 +143,7 @@ async def test_too_much_work_changes_nothing_in_a_transaction_or_script(client, 
 
 async def test_a_command_whose_entry_would_be_too_slow_runs_in_parts_or_fails(redis, client, pauses, monkeypatch):
     await client("ZADD", "z", *(word for number in range(6000) for word in (number, number)))
-    monkeypatch.setattr(batches, "ENTRY_STEPS_MAX", 190_000)
+    monkeypatch.setattr(batch_builder, "ENTRY_STEPS_MAX", 190_000)
     monkeypatch.setattr(drafts, "REWRITTEN_BYTES_MAX", 0)
     before = redis.cluster.log.index
 
@@ -128,6 +154,24 @@ async def test_a_command_whose_entry_would_be_too_slow_runs_in_parts_or_fails(re
     assert await client("ZCARD", "z") == 7200
 
 
+@pytest.mark.parametrize(
+    ("words", "removed"),
+    [
+        (("ZREMRANGEBYSCORE", 100, 349), range(100, 350)), (("ZREMRANGEBYRANK", 100, 299), range(100, 300)),
+        (("ZREMRANGEBYRANK", -200, -1), range(400, 600)), (("ZREMRANGEBYRANK", -350, 479), range(250, 480)),
+        (("ZREMRANGEBYRANK", 0, -401), range(200)),
+    ],
+)  # fmt: skip
+async def test_a_range_that_is_too_large_for_one_entry_is_removed_in_parts(client, monkeypatch, words, removed):
+    await delay(client, 600)
+    monkeypatch.setattr(staging, "ELEMENTS_MAX", 1000)
+    monkeypatch.setattr(sorted_ranges, "REMOVED_PER_PART", 100)
+
+    assert await client(words[0], "due", *words[1:]) == len(removed)
+
+    assert [*map(int, await client("ZRANGE", "due", 0, -1))] == [n for n in range(600) if n not in removed]
+
+
 async def test_most_of_a_large_sorted_set_can_be_removed(client):
     await delay(client, 9000)
 
@@ -136,3 +180,29 @@ async def test_most_of_a_large_sorted_set_can_be_removed(client):
     assert await client.together(("ZRANGE", "due", 0, -1), ("ZMSCORE", "due", 8999, 5)) == [
         [b"8998", b"8999"], [b"8999", None],
     ]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("before", "words", "error"),
+    [
+        (("RPUSH", "k", "x" * 500_000), ("SORT_RO", "k", "BY", "none", *["GET", "#"] * 40), "values exceed"),
+        (("SADD", "k", "a" * 500_000), ("SSCAN", "k", 0, "MATCH", "*" + "a" * 1000 + "b*"), "pattern is too long"),
+        (("SET", "k", "a" * 20_000), ("LCS", "k", "k"), "values exceed"),
+        (("XADD", "k", "*", "a", 1), ("XGROUP", "CREATE", "k", "g" * 257, 0), "at most 256 bytes"),
+        (("RPUSH", "k", *"a" * 600), ("LPOS", "k", "a", "COUNT", 0), "too many elements"),
+    ],
+    ids=lambda value: value[0],
+)
+async def test_a_short_command_cannot_take_unbounded_time_or_memory(client, monkeypatch, before, words, error):
+    monkeypatch.setattr(staging, "ELEMENTS_MAX", 1000)
+    await client(*before)
+
+    assert error in await client(*words)
+
+
+async def test_swapdb_moves_more_than_fits_into_one_entry(client):
+    await client.together(*(("SET", number, "x" * 1_000_000) for number in range(18)), ("SADD", "set", 1))
+
+    assert await client("SWAPDB", 0, 1) == "OK"
+
+    assert await client.together(("DBSIZE",), ("SELECT", 1), ("DBSIZE",)) == [0, "OK", 19]

@@ -148,9 +148,9 @@ async def test_expired_and_deleted_keys_are_announced_but_renamed_keys_are_not(r
     events = await subscribed(redis, "node2", "PSUBSCRIBE", "__keyevent@*__:*")
     by_key = await subscribed(redis, "node3", "SUBSCRIBE", b"__keyspace@3__:\xff")
     everything = await subscribed(redis, "node3", "PSUBSCRIBE", "*")
-    for words in (("SELECT", 3), ("SET", "a", 1), ("RENAME", "a", "b"), ("DEL", "b"), ("HSET", b"\xff", 1, 1)):
-        await client(*words)
-    await client("PEXPIRE", b"\xff", 50)
+    await client.together(("SELECT", 3), ("SET", "a", 1))
+    await client.together(("SET", "a", 2), ("RENAME", "a", "b"), ("DEL", "a"))
+    await client.together(("DEL", "b"), ("HSET", b"\xff", 1, 1), ("PEXPIRE", b"\xff", 50))
 
     redis.cluster.log.advance(100)
 
