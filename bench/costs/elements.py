@@ -3,6 +3,7 @@
 import re
 import subprocess
 from collections.abc import Iterator
+from typing import cast
 
 from bench.costs.entries.case import Group
 from bench.costs.memory import resident_bytes
@@ -29,7 +30,7 @@ def memory_rows(port: int) -> Iterator[list[str]]:
     for add, per_key in ((add, per_key) for add in ADDS for per_key in (ELEMENTS, 10)):
         ours, theirs = resident_bytes(), redis_bytes(port)
         for first in range(0, ELEMENTS, 500):
-            staged, sent = new_staged(group.machine.inner.line), b""
+            staged, sent = new_staged(cast(CacheMachine, group.machine.inner).line), b""
             for index in range(first, first + 500):
                 number = index * 2_654_435_761 % 10**9
                 given = {"K": f"{add[:4]}:{per_key}:{index // per_key}", "N": str(number), "E": f"item:{number:09}"}

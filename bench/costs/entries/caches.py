@@ -131,7 +131,8 @@ def load_scripts() -> Ready:
 
 def scatter() -> Ready:
     group, count, change = Group(CacheMachine), ENTRY_STEPS_MAX // SPLICE_STEPS, ("k", b"", None, (), False)
-    group.apply(Commit((), (change,), "n1", edits=(("k", "list", None, [(0, 0, *[[b"x"] * 50 * count] * 2)]),)))
+    elements = [b"x"] * 50 * count
+    group.apply(Commit((), (change,), "n1", edits=(("k", "list", None, [(0, 0, elements, elements)]),)))
     splices = [(50 * number, 50 * number + 1, [b""], [b""]) for number in range(count)]
     return Ready(group, (Commit((), (change,), "n1", edits=(("k", "list", "k", splices),)),))
 

@@ -246,17 +246,18 @@ local function untrusted(run)
 end
 
 -- Returns two upper bounds for source code: the length of its longest literal, and the number of strings that it
--- joins in one instruction.
+-- joins in one instruction. The bounds of `source.py` are closer, but a running script cannot afford them.
 local function read_source(text)
   local size = 0
   if find(text, "%[=*%[") or find(text, "\\[\r\n]") then size = #text end
   for line in gmatch(text, "[^\r\n]+") do size = max(size, #line) end
   local _, count = gsub(text, "%.%.", "")
-  return size, count > 0 and min(count + 1, OPERANDS_MAX) or 0
+  return size, count > 0 and count + 1 or 0
 end
 
--- Applies the bounds that `read_source` returned.
+-- Applies the bounds of a source.
 local function prepare(size, count)
+  count = min(count, OPERANDS_MAX)
   if count > operands then
     operands = count
     if not is_in_library then set_hook() end

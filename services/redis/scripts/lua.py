@@ -15,6 +15,7 @@ from mufakat_server.services.cache.replicated.scripts import digest_of
 from mufakat_server.services.redis.long_runs import NeedsLongRun
 from mufakat_server.services.redis.replies import REDIS_VERSION, RedisError, encode
 from mufakat_server.services.redis.scripts.calls import call
+from mufakat_server.services.redis.scripts.source import bounds_of
 from mufakat_server.services.redis.staging import StagedChanges
 
 #: Maximum total CPU time of the scripts in one command or transaction: without a pause, and in a long run.
@@ -163,6 +164,7 @@ class Interpreter:
                 self._limit_memory,
                 self._unlimit_memory,
                 self._seconds_left,
+                bounds_of,
                 self._seed,
                 REDIS_VERSION.encode(),
                 parts,

@@ -4,7 +4,7 @@
 -- The memory limit applies only while Lua code runs, never during a call into Python. Lua cannot report an
 -- out-of-memory error to Python, so the process would exit.
 
-local call, sha1, limit_memory, unlimit_memory, seconds_left, seed, version, parts, libraries = ...
+local call, sha1, limit_memory, unlimit_memory, seconds_left, bounds_of, seed, version, parts, libraries = ...
 
 local find, gsub, sub, format, byte = string.find, string.gsub, string.sub, string.format, string.byte
 local floor, ceil, concat, unpack = math.floor, math.ceil, table.concat, unpack
@@ -374,9 +374,10 @@ local compiled, compiled_bytes = {}, 0
 local function prepare(digest, text)
   local found = compiled[digest]
   if not found then
-    local script, problem = compile(gsub(text, "^#![^\n]*", "", 1), "@user_script")
+    local source = gsub(text, "^#![^\n]*", "", 1)
+    local script, problem = compile(source, "@user_script")
     if not script then return nil, "ERR Error compiling script (new function): " .. problem end
-    found = {script, limits.read_source(text)}
+    found = {script, bounds_of(source)}
     if compiled_bytes + #text > COMPILED_BYTES_MAX then compiled, compiled_bytes = {}, 0 end
     compiled[digest], compiled_bytes = found, compiled_bytes + #text
   end

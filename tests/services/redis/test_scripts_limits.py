@@ -7,6 +7,7 @@ import pytest
 
 from mufakat_server.services.redis import long_runs
 from mufakat_server.services.redis.scripts import lua
+from mufakat_server.services.redis.scripts.source import bounds_of
 from tests.services.redis.tools import Refused
 
 pytestmark = pytest.mark.usefixtures("short_long_runs")
@@ -224,3 +225,19 @@ async def test_one_call_in_a_script_cannot_use_many_large_values(client):
 
     assert "take fewer keys" in await client("EVAL", "return redis.call('mget', 'a', 'b', 'c')", 0)
     assert len(await client("EVAL", "return redis.call('mget', 'a', 'b')", 0)) == 2
+
+
+@pytest.mark.parametrize(
+    ("source", "longest", "operands"),
+    [
+        ("--[==[ X ]] a .. b ]==] return 1 -- X ' ..", 32, 0),
+        ("local a = '--[[' .. [=[ ]] X]=]", 110, 2),
+        ('return "\\" -- X" .. 1', 108, 2),
+        ("return {X = 1}", 100, 0),
+        ("local a = a .. b .. c; f(a .. b, c .. d) return a .. b", 32, 3),
+        ("return a .. (b .. (c .. f(1, 2) .. d))", 32, 5),
+        ("return a .. (function() local x = 1 return x end)() .. b .. t[x or 1] .. c", 32, 5),
+    ],
+)
+def test_the_bounds_of_a_source_ignore_comments_and_cover_each_expression(source, longest, operands):
+    assert bounds_of(source.replace("X", "x" * 100).encode()) == (longest, operands)
