@@ -27,6 +27,7 @@ def redis_bytes(port: int, commands: bytes = b"") -> int:
 
 def memory_rows(port: int) -> Iterator[list[str]]:
     group = Group(CacheMachine)
+    group.machine.limits.set([("bytes_max", 1 << 40)])
     for add, per_key in ((add, per_key) for add in ADDS for per_key in (ELEMENTS, 10)):
         ours, theirs = resident_bytes(), redis_bytes(port)
         for first in range(0, ELEMENTS, 500):

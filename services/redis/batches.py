@@ -320,7 +320,7 @@ class Batches:
         if not (staged.changes or staged.messages or has_claims or (staged.loaded and sender.is_known)):
             if all(map(self._is_current, batch)):
                 return 0
-            if not all(request.has_read for request in batch):
+            if max(map(len, read)) == 1 and not all(request.has_read for request in batch):
                 # Read the keys linearizably, so that this node caches them. The retry may then need no log entry.
                 await read_rows(self._call, versions)
                 for request in batch:
