@@ -87,15 +87,15 @@ def _named(name: bytes) -> bytes:
     return len(name).to_bytes(4) + _checked(name)
 
 
-def count_after(value: Collection, number: int) -> int:
+def count_after(number: int, value: Collection | None) -> int:
     """Returns the number of entries with a higher id."""
-    return value.count - 1 - value.find(_key(ENTRY, number + 1))[0]
+    return 0 if value is None else value.count - 1 - value.find(_key(ENTRY, number + 1))[0]
 
 
-def count_undelivered(value: Collection, group: bytes) -> int | None:
+def count_unread(group: bytes, value: Collection | None) -> int | None:
     """Returns the number of entries that a group has not received, or None if the group does not exist."""
-    packed = value.find(GROUP + group)[1]
-    return None if packed is None else count_after(value, int.from_bytes(_unpack(packed)[0]))
+    packed = None if value is None else value.find(GROUP + group)[1]
+    return None if packed is None else count_after(int.from_bytes(_unpack(packed)[0]), value)
 
 
 class Stream(Container):

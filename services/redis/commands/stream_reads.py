@@ -5,21 +5,12 @@ from functools import partial
 from typing import Any
 
 from mufakat_server.services.cache.layouts import STREAM, id_text
-from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.redis.blocking import blocks
 from mufakat_server.services.redis.errors import syntax_error, text_of
 from mufakat_server.services.redis.numbers import integer
 from mufakat_server.services.redis.replies import NO_ARRAY, ByStream, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
-from mufakat_server.services.redis.streams import (
-    ID_MAX,
-    Group,
-    Pending,
-    Stream,
-    count_after,
-    count_undelivered,
-    id_of,
-)
+from mufakat_server.services.redis.streams import ID_MAX, Group, Pending, Stream, count_after, count_unread, id_of
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
 from mufakat_server.services.redis.values import whole_number
 from mufakat_server.services.redis.waiters import Demand, Wait
@@ -77,21 +68,13 @@ def _after(staged: StagedChanges, key: bytes, word: bytes) -> int:
     return Stream(staged, key).state.last_id if word == b"$" else id_of(word)
 
 
-def _has_new(number: int, value: Collection | None) -> int:
-    return 0 if value is None else count_after(value, number)
-
-
-def _undelivered(group: bytes, value: Collection | None) -> int | None:
-    return None if value is None else count_undelivered(value, group)
-
-
 def _wait(staged: StagedChanges, arguments: Arguments) -> Wait | None:
     given = _options(arguments)
     if given.timeout_ms is None or (given.group is not None and set(given.ids) != {b">"}):
         return None
     names = [staged.name(key) for key in given.keys]
     if given.group is not None:
-        supply = partial(_undelivered, given.group)
+        supply = partial(count_unread, given.group)
         return Wait(arguments, given.timeout_ms, [Demand(name, STREAM, given.group, supply) for name in names])
     if b"$" in given.ids:
         staged.replica()
@@ -99,7 +82,7 @@ def _wait(staged: StagedChanges, arguments: Arguments) -> Wait | None:
     numbers = [_after(staged, key, word) for key, word in zip(given.keys, given.ids, strict=True)]
     # If a key is named twice, its lower id decides.
     lowest = dict(sorted(zip(names, numbers, strict=True), reverse=True))
-    demands = [Demand(name, STREAM, None, partial(_has_new, number)) for name, number in lowest.items()]
+    demands = [Demand(name, STREAM, None, partial(count_after, number)) for name, number in lowest.items()]
     return Wait([*arguments[: -len(numbers)], *map(id_text, numbers)], given.timeout_ms, demands)
 
 

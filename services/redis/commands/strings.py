@@ -9,13 +9,8 @@ from mufakat_server.services.redis.expiries import EXPIRIES, ttl_ms_of
 from mufakat_server.services.redis.numbers import checked_sum, decimal, integer, one_of, options, sum_text
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
-from mufakat_server.services.redis.table import ALL_KEYS, TWO_KEYS, Arguments, data
+from mufakat_server.services.redis.table import ALL_KEYS, Arguments, data
 from mufakat_server.services.redis.values import whole_number
-
-#: Redis's limit on the size of a value after `SETRANGE`. The store's own limit also applies.
-_OFFSET_MAX = 512 << 20
-#: The cost of `LCS` in steps of about 0.1 us: for each byte, and the bits of a table row that one step handles.
-_LCS_BYTE_STEPS, _LCS_STEP_BITS = 8, 500
 
 
 @data("get", 2)
@@ -159,7 +154,7 @@ def setrange(staged: StagedChanges, arguments: Arguments) -> Any:
     value = staged.get(arguments[1]) or b""
     if not piece:
         return len(value)
-    if offset + len(piece) > min(_OFFSET_MAX, staged.value_bytes_max):
+    if offset + len(piece) > staged.value_bytes_max:
         raise RedisError("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
     value = value[:offset].ljust(offset, b"\0") + piece + value[offset + len(piece) :]
     staged.edit(arguments[1], value)
@@ -190,49 +185,3 @@ def incrbyfloat(staged: StagedChanges, arguments: Arguments) -> Any:
     total = sum_text(decimal(b"0" if value is None else value), decimal(arguments[2]))
     staged.edit(arguments[1], total)
     return total
-
-
-def _common_runs(staged: StagedChanges, first: bytes, second: bytes) -> list[tuple[int, int, int]]:
-    """Returns the runs of a longest common subsequence, the last run first: their two starts and their length."""
-    # The table has a bit for each pair of bytes.
-    staged.spend_bytes(len(first) * len(second) // 8)
-    steps = _LCS_BYTE_STEPS + len(second) // _LCS_STEP_BITS
-    masks, rows = [0] * 256, [(1 << len(second)) - 1]
-    for at, byte in enumerate(second):
-        staged.spend(steps)
-        masks[byte] |= 1 << at
-    # Each row of the usual table is one integer. A bit is 0 where the length in that row grows.
-    for byte in first:
-        staged.spend(steps)
-        matched = rows[-1] & masks[byte]
-        rows.append((rows[-1] + matched | rows[-1] - matched) & rows[0])
-    runs: list[tuple[int, int, int]] = []
-    row, column = len(first), len(second)
-    while row and column:
-        staged.spend(steps)
-        if first[row - 1] == second[column - 1]:
-            length = runs.pop()[2] if runs and runs[-1][:2] == (row, column) else 0
-            row, column = row - 1, column - 1
-            runs.append((row, column, length + 1))
-        elif rows[row] >> column - 1 & 1:
-            column -= 1
-        else:
-            row -= 1
-    return runs
-
-
-@data("lcs", -3, TWO_KEYS)
-def lcs(staged: StagedChanges, arguments: Arguments) -> Any:
-    if any(stored is not None and type_of(stored) != "string" for stored in map(staged.stored, arguments[1:3])):
-        raise RedisError("ERR The specified keys must contain string values")
-    given = options(arguments[3:], flags="LEN IDX WITHMATCHLEN", valued="MINMATCHLEN")
-    shortest = integer(given.get("MINMATCHLEN", b"0"))
-    if "LEN" in given and "IDX" in given:
-        raise RedisError("ERR If you want both the length and indexes, please just use IDX.")
-    first, second = (staged.get(key) or b"" for key in arguments[1:3])
-    runs = _common_runs(staged, first, second)
-    common = b"".join(first[start : start + length] for start, _, length in reversed(runs))
-    if "IDX" not in given:
-        return len(common) if "LEN" in given else common
-    matches = [[[one, one + n - 1], [two, two + n - 1], n] for one, two, n in runs if n >= shortest]
-    return {b"matches": [each if "WITHMATCHLEN" in given else each[:2] for each in matches], b"len": len(common)}

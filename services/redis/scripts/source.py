@@ -1,7 +1,7 @@
 """Reads from the source of a Lua script how fast it can build long strings.
 
-`limits.lua` interrupts a script more often if it has long literals or joins many strings in one instruction. Job queues
-send scripts with long comments and hundreds of `..`. With a cruder bound, these would run at half their speed.
+`limits.lua` interrupts a script more often if it has long literals or joins many strings in one instruction. Job
+queues send scripts with long comments and hundreds of `..`. With a cruder bound, they would run at half their speed.
 """
 
 import re

@@ -94,7 +94,6 @@ FAMILIES = {
         INCRBY|DECRBY string integer
         RPUSH sorted a ; INCRBYFLOAT float|float|sorted fraction
         SET sum value ; INCRBYFLOAT sum step
-        LCS string string [LEN|IDX|IDX|MINMATCHLEN,count|WITHMATCHLEN]...
         ECHO|PING value
         NOSUCH [value] [value]
     """,

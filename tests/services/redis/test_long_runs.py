@@ -187,7 +187,6 @@ async def test_most_of_a_large_sorted_set_can_be_removed(client):
     [
         (("RPUSH", "k", "x" * 500_000), ("SORT_RO", "k", "BY", "none", *["GET", "#"] * 40), "values exceed"),
         (("SADD", "k", "a" * 500_000), ("SSCAN", "k", 0, "MATCH", "*" + "a" * 1000 + "b*"), "pattern is too long"),
-        (("SET", "k", "a" * 20_000), ("LCS", "k", "k"), "values exceed"),
         (("XADD", "k", "*", "a", 1), ("XGROUP", "CREATE", "k", "g" * 257, 0), "at most 256 bytes"),
         (("RPUSH", "k", *"a" * 600), ("LPOS", "k", "a", "COUNT", 0), "too many elements"),
     ],
