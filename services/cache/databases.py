@@ -11,6 +11,7 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 DATABASES = 16
 ESCAPE = "\x10"
 
+#: Repeats the rule in `common.names` on purpose. Stored names depend on this pattern, so it must never change.
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _ESCAPED = re.compile(rf"{ESCAPE}(1[0-5]|[0-9]):([ -~]*)")
 _UNQUOTED = bytes(range(0x20, 0x7F)).replace(b"%", b"")

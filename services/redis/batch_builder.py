@@ -101,7 +101,8 @@ class BatchBuilder:
             if (is_full and staged.commands) or isinstance(outcome, NeedsLongRun):
                 staged.reject()
                 return True
-            # Job queues remove many jobs with one script, so the cost of the entry decides if there are collections.
+            # `KEYS_MAX` does not apply to scripts that use collections, because job queues remove many keys at once.
+            # The cost of the entry limits those scripts.
             if has_many_keys and not staged.work_steps:
                 staged.reject()
                 outcome = _TOO_MANY_KEYS

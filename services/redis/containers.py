@@ -2,13 +2,13 @@
 
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Protocol
 
 from mufakat_server.services.cache.layouts import CHECKSUM_BYTES
 from mufakat_server.services.cache.replicated.collection import Page, Splice, size_of
-from mufakat_server.services.redis.errors import syntax_error
-from mufakat_server.services.redis.numbers import cursor_of, integer, options
+from mufakat_server.services.redis.numbers import scan_words
 from mufakat_server.services.redis.patterns import PAIRS_PER_STEP, glob
-from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.redis.replies import NO_ARRAY, RedisError
 from mufakat_server.services.redis.staging import ELEMENT_STEPS, StagedChanges
 from mufakat_server.services.redis.table import Arguments
 
@@ -140,6 +140,15 @@ class Container:
         return b"%d" % following, [pair for pair in pairs if matches(self.staged, pattern, pair[0])]
 
 
+class Poppable(Protocol):
+    """A list or a sorted set."""
+
+    def __init__(self, staged: StagedChanges, key: bytes) -> None: ...
+    @property
+    def count(self) -> int: ...
+    def pop(self, is_first: bool, count: int, /) -> list[Any]: ...
+
+
 def matches(staged: StagedChanges, pattern: bytes, text: bytes) -> bool:
     """Returns whether the text matches a glob pattern. The worst case compares all pairs of their bytes."""
     steps = ELEMENT_STEPS + len(pattern) * len(text) // PAIRS_PER_STEP
@@ -151,12 +160,16 @@ def matches(staged: StagedChanges, pattern: bytes, text: bytes) -> bool:
 
 def scan_options(arguments: Arguments) -> tuple[int, int, bytes]:
     """Returns the cursor, the count and the pattern of `HSCAN`, `SSCAN` or `ZSCAN`."""
-    cursor = cursor_of(arguments[2])
-    given = options(arguments[3:], valued="MATCH COUNT")
-    count = integer(given.get("COUNT", b"10"))
-    if count < 1:
-        raise syntax_error()
+    cursor, count, given = scan_words(arguments[2:], "MATCH COUNT")
     return cursor, max(SCANNED_MIN, min(count, SCANNED_MAX)), given.get("MATCH", b"*")
+
+
+def pop_first(kind: type[Poppable], staged: StagedChanges, keys: Arguments, is_first: bool, count: int) -> Any:
+    """Pops from one end of the first collection that exists. Returns its key and the popped elements."""
+    for key in keys:
+        if (found := kind(staged, key)).count:
+            return [key, found.pop(is_first, count)]
+    return NO_ARRAY
 
 
 def replace(staged: StagedChanges, key: bytes, kind: str, keys: list[bytes], values: list[bytes]) -> None:

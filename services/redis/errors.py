@@ -40,9 +40,9 @@ CODES = {
     "outcome_unknown": "ERR",
 }
 
-_KNOWN_CODES = frozenset(
-    {*CODES.values(), "EXECABORT", "NOPROTO", "NOQUORUM", "NOSCRIPT", "WRONGPASS", "WRONGTYPE"}
-) | {"BUSYGROUP", "NOGROUP"}
+_KNOWN_CODES = frozenset(CODES.values()).union(
+    ["BUSYGROUP", "EXECABORT", "NOGROUP", "NOPROTO", "NOQUORUM", "NOSCRIPT", "WRONGPASS", "WRONGTYPE"]
+)
 
 
 def from_api(error: ApiError) -> RedisError:
@@ -80,12 +80,15 @@ def unknown_subcommand(arguments: list[bytes], problem: str = "unknown subcomman
     return RedisError(f"ERR {problem} '{text_of(arguments[1])}'. Try {text_of(arguments[0]).upper()} HELP.")
 
 
-def subcommand_of(arguments: list[bytes], arities: Mapping[bytes, int]) -> bytes:
-    """Returns the subcommand in upper case, if it is known and has the right number of words (-n: at least n)."""
+def misused_subcommand(arguments: list[bytes]) -> RedisError:
+    return unknown_subcommand(arguments, "unknown subcommand or wrong number of arguments for")
+
+
+def check_subcommand(arguments: list[bytes], arities: Mapping[bytes, int]) -> None:
+    """Raises `RedisError` unless the subcommand is known and has the right number of words (-n: at least n)."""
     subcommand = arguments[1].upper()
     arity = arities.get(subcommand)
     if arity is None:
         raise unknown_subcommand(arguments)
     if len(arguments) < -arity if arity < 0 else len(arguments) != arity:
         raise wrong_arguments(b"%b|%b" % (arguments[0], subcommand))
-    return subcommand

@@ -2,7 +2,7 @@
 
 A command first runs without interruption. If it needs more than a few milliseconds, it is undone and runs again as a
 long run. A long run has its own stack (a greenlet), so it can pause anywhere, even inside a Lua script. Other clients
-and Raft go on during the pauses. That is safe because values are immutable, and the commit checks their versions.
+and Raft run during the pauses. That is safe because values are immutable, and the commit checks their versions.
 """
 
 import asyncio

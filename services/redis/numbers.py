@@ -6,34 +6,38 @@ from math import isinf, isnan, nan
 from mufakat_server.services.cache.databases import DATABASES
 from mufakat_server.services.redis.errors import not_an_integer, syntax_error
 from mufakat_server.services.redis.replies import RedisError
-from mufakat_server.services.redis.values import whole_number
+from mufakat_server.services.redis.values import NUMBER_MAX, whole_number
 
-_INTEGER_MAX = (1 << 63) - 1
 #: Numbers with a larger decimal exponent, positive or negative, are rejected.
 _DIGITS_MAX = 300
 #: A sum keeps 17 digits after the decimal point.
 _SUM_DIGITS = Decimal(1).scaleb(-17)
 
 
-def integer(text: bytes) -> int:
+def integer(text: bytes, problem: str = "") -> int:
     number = whole_number(text)
     if number is None:
-        raise not_an_integer()
+        raise RedisError(f"ERR {problem}") if problem else not_an_integer()
     return number
 
 
 def at_least(lowest: int, text: bytes, problem: str) -> int:
-    number = whole_number(text)
-    if number is None or number < lowest:
+    number = integer(text, problem)
+    if number < lowest:
         raise RedisError(f"ERR {problem}")
     return number
+
+
+def pop_count(arguments: list[bytes]) -> int:
+    """Parses the count of `command key [count]`."""
+    return at_least(0, arguments[2], "value is out of range, must be positive") if len(arguments) == 3 else 1
 
 
 def signed_count(text: bytes) -> int:
     """Parses a number whose sign selects a mode. Its absolute value must also be a 64-bit integer."""
     number = integer(text)
-    if number < -_INTEGER_MAX:
-        raise RedisError(f"ERR value is out of range, value must between {-_INTEGER_MAX} and {_INTEGER_MAX}")
+    if number < -NUMBER_MAX:
+        raise RedisError(f"ERR value is out of range, value must between {-NUMBER_MAX} and {NUMBER_MAX}")
     return number
 
 
@@ -42,7 +46,7 @@ def draw_count(words: list[bytes], option: bytes) -> int:
     count = signed_count(words[0]) if words else 1
     if [word.upper() for word in words[1:]] not in ([], [option]):
         raise syntax_error()
-    if words[1:] and abs(count) > _INTEGER_MAX // 2:
+    if words[1:] and abs(count) > NUMBER_MAX // 2:
         raise RedisError("ERR value is out of range")
     return count
 
@@ -54,16 +58,19 @@ def checked_sum(number: int, by: int) -> bytes:
     return total
 
 
-def cursor_of(text: bytes) -> int:
-    if not text.isdigit() or len(text) > 20 or int(text) >> 64:
+def scan_words(words: list[bytes], valued: str) -> tuple[int, int, dict[str, bytes]]:
+    """Parses `cursor [option value ...]` of a scan. Returns the cursor, the count and the options."""
+    if not words[0].isdigit() or len(words[0]) > 20 or int(words[0]) >> 64:
         raise RedisError("ERR invalid cursor")
-    return int(text)
+    given = options(words[1:], valued=valued)
+    count = integer(given.get("COUNT", b"10"))
+    if count < 1:
+        raise syntax_error()
+    return int(words[0]), count, given
 
 
-def database_of(text: bytes, problem: str = "value is not an integer or out of range") -> int:
-    number = whole_number(text)
-    if number is None:
-        raise RedisError(f"ERR {problem}")
+def database_of(text: bytes, problem: str = "") -> int:
+    number = integer(text, problem)
     if not 0 <= number < DATABASES:
         raise RedisError("ERR DB index is out of range")
     return number

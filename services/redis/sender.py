@@ -17,10 +17,11 @@ from mufakat_server.services.replicated.machine import machine_of
 
 #: Maximum number of retries of a commit after an unknown outcome.
 RETRIES_MAX = 3
-#: Maximum cost of applying one commit of a long run, in steps. That is about twice the time of other entries,
-#: because BullMQ moves up to 1,000 jobs in one script and cannot go on if that fails.
+#: Maximum cost of applying one commit of a long run, in steps. Such an entry takes about twice as long as others.
+#: BullMQ needs this: it moves up to 1,000 jobs in one script, and makes no progress if that script fails.
 ENTRY_STEPS_MAX = 1_500_000
-#: The cost of a key, of a key that is written or deleted, of a tag, of a merged splice, and of an element or message.
+#: Costs of applying a commit: per key, per written or deleted key, per tag, per splice, and per element or message.
+#: The similar constants in `staging` are the costs of running a command.
 KEY_STEPS, WRITE_STEPS, TAG_STEPS, SPLICE_STEPS, ELEMENT_STEPS = 50, 250, 50, 280, 10
 
 

@@ -99,7 +99,7 @@ def count_unread(group: bytes, value: Collection | None) -> int | None:
 
 
 class Stream(Container):
-    """The state is the last element, so that `add` needs only one splice."""
+    """The state is the last element, so that `XADD` needs only one splice."""
 
     __slots__ = ()
 

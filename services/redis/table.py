@@ -5,7 +5,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from mufakat_server.services.api.operation import Right
-from mufakat_server.services.redis.errors import subcommand_of, wrong_arguments
+from mufakat_server.services.redis.errors import check_subcommand, wrong_arguments
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.unsupported import unsupported_message
@@ -58,7 +58,7 @@ class Command:
         if not self.takes(len(arguments)):
             raise wrong_arguments(arguments[0])
         if self.subcommands is not None:
-            subcommand_of(arguments, self.subcommands)
+            check_subcommand(arguments, self.subcommands)
 
     def keys_of(self, arguments: Arguments) -> Arguments:
         first, last, step = self.keys

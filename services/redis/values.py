@@ -19,7 +19,7 @@ import msgspec
 from mufakat_server.common.json import encode
 
 _NUMBER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
-_NUMBER_MIN, _NUMBER_MAX = -(2**63), 2**63 - 1
+NUMBER_MIN, NUMBER_MAX = -(2**63), 2**63 - 1
 _QUOTE = ord('"')
 _BYTES_BEGIN, _BYTES_END = b'{"$bytes":"', b'"}'
 
@@ -69,6 +69,6 @@ def whole_number(value: bytes) -> int | None:
     """Parses a 64-bit integer by Redis's rules. Returns None if the bytes are not such an integer."""
     if _NUMBER.fullmatch(value):
         number = int(value)
-        if _NUMBER_MIN <= number <= _NUMBER_MAX:
+        if NUMBER_MIN <= number <= NUMBER_MAX:
             return number
     return None

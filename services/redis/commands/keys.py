@@ -3,7 +3,7 @@
 from typing import Any
 
 from mufakat_server.services.cache.layouts import BITMAP, HASH, LIST, SET, SMALL_HASH, SORTED_SET, STREAM, type_of
-from mufakat_server.services.redis.errors import subcommand_of, text_of
+from mufakat_server.services.redis.errors import text_of
 from mufakat_server.services.redis.expiries import LONGEST_MS
 from mufakat_server.services.redis.numbers import database_of, integer, options
 from mufakat_server.services.redis.replies import OK, RedisError
@@ -85,7 +85,7 @@ def move(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @data("object", -2, (2, 2, 1), subcommands=_OBJECT)
 def describe(staged: StagedChanges, arguments: Arguments) -> Any:
-    subcommand = subcommand_of(arguments, _OBJECT)
+    subcommand = arguments[1].upper()
     if subcommand == b"HELP":
         return [name.decode() for name in _OBJECT]
     stored = staged.stored(arguments[2])

@@ -19,8 +19,7 @@ from mufakat_server.services.cache.reading import existing_keys
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.redis.containers import FIND_STEPS, matches
-from mufakat_server.services.redis.errors import syntax_error
-from mufakat_server.services.redis.numbers import cursor_of, database_of, integer, one_of, options
+from mufakat_server.services.redis.numbers import database_of, one_of, options, scan_words
 from mufakat_server.services.redis.patterns import glob, prefix_of
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.session import Session
@@ -123,10 +122,7 @@ async def keys(session: Session, arguments: Arguments) -> Any:
 
 
 def _scan_options(arguments: Arguments) -> tuple[int, int, bytes, str | None]:
-    cursor, given = cursor_of(arguments[1]), options(arguments[2:], valued="MATCH COUNT TYPE")
-    count = integer(given.get("COUNT", b"10"))
-    if count < 1:
-        raise syntax_error()
+    cursor, count, given = scan_words(arguments[1:], "MATCH COUNT TYPE")
     wanted = given["TYPE"].decode("latin-1").lower() if "TYPE" in given else None
     pattern = given.get("MATCH", b"*")
     # The time for matching a page grows with the length of the pattern.

@@ -6,9 +6,17 @@ from typing import Any
 
 from mufakat_server.services.cache.layouts import LIST
 from mufakat_server.services.redis.blocking import blocks, pops
-from mufakat_server.services.redis.containers import Container, span
+from mufakat_server.services.redis.containers import Container, pop_first, span
 from mufakat_server.services.redis.errors import wrong_arguments
-from mufakat_server.services.redis.numbers import at_least, choice, integer, multi_pop_options, options, signed_count
+from mufakat_server.services.redis.numbers import (
+    at_least,
+    choice,
+    integer,
+    multi_pop_options,
+    options,
+    pop_count,
+    signed_count,
+)
 from mufakat_server.services.redis.replies import NO_ARRAY, OK, RedisError
 from mufakat_server.services.redis.staging import ELEMENT_STEPS, StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, TWO_KEYS, Arguments, data
@@ -72,8 +80,7 @@ def push(staged: StagedChanges, arguments: Arguments) -> Any:
 def pop(staged: StagedChanges, arguments: Arguments) -> Any:
     if len(arguments) > 3:
         raise wrong_arguments(arguments[0])
-    has_count = len(arguments) == 3
-    count = at_least(0, arguments[2], "value is out of range, must be positive") if has_count else 1
+    has_count, count = len(arguments) == 3, pop_count(arguments)
     found = List(staged, arguments[1])
     if not found.count:
         return NO_ARRAY if has_count else None
@@ -81,19 +88,11 @@ def pop(staged: StagedChanges, arguments: Arguments) -> Any:
     return elements if has_count else elements[0]
 
 
-def _pop_first(staged: StagedChanges, keys: Arguments, is_left: bool, count: int) -> Any:
-    """Pops from the first list that exists. Returns its key and the elements."""
-    for key in keys:
-        if (found := List(staged, key)).count:
-            return [key, found.pop(is_left, count)]
-    return NO_ARRAY
-
-
 @blocks(pops(LIST, lambda arguments: (arguments[1:-1], arguments[-1])), "blpop", "brpop")
 @data("blpop", -3, (1, -2, 1), writes=True)
 @data("brpop", -3, (1, -2, 1), writes=True)
 def blpop(staged: StagedChanges, arguments: Arguments) -> Any:
-    found = _pop_first(staged, arguments[1:-1], arguments[0].upper() == b"BLPOP", 1)
+    found = pop_first(List, staged, arguments[1:-1], arguments[0].upper() == b"BLPOP", 1)
     return found if found is NO_ARRAY else [found[0], *found[1]]
 
 
@@ -101,7 +100,8 @@ def blpop(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("lmpop", -4, NO_KEYS, writes=True)
 @data("blmpop", -5, NO_KEYS, writes=True)
 def lmpop(staged: StagedChanges, arguments: Arguments) -> Any:
-    return _pop_first(staged, *multi_pop_options(arguments[1 if arguments[0].upper() == b"LMPOP" else 2 :], _SIDES))
+    words = arguments[1 if arguments[0].upper() == b"LMPOP" else 2 :]
+    return pop_first(List, staged, *multi_pop_options(words, _SIDES))
 
 
 def _sides(arguments: Arguments) -> tuple[bool, bool]:

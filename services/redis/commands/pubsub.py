@@ -5,7 +5,7 @@ from typing import Any
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SHARD
 from mufakat_server.services.redis.channels import ALL, NAME_BYTES_MAX, SENTINEL_CHANNELS, Channels
 from mufakat_server.services.redis.containers import matches
-from mufakat_server.services.redis.errors import subcommand_of, unknown_subcommand
+from mufakat_server.services.redis.errors import misused_subcommand
 from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import Push, RedisError, Replies
 from mufakat_server.services.redis.session import Session
@@ -97,7 +97,7 @@ def publish(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @data("pubsub", -2, NO_KEYS, subcommands=_PUBSUB)
 def pubsub(staged: StagedChanges, arguments: Arguments) -> Any:
-    subcommand, names = subcommand_of(arguments, _PUBSUB), arguments[2:]
+    subcommand, names = arguments[1].upper(), arguments[2:]
     if subcommand == b"HELP":
         return [name.decode() for name in _PUBSUB]
     staged.replica()
@@ -105,7 +105,7 @@ def pubsub(staged: StagedChanges, arguments: Arguments) -> Any:
     if subcommand.endswith(b"NUMSUB"):
         return [each for name in names for each in (name, sum(rows.get(name, 0) for rows in tables))]
     if len(names) > 1:
-        raise unknown_subcommand(arguments, "unknown subcommand or wrong number of arguments for")
+        raise misused_subcommand(arguments)
     staged.spend(ELEMENT_STEPS * sum(map(len, tables)))
     found = {name: None for rows in tables for name in rows if not names or matches(staged, names[0], name)}
     return len(found) if subcommand == b"NUMPAT" else [*found]

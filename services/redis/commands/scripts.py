@@ -3,7 +3,6 @@
 from typing import Any
 
 from mufakat_server.services.cache.replicated.scripts import digest_of
-from mufakat_server.services.redis.errors import subcommand_of
 from mufakat_server.services.redis.numbers import integer
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.scripts.symfony import find_replacement
@@ -62,11 +61,8 @@ def evaluate(staged: StagedChanges, arguments: Arguments) -> Any:
         replaced = find_replacement(digest, text)
         if replaced is None:
             # A `SELECT` in the script ends with the script.
-            database = staged.database
-            try:
+            with staged.selecting(staged.database):
                 return staged.interpreter.run(staged, text, digest, keys, others, is_read_only=is_read_only)
-            finally:
-                staged.database = database
     before = staged.mark()
     reply = replaced(staged, keys, others)
     if is_read_only and staged.mark() != before:
@@ -86,7 +82,7 @@ def _load(staged: StagedChanges, text: bytes) -> bytes:
 
 @data("script", -2, NO_KEYS, writes=True, subcommands=_SCRIPT)
 def script(staged: StagedChanges, arguments: Arguments) -> Any:
-    subcommand, rest = subcommand_of(arguments, _SCRIPT), arguments[2:]
+    subcommand, rest = arguments[1].upper(), arguments[2:]
     if subcommand == b"LOAD":
         return _load(staged, rest[0])
     if subcommand == b"EXISTS":

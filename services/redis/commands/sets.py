@@ -6,7 +6,7 @@ from typing import Any
 from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, SET, hashed
 from mufakat_server.services.redis.containers import Container, replace, sample
 from mufakat_server.services.redis.errors import syntax_error
-from mufakat_server.services.redis.numbers import at_least, options, signed_count
+from mufakat_server.services.redis.numbers import at_least, options, pop_count, signed_count
 from mufakat_server.services.redis.replies import Members, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import ALL_KEYS, NO_KEYS, TWO_KEYS, Arguments, data
@@ -84,7 +84,7 @@ def srandmember(staged: StagedChanges, arguments: Arguments) -> Any:
 def spop(staged: StagedChanges, arguments: Arguments) -> Any:
     if len(arguments) > 3:
         raise syntax_error()
-    count = at_least(0, arguments[2], "value is out of range, must be positive") if len(arguments) == 3 else 1
+    count = pop_count(arguments)
     found = Container(staged, arguments[1], SET)
     keys = sample(found, 0, found.count, count)[0]
     found.update(dict.fromkeys(keys))

@@ -14,9 +14,9 @@ from mufakat_server.services.cache.layouts import (
     score_of,
 )
 from mufakat_server.services.redis.blocking import blocks, pops
-from mufakat_server.services.redis.containers import Container, replace, sample
+from mufakat_server.services.redis.containers import Container, pop_first, replace, sample
 from mufakat_server.services.redis.errors import syntax_error
-from mufakat_server.services.redis.numbers import at_least, double, draw_count, multi_pop_options
+from mufakat_server.services.redis.numbers import double, draw_count, multi_pop_options, pop_count
 from mufakat_server.services.redis.replies import NO_ARRAY, Pairs, RedisError, double_text
 from mufakat_server.services.redis.session import ZADD_FLAGS
 from mufakat_server.services.redis.staging import StagedChanges
@@ -198,25 +198,17 @@ def zrank(staged: StagedChanges, arguments: Arguments) -> Any:
 def zpop(staged: StagedChanges, arguments: Arguments) -> Any:
     if len(arguments) > 3:
         raise syntax_error()
-    count = at_least(0, arguments[2], "value is out of range, must be positive") if len(arguments) == 3 else 1
+    count = pop_count(arguments)
     found = SortedSet(staged, arguments[1])
     popped = found.pop(arguments[0].upper() == b"ZPOPMIN", count) if found.size else []
     return Pairs(popped) if len(arguments) == 3 else [each for pair in popped for each in pair]
-
-
-def _pop_first(staged: StagedChanges, keys: Arguments, is_lowest: bool, count: int) -> Any:
-    """Pops from the first sorted set that exists. Returns its key and the members."""
-    for key in keys:
-        if (found := SortedSet(staged, key)).size:
-            return [key, found.pop(is_lowest, count)]
-    return NO_ARRAY
 
 
 @blocks(pops(SORTED_SET, lambda arguments: (arguments[1:-1], arguments[-1])), "bzpopmin", "bzpopmax")
 @data("bzpopmin", -3, (1, -2, 1), writes=True)
 @data("bzpopmax", -3, (1, -2, 1), writes=True)
 def bzpop(staged: StagedChanges, arguments: Arguments) -> Any:
-    found = _pop_first(staged, arguments[1:-1], arguments[0].upper() == b"BZPOPMIN", 1)
+    found = pop_first(SortedSet, staged, arguments[1:-1], arguments[0].upper() == b"BZPOPMIN", 1)
     return found if found is NO_ARRAY else [found[0], *found[1][0]]
 
 
@@ -224,7 +216,8 @@ def bzpop(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("zmpop", -4, NO_KEYS, writes=True)
 @data("bzmpop", -5, NO_KEYS, writes=True)
 def zmpop(staged: StagedChanges, arguments: Arguments) -> Any:
-    return _pop_first(staged, *multi_pop_options(arguments[1 if arguments[0].upper() == b"ZMPOP" else 2 :], _ENDS))
+    words = arguments[1 if arguments[0].upper() == b"ZMPOP" else 2 :]
+    return pop_first(SortedSet, staged, *multi_pop_options(words, _ENDS))
 
 
 @data("zrandmember", -2)

@@ -3,7 +3,7 @@
 from typing import Any
 
 from mufakat_server.services.cache.layouts import id_text
-from mufakat_server.services.redis.errors import subcommand_of, syntax_error, text_of, unknown_subcommand
+from mufakat_server.services.redis.errors import misused_subcommand, syntax_error, text_of
 from mufakat_server.services.redis.numbers import integer
 from mufakat_server.services.redis.replies import NO_ARRAY, OK, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
@@ -42,13 +42,13 @@ def _group_options(arguments: Arguments, subcommand: bytes) -> tuple[bool, int |
             if read < -1:
                 raise RedisError("ERR value for ENTRIESREAD must be positive or -1")
         else:
-            raise unknown_subcommand(arguments, "unknown subcommand or wrong number of arguments for")
+            raise misused_subcommand(arguments)
     return creates, None if read < 0 else read
 
 
 @data("xgroup", -2, (2, 2, 1), writes=True, subcommands=_XGROUP)
 def xgroup(staged: StagedChanges, arguments: Arguments) -> Any:
-    subcommand = subcommand_of(arguments, _XGROUP)
+    subcommand = arguments[1].upper()
     if subcommand == b"HELP":
         return [name.decode() for name in _XGROUP]
     creates, read = _group_options(arguments, subcommand)
@@ -120,13 +120,6 @@ def _summary(group: Group) -> Any:
     return [stop - start, *bounds, [[name, b"%d" % n] for name in group.consumers() if (n := group.count(name))]]
 
 
-def _number(word: bytes, what: str) -> int:
-    number = whole_number(word)
-    if number is None:
-        raise RedisError(f"ERR Invalid {what}")
-    return number
-
-
 def _claim_options(words: Arguments, now_ms: int) -> dict[bytes, int]:
     """Parses the options of `XCLAIM`. `IDLE` becomes `TIME`."""
     given, rest = {}, iter(words)
@@ -139,7 +132,7 @@ def _claim_options(words: Arguments, now_ms: int) -> dict[bytes, int]:
         elif name == b"LASTID":
             given[name] = id_of(value)
         else:
-            number = _number(value, f"{name.decode()} option argument for XCLAIM")
+            number = integer(value, f"Invalid {name.decode()} option argument for XCLAIM")
             given[b"TIME" if name == b"IDLE" else name] = now_ms - number if name == b"IDLE" else number
     return given
 
@@ -147,7 +140,7 @@ def _claim_options(words: Arguments, now_ms: int) -> dict[bytes, int]:
 @data("xclaim", -6, writes=True)
 def xclaim(staged: StagedChanges, arguments: Arguments) -> Any:
     group, consumer, now_ms = _group(staged, arguments), arguments[3], staged.wall_ms
-    idle_ms, numbers = _number(arguments[4], "min-idle-time argument for XCLAIM"), []
+    idle_ms, numbers = integer(arguments[4], "Invalid min-idle-time argument for XCLAIM"), []
     for word in arguments[5:]:
         try:
             numbers.append(id_of(word))
@@ -184,7 +177,7 @@ def _finish_claim(
 
 @data("xautoclaim", -6, writes=True)
 def xautoclaim(staged: StagedChanges, arguments: Arguments) -> Any:
-    idle_ms = _number(arguments[4], "min-idle-time argument for XAUTOCLAIM")
+    idle_ms = integer(arguments[4], "Invalid min-idle-time argument for XAUTOCLAIM")
     first = interval_of(arguments[5], b"+")[0]
     count, ids_only, rest = 100, False, iter(arguments[6:])
     for word in map(bytes.upper, rest):

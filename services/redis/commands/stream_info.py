@@ -4,7 +4,7 @@ from typing import Any
 
 from mufakat_server.services.cache.layouts import id_text
 from mufakat_server.services.redis.commands.stream_groups import no_group
-from mufakat_server.services.redis.errors import subcommand_of, unknown_subcommand
+from mufakat_server.services.redis.errors import misused_subcommand
 from mufakat_server.services.redis.numbers import integer
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
@@ -16,7 +16,7 @@ _XINFO = {b"STREAM": -3, b"GROUPS": 3, b"CONSUMERS": 4, b"HELP": 2}
 
 @data("xinfo", -2, (2, 2, 1), subcommands=_XINFO)
 def xinfo(staged: StagedChanges, arguments: Arguments) -> Any:
-    subcommand = subcommand_of(arguments, _XINFO)
+    subcommand = arguments[1].upper()
     if subcommand == b"HELP":
         return [name.decode() for name in _XINFO]
     stream = Stream(staged, arguments[2])
@@ -45,7 +45,7 @@ def _progress(group: Group) -> dict[bytes, Any]:
 def _stream(stream: Stream, arguments: Arguments) -> dict[bytes, Any]:
     words = [word.upper() for word in arguments[3:]]
     if words not in ([], [b"FULL"]) and (len(words) != 3 or words[:2] != [b"FULL", b"COUNT"]):
-        raise unknown_subcommand(arguments, "unknown subcommand or wrong number of arguments for")
+        raise misused_subcommand(arguments)
     (start, stop), state = stream.positions(), stream.state
     found: dict[bytes, Any] = {
         b"length": stop - start,

@@ -12,7 +12,6 @@ from mufakat_server.services.redis.replies import NO_ARRAY, ByStream, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.streams import ID_MAX, Group, Pending, Stream, count_after, count_unread, id_of
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
-from mufakat_server.services.redis.values import whole_number
 from mufakat_server.services.redis.waiters import Demand, Wait
 
 
@@ -38,10 +37,9 @@ def _options(arguments: Arguments) -> _Options:
         if word == b"COUNT" and left:
             given.count = max(0, integer(arguments[at + 1])) or ID_MAX
         elif word == b"BLOCK" and left:
-            given.timeout_ms = whole_number(arguments[at + 1])
-            if given.timeout_ms is None or given.timeout_ms < 0:
-                problem = "not an integer or out of range" if given.timeout_ms is None else "negative"
-                raise RedisError(f"ERR timeout is {problem}")
+            given.timeout_ms = integer(arguments[at + 1], "timeout is not an integer or out of range")
+            if given.timeout_ms < 0:
+                raise RedisError("ERR timeout is negative")
         elif word == b"GROUP" and left > 1:
             given.group, given.consumer = arguments[at + 1 : at + 3]
         elif word == b"NOACK":

@@ -38,11 +38,13 @@ def produce(send, arrived, errors):
                 if not MASTER:
                     raise
                 print(repr(error), file=sys.stderr)
+                # Sentinel has no new leader yet. The pause keeps the retries from taking the CPU from the election.
                 time.sleep(0.05)
 
     def wait_for_arrival():
         until = time.monotonic() + ARRIVAL_SECONDS_MAX
         while any(set(acknowledged) - set(each) for each in arrived().values()) and time.monotonic() < until:
+            # The workers are other processes, so the producer can only poll their results.
             time.sleep(0.2)
         return {name: list(each) for name, each in arrived().items()}
 

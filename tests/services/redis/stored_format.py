@@ -13,6 +13,7 @@ from unittest.mock import patch
 
 from msgspec import Struct, msgpack
 
+from tests.helpers import eventually
 from tests.services.redis.tools import RedisCluster, Refused, redis_cluster
 
 PATH = Path(__file__).with_suffix(".msgpack.xz")
@@ -61,8 +62,7 @@ async def record() -> Recording:
         with patch.object(log, "append", wraps=log.append) as append:
             for command in WAITS:
                 (await redis.connect(WAITING_NODE)).writer.write(f"{command}\r\n".encode())
-            while len(redis.cluster.machine.subscriptions.tables) < len(WAITS):  # noqa: ASYNC110 - there is no event
-                await asyncio.sleep(0)
+            await eventually(lambda: len(redis.cluster.machine.subscriptions.tables) >= len(WAITS))
             written = await run_all(redis, WRITES.split(";"), "node1")
         snapshot = list(log.nodes[0].machine.snapshot())
         replies = await run_all(redis, [command.strip() for command in READS.split(";")])

@@ -9,13 +9,8 @@ from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.redis import waiters
 from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.waiters import Waiters
+from tests.helpers import eventually
 from tests.services.redis.tools import said
-
-
-async def until(condition):
-    async with asyncio.timeout(10):
-        while not condition():  # noqa: ASYNC110
-            await asyncio.sleep(0)
 
 
 def count_blocked(redis):
@@ -27,7 +22,7 @@ async def block(redis, node, *words):
     client, before = await redis.connect(node), count_blocked(redis)
     redis.cluster.log.advance(1)
     client.writer.write(said(*words))
-    await until(lambda: count_blocked(redis) > before)
+    await eventually(lambda: count_blocked(redis) > before, within_s=10)
     await redis.cluster.hosts[node].parts[Registry].flush()
     return client
 
@@ -121,7 +116,7 @@ async def test_a_client_that_has_left_takes_no_element(redis, client, pipelined)
     blocked.writer.write(pipelined)
     await client("PING")
     await blocked.close()
-    await until(lambda: not count_blocked(redis))
+    await eventually(lambda: not count_blocked(redis), within_s=10)
 
     assert await client.together(("RPUSH", "jobs", "a"), ("LLEN", "jobs")) == [1, 1]
     await redis.cluster.hosts["node2"].parts[Registry].flush()
@@ -154,7 +149,7 @@ async def test_a_node_without_a_leader_does_not_report_a_timeout(redis):
     replica = redis.cluster.replica("node2")
     replica.behind = asyncio.Event()
     blocked = await block(redis, "node2", "BLPOP", "jobs", 0.05)
-    await until(lambda: replica.read_rounds)
+    await eventually(lambda: replica.read_rounds, within_s=10)
 
     replica.tell(LEADERLESS_TOPIC, NoLeader("no leader"))
     replica.behind.set()
