@@ -17,7 +17,6 @@ from mufakat_server.services.redis.batches import Batches
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.channels import Channels
 from mufakat_server.services.redis.commands.client_tracking import forget
-from mufakat_server.services.redis.commands.keyspace import Cursors
 from mufakat_server.services.redis.connection import RedisConnection
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.registry import Registry
@@ -63,7 +62,6 @@ class RedisListener:
         context.parts[Batches] = Batches(context)
         self._sessions = context.parts[Sessions] = Sessions()
         context.parts[QueuedBytes] = QueuedBytes()
-        context.parts[Cursors] = Cursors(context.environment.random)
         self._sentinel = context.parts[Sentinel] = Sentinel(context, self._channels)
         #: Open connection -> client address.
         self._open: dict[RedisConnection, str] = {}

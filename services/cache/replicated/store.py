@@ -26,6 +26,7 @@ from mufakat_server.common.large_dict import PART_MASK
 from mufakat_server.common.merge_sort import sorted_in_runs
 from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replicated.checksum_order import ChecksumOrder
 from mufakat_server.services.cache.replicated.chunked_dict import KeySet
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
@@ -102,8 +103,9 @@ class LineStore:
         #: The lines that are not pinned.
         self._lines = RecentLines()
         self._pinned = PinnedLines()
-        #: All keys, sorted.
+        #: All keys, sorted by name and by checksum.
         self._keys: SortedSet[str] = SortedSet()
+        self.by_checksum = ChecksumOrder()
         #: Evictions and steps that remain for the current entry. Steps are unlimited before log version 8.
         self._evictable = 0
         self._steps_left: float = inf
@@ -214,6 +216,7 @@ class LineStore:
         if line is None:
             before, version_before = self._directories.empty, 0
             self._keys.add(key)
+            self.by_checksum.add(key)
             self._net_added += 1
         else:
             before, version_before = line.directory, line.version
@@ -266,6 +269,7 @@ class LineStore:
         """Removes the line from the store. Its MESI state becomes I (invalid) at every node."""
         key, before, after = line.key, line.directory, self._directories.empty
         self._keys.remove(key)
+        self.by_checksum.remove(key)
         if key not in self._pinned.by_key:
             self._lines.remove(line)
         self._unindex(line)
@@ -286,7 +290,7 @@ class LineStore:
             self._drop(context, line, "expire")
 
     def _unindex(self, line: Line) -> None:
-        """Removes the line from all indexes except `_lines`, `_keys` and `_bytes`."""
+        """Removes the line from all indexes except `_lines`, `_keys`, `by_checksum` and `_bytes`."""
         if line.key in self._pinned.by_key:
             self._pinned.remove(line.key)
         line.directory.lines -= 1
@@ -447,6 +451,7 @@ class LineStore:
             else:
                 lines.append(line)
             self._keys.add(line.key)
+            self.by_checksum.add(line.key)
             line.directory.lines += 1
             self._bytes += self._bytes_of(line)
         self._restore_orders(lines, dead)

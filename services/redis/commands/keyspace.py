@@ -1,21 +1,21 @@
 """Implements the Redis commands on whole databases: they list, count, delete or swap all keys.
 
-Each iteration of the event loop handles one page of keys. Keys are listed in sorted order, so a listing returns
-every key that exists during the whole listing. In a transaction or script, a command gets only one page.
+Each iteration of the event loop handles one page of keys. Keys are listed in a fixed order, so a listing returns
+every key that exists during the whole listing. `SCAN` orders them by checksum, and the other commands by name. In a
+transaction or script, a command gets only one page.
 """
 
 import asyncio
-from collections import OrderedDict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from functools import partial
 from math import inf
-from random import Random
 from typing import Any
 
 from mufakat_server.services.cache.databases import DATABASES, ESCAPE, escaped, key_in
 from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import existing_keys
+from mufakat_server.services.cache.replicated.checksum_order import CHECKSUMS, in_order
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.redis.containers import FIND_STEPS, matches
@@ -30,9 +30,12 @@ from mufakat_server.services.redis.table import NO_KEYS, Arguments, connection, 
 KEYS_RETURNED_MAX = 100_000
 #: Maximum number of keys that one `SCAN` examines, or one command of a transaction or script.
 SCANNED_MAX = 10_000
-#: Maximum number of open `SCAN` cursors at this node. An unknown cursor, such as one from another node, restarts
-#: the scan. A key may then be returned twice, but no key is omitted.
-CURSORS_MAX = 10_000
+#: If at most this many keys have the prefix of a `SCAN`, it orders just these keys and examines no others.
+ORDERED_MAX = 1_000
+#: A cursor of `SCAN` is this number plus the checksum at which the scan continues. JavaScript can represent it
+#: exactly. Any other cursor restarts the scan, which may repeat keys but omits none. That includes the cursors of
+#: nodes of older releases, which are random numbers up to 2**47.
+CURSOR_BASE = 1 << 48
 #: A page of `SWAPDB` ends after the key that reaches this size.
 SWAPPED_BYTES_MAX = 1 << 20
 
@@ -40,31 +43,47 @@ SWAPPED_BYTES_MAX = 1 << 20
 _ESCAPED_END = chr(ord(ESCAPE) + 1)
 
 
-class Cursors:
-    """Maps each `SCAN` cursor to the last key that it has covered. A cursor can be used once."""
-
-    def __init__(self, random: Random) -> None:
-        self._random = random
-        self._after: OrderedDict[int, str] = OrderedDict()
-
-    def take(self, cursor: int) -> str:
-        return self._after.pop(cursor, "")
-
-    def keep(self, after: str) -> int:
-        cursor = 1 + self._random.getrandbits(47)
-        self._after[cursor] = after
-        if len(self._after) > CURSORS_MAX:
-            self._after.popitem(last=False)
-        return cursor
+def _plain_prefix(database: int, prefix: bytes) -> str | None:
+    """Returns how the names that are not escaped begin, for the keys with this prefix. None if all are escaped."""
+    if database or ESCAPE.encode() in prefix:
+        return None
+    return prefix.decode("utf-8", "replace").partition("\ufffd")[0]
 
 
 def _page(store: LineStore, database: int, prefix: bytes, after: str, count: int) -> list[str]:
     """Returns the names of a database's next keys. They include all keys with this prefix, and perhaps others."""
     names = store.page(escaped(database, prefix), after, count)
-    if not database and ESCAPE.encode() not in prefix:
-        plain_prefix = prefix.decode("utf-8", "replace").partition("\ufffd")[0]
-        names += store.page(plain_prefix, max(after, _ESCAPED_END), count - len(names))
+    if (plain := _plain_prefix(database, prefix)) is not None:
+        names += store.page(plain, max(after, _ESCAPED_END), count - len(names))
     return names
+
+
+def scan_page(store: LineStore, database: int, prefix: bytes, cursor: int, count: int) -> tuple[int, list[str]]:
+    """Returns the next cursor, and about `count` of the names that `_page` lists. May return none before the end."""
+    first = cursor - CURSOR_BASE if 0 <= cursor - CURSOR_BASE < CHECKSUMS else 0
+    few = max(count, ORDERED_MAX)
+    names = _page(store, database, prefix, "", few + 1)
+    ordered = in_order(names, first) if len(names) <= few else store.by_checksum.starting_at(first)
+    following, names = _take(ordered, escaped(database, prefix), _plain_prefix(database, prefix), count)
+    return (0 if following is None else CURSOR_BASE + following), sorted(names)
+
+
+def _take(
+    ordered: Iterable[tuple[int, str]], escaped_prefix: str, plain: str | None, count: int
+) -> tuple[int | None, list[str]]:
+    """Collects the names with one of the prefixes, until it has `count` or has examined `SCANNED_MAX`. Returns the
+    checksum of the first name that remains, or None if there is none, and the collected names."""
+    found: list[str] = []
+    prefixes = escaped_prefix if plain is None else (escaped_prefix, plain)
+    previous = None
+    for examined, (checksum, name) in enumerate(ordered):
+        # A cursor cannot separate names with the same checksum, so they belong to one page.
+        if (len(found) >= count or examined >= SCANNED_MAX) and checksum != previous:
+            return checksum, found
+        previous = checksum
+        if name.startswith(prefixes) and (name > _ESCAPED_END or name.startswith(escaped_prefix)):
+            found.append(name)
+    return None, found
 
 
 def count_keys(store: LineStore, database: int) -> int:
@@ -141,11 +160,10 @@ def scan_staged(staged: StagedChanges, arguments: Arguments) -> Any:
 @connection("scan", -2)
 async def scan(session: Session, arguments: Arguments) -> Any:
     cursor, count, pattern, wanted = _scan_options(arguments)
-    fits, cursors = glob(pattern).fullmatch, session.call.context.parts[Cursors]
+    fits = glob(pattern).fullmatch
     store = await session.call.linearizable()
-    names = _page(store, session.database, prefix_of(pattern), cursors.take(cursor), count + 1)
-    following = cursors.keep(names[count - 1]) if len(names) > count else 0
-    names = await existing_keys(session.call, names[:count])
+    following, names = scan_page(store, session.database, prefix_of(pattern), cursor, count)
+    names = await existing_keys(session.call, names)
     if wanted is not None:
         names = [line.key for line in map(store.line, names) if line is not None and type_of(line.value) == wanted]
     return [b"%d" % following, [key for _, key in map(key_in, names) if fits(key)]]

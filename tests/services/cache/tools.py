@@ -52,6 +52,7 @@ def observable(machine: CacheMachine) -> dict[str, Any]:
     return {
         "snapshot": list(machine.snapshot()),
         "recency": [line.key for line in machine._lines.values()],
+        "scan order": sorted(machine.by_checksum.starting_at(0)),
         "pinned": (list(machine._pinned.by_key), machine._pinned._bytes),
         "buckets": {time: list(keys) for time, keys in deadlines._buckets.items() if keys},
         "lease buckets": {time: list(keys) for time, keys in leases.deadlines._buckets.items() if keys},

@@ -7,7 +7,6 @@ import pytest
 from mufakat_server.raft.errors import OutcomeUnknown
 from mufakat_server.services.api.errors import REFUSALS
 from mufakat_server.services.redis import requests
-from mufakat_server.services.redis.commands import keyspace
 from mufakat_server.services.redis.errors import CODES
 from tests.helpers import eventually
 from tests.services.redis.tools import Refused, said
@@ -21,17 +20,6 @@ async def test_redis_and_http_share_one_keyspace(redis, client):
     assert read["val"] == "halo dunia"
     assert await client("INCRBY", "visits", 3) == 3
     assert (await redis.cluster.post("/cache/incr", {"key": "visits"}))["value"] == 4
-
-
-async def test_an_evicted_scan_cursor_does_not_restart_the_scan(client, monkeypatch):
-    monkeypatch.setattr(keyspace, "CURSORS_MAX", 3)
-    await client("MSET", *(word for number in range(10, 30) for word in (f"key{number}", 1)))
-    cursor, first = await client("SCAN", 0, "COUNT", 2)
-    place = 0
-    for _ in range(5):
-        place, _ = await client("SCAN", place, "COUNT", 1)
-    following = await client("SCAN", cursor, "COUNT", 2)
-    assert isinstance(following, Refused) or following[1] != first
 
 
 async def test_a_pipeline_replies_in_order_and_uses_few_entries(redis, client):
