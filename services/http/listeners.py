@@ -136,7 +136,9 @@ def _cannot_listen(host: str, port: int, error: OSError) -> CannotListen:
     # Build a new message that names the address once. The original message has it only for some errors.
     number = None if isinstance(error, socket.gaierror) else error.errno
     why = os.strerror(number) if number else error.strerror or str(error)
-    return CannotListen(error.errno, f"cannot listen on {join_address(host, port)}: {why}")
+    failure = CannotListen(error.errno, f"cannot listen on {join_address(host, port)}: {why}")
+    failure.port = port
+    return failure
 
 
 def _probe_silence(opened: OpenPort) -> None:

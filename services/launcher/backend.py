@@ -6,6 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Generator, Mapping, Sequence
 from dataclasses import dataclass
 
+from mufakat_server.common.ports import CONNECTIONS, occupant
 from mufakat_server.services.launcher.errors import Conflict
 from mufakat_server.services.launcher.home import Cluster, Home
 from mufakat_server.services.launcher.log_view import LogView, by_time
@@ -148,13 +149,22 @@ class Backend(ABC):
 def check_ports(host: str, wanted: Sequence[tuple[int, Node]]) -> None:
     """Raises Conflict if one of the ports is in use."""
     taken = {port: node for port, node in wanted if not is_port_free(host, port)}
-    if taken:
-        some = "Port" if len(taken) == 1 else "Ports"
-        named = ", ".join(f"{port} ({node.id})" for port, node in taken.items())
-        raise Conflict(
-            f"{some} {named} on {host}: taken by {_describe_listener(host, [*taken])}. End it, or move the whole "
+    if not taken:
+        return
+    occupants = {port: occupant(port) for port in taken}
+    lines = []
+    for kind in dict.fromkeys(occupants.values()):
+        ports = [port for port in taken if occupants[port] == kind]
+        named = ", ".join(f"{port} ({taken[port].id})" for port in ports)
+        if kind in CONNECTIONS:
+            cause = f"{CONNECTIONS[kind]}. No program listens there. Try again later"
+        else:
+            cause = f"{_describe_listener(host, ports)}. End it"
+        lines.append(
+            f"{'Port' if len(ports) == 1 else 'Ports'} {named} on {host}: taken by {cause}, or move the whole "
             "cluster to other ports with `--port-offset 1000`."
         )
+    raise Conflict("\n".join(lines))
 
 
 def _describe_listener(host: str, ports: Sequence[int]) -> str:

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from mufakat_server.common.ports import RESERVE_ADVICE, at_risk, outgoing_range
 from mufakat_server.services import process_file
 from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
@@ -19,7 +20,7 @@ from mufakat_server.services.launcher.home import DOWN, STARTING, UP, Cluster, H
 from mufakat_server.services.launcher.journal import remove_journal, restores_into, unfinished_restore
 from mufakat_server.services.launcher.local import SERVE_COMMAND, LocalBackend
 from mufakat_server.services.launcher.printing import echo
-from mufakat_server.services.launcher.redis_ports import with_free_redis_ports
+from mufakat_server.services.launcher.redis_ports import redis_port, with_free_redis_ports
 from mufakat_server.services.launcher.settings import TOKENS_VARIABLE, settle
 from mufakat_server.services.launcher.topology import TOPOLOGIES
 from mufakat_server.services.launcher.waiting import wait_for_shutdown, wait_ready
@@ -160,6 +161,7 @@ def _up_stopped(context: LauncherContext, cluster: Cluster, request: Request) ->
     mode = choose_mode(context, request.mode, cluster.record.mode if cluster.record else None)
     backend = _prepared(context, cluster, request, mode)
     _warn_of_other_data(context.home, cluster, backend)
+    _warn_of_outgoing_range(backend)
     _start(context.home, backend)
     return backend
 
@@ -211,6 +213,24 @@ def _warn_of_other_data(home: Home, cluster: Cluster, backend: Backend) -> None:
         echo(
             "Note: this cluster ran in containers before, and local mode cannot see that data. To use it: "
             f"`mufakat down`, then `mufakat up --mode docker --topology {backend.topology.name}`."
+        )
+
+
+def _warn_of_outgoing_range(backend: Backend) -> None:
+    """Warns if an outgoing connection may take a port of the cluster on this host."""
+    nodes, outgoing = backend.topology.nodes, outgoing_range()
+    ports = {
+        "client": [node.client_port for node in nodes],
+        "Redis": [redis_port(backend.cluster, node) for node in nodes],
+        "peer": [node.peer_port for node in nodes if backend.mode == "local"],
+    }
+    risky = {kind: found for kind, each in ports.items() if (found := at_risk(each))}
+    if risky:
+        named = " and ".join(f"the {kind} ports {', '.join(map(str, found))}" for kind, found in risky.items())
+        echo(
+            f"Note: {named} are in the range that this system uses for outgoing connections ({outgoing[0]} to "
+            f"{outgoing[-1]}). If a connection takes the port of a node that is down, the node cannot start. Choose "
+            f"other ports (`--port-offset`, `mufakat config set redis-port=...`), or {RESERVE_ADVICE}."
         )
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from mufakat_server.common.parsers import parse_int
+from mufakat_server.common.ports import CONNECTIONS, occupant
 from mufakat_server.services.launcher.errors import UsageError
 from mufakat_server.services.launcher.home import Cluster
 from mufakat_server.services.launcher.printing import echo
@@ -54,10 +55,14 @@ def with_free_redis_ports(cluster: Cluster, host: str) -> Cluster:
                 f"{REDIS_VARIABLE}: {port} {why}. It names the first node's port for Redis's clients, and the "
                 "others' follow: `mufakat config set redis-port=7000`."
             )
-    taken = [str(port) for port in ports if not is_port_free(host, port)]
+    taken = [port for port in ports if not is_port_free(host, port)]
     if taken:
+        named, connection = ", ".join(map(str, taken)), CONNECTIONS.get(occupant(taken[0]))
+        problem = f"another program has port {named} on {host}"
+        if connection:
+            problem = f"port {named} on {host} is taken by {connection}"
         echo(
-            f"Note: another program has port {', '.join(taken)} on {host}, so this cluster starts without ports for "
-            "Redis's clients. `mufakat config set redis-port=7000` selects other ports, and 0 disables them."
+            f"Note: {problem}, so this cluster starts without ports for Redis's clients. "
+            "`mufakat config set redis-port=7000` selects other ports, and 0 disables them."
         )
     return replace(cluster, is_without_redis=bool(taken))

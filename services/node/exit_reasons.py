@@ -6,6 +6,7 @@ The description names the affected file. The advice suggests a broken disk only 
 import errno
 
 from mufakat_server.common.config import SettingsError
+from mufakat_server.common.ports import CONNECTIONS, RESERVE_ADVICE, occupant
 from mufakat_server.common.runtime import DESCRIPTOR_ERRNOS
 from mufakat_server.raft.storage import (
     CorruptStorage,
@@ -64,6 +65,8 @@ _ADVICE[errno.EEXIST] = _ADVICE[errno.ENOTDIR]
 class CannotListen(OSError):
     """The node cannot listen on an address. The message names the address, and `errno` gives the reason."""
 
+    port = 0
+
 
 def describe(error: BaseException) -> str:
     """Formats an error for an operator. Includes the file names of an OS error, and the type of an unknown error."""
@@ -111,6 +114,11 @@ def _advice_for_system(error: OSError) -> str:
             "node again"
         )
     if isinstance(error, CannotListen):
+        if number == errno.EADDRINUSE and (connection := CONNECTIONS.get(occupant(error.port))):
+            return (
+                f"no program listens there. The port is taken by {connection}. Start the node again later. To "
+                f"prevent this, give the node ports outside net.ipv4.ip_local_port_range, or {RESERVE_ADVICE}"
+            )
         otherwise = "MUFAKAT_LISTEN_HOST and MUFAKAT_PEER_LISTEN_HOST must be addresses of this machine"
         return _ADDRESS_ADVICE.get(number, otherwise)
     if number in DISK_FULL_ERRNOS:
