@@ -1,7 +1,8 @@
 """Maps the `reason` of an API error to a Redis error code.
 
 Client libraries act on these codes. After `LOADING` they retry the request. After `READONLY` they need another
-node, which Sentinel clients find automatically.
+node, which Sentinel clients find automatically. Libraries compare only the code of these errors, so their text may
+differ from Redis's.
 """
 
 from collections.abc import Mapping

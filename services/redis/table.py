@@ -5,10 +5,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from mufakat_server.services.api.operation import Right
-from mufakat_server.services.redis.errors import check_subcommand, wrong_arguments
+from mufakat_server.services.redis.errors import check_subcommand, text_of, wrong_arguments
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
-from mufakat_server.services.redis.unsupported import unsupported_message
+from mufakat_server.services.redis.unsupported import CLUSTER_COMMANDS, NO_CLUSTER, unsupported_message
 
 Arguments = list[bytes]
 #: Positions of the keys among the arguments: first, last (-1 is the last argument) and step, as in `COMMAND INFO`.
@@ -129,10 +129,10 @@ def metric_name_of(arguments: Arguments) -> str:
 
 
 def unknown_command_text(arguments: Arguments) -> str:
-    """Returns the error text for an unsupported or unknown command."""
-    name = arguments[0][:128].decode("utf-8", "replace")
-    message = unsupported_message(name.upper())
-    if message:
-        return f"ERR {message}"
-    beginning = " ".join(f"'{each[:128].decode('utf-8', 'replace')}'" for each in arguments[1:4])
-    return f"ERR unknown command '{name}', with args beginning with: {beginning}"
+    """Returns the error text for an unsupported or unknown command. A hint comes last, because clients recognize
+    the beginning of Redis's text and then use another command."""
+    name = text_of(arguments[0])
+    if name.upper() in CLUSTER_COMMANDS:
+        return NO_CLUSTER
+    beginning = "".join(f"'{text_of(each)}' " for each in arguments[1:4])
+    return f"ERR unknown command '{name}', with args beginning with: {beginning}{unsupported_message(name.upper())}"

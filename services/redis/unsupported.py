@@ -1,19 +1,22 @@
-"""Provides error messages that suggest alternatives to unsupported Redis commands."""
+"""Provides the hints in error messages that suggest alternatives to unsupported Redis commands."""
 
 _FUNCTIONS = "There are no functions here; load a script (SCRIPT LOAD), which replicates it to all nodes"
 _FIELD_EXPIRY = "The fields of a hash have no expiry here; let the key expire, or keep the times in a sorted set"
 
-#: Prefix of a command name -> error message.
+#: Prefix of a command name -> hint.
 _MESSAGES = {
     **dict.fromkeys(("HEXPIRE", "HPEXPIRE", "HTTL", "HPTTL", "HPERSIST", "HGETEX", "HSETEX"), _FIELD_EXPIRY),
     **dict.fromkeys(("FCALL", "FUNCTION"), _FUNCTIONS),
     "GEO": "There are no geospatial commands here; store geohashes as the scores of a sorted set",
     "PF": "There are no HyperLogLogs here; count with a set or a bitmap",
     "JSON.": "There is no JSON module here; values are JSON already, see POST /cache/put",
-    "CLUSTER": "Redis Cluster is not supported; connect to any node, or use Sentinel",
 }
+
+#: The commands of Redis Cluster. Redis knows them even without a cluster, and rejects them with this beginning.
+CLUSTER_COMMANDS = frozenset({"CLUSTER", "ASKING", "READONLY", "READWRITE"})
+NO_CLUSTER = "ERR This instance has cluster support disabled. Connect to any node, or use Sentinel"
 
 
 def unsupported_message(name: str) -> str:
-    """Returns the error message for an unsupported command (in upper case), or "" if the command is unknown."""
+    """Returns the hint for an unsupported command (in upper case), or "" if the command is unknown."""
     return next((text for prefix, text in _MESSAGES.items() if name.startswith(prefix)), "")

@@ -15,8 +15,6 @@ PREFIXES_MAX = 100
 
 
 def track(session: Session, arguments: Arguments) -> Any:
-    if not arguments:
-        raise RedisError("ERR wrong number of arguments for 'client|tracking' command")
     flags, prefixes = _options(arguments[1:], session.call.context.settings.name_bytes_max)
     switch = arguments[0].upper()
     if switch == b"OFF":
@@ -106,7 +104,7 @@ def choose(session: Session, arguments: Arguments) -> Any:
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN or OPTOUT mode "
             "enabled"
         )
-    value = arguments[0].upper() if len(arguments) == 1 else b""
+    value = arguments[0].upper()
     if value not in (b"YES", b"NO"):
         raise syntax_error()
     needed = "optin" if value == b"YES" else "optout"

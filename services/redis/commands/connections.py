@@ -1,5 +1,6 @@
 """Implements the connection and server commands, such as `HELLO`, `AUTH`, `CLIENT`, `INFO` and `CONFIG`."""
 
+from collections.abc import Mapping
 from typing import Any
 
 from mufakat_server.services.cache.databases import DATABASES
@@ -8,6 +9,7 @@ from mufakat_server.services.http.guard import role_of_token
 from mufakat_server.services.redis.channels import Channels
 from mufakat_server.services.redis.commands.client_tracking import TRACKING_SUBCOMMANDS, forget
 from mufakat_server.services.redis.commands.keyspace import count_keys
+from mufakat_server.services.redis.errors import check_subcommand, text_of
 from mufakat_server.services.redis.numbers import at_least, database_of, integer, options
 from mufakat_server.services.redis.patterns import glob
 from mufakat_server.services.redis.replies import OK, REDIS_VERSION, RedisError
@@ -19,6 +21,26 @@ from mufakat_server.services.redis.waiters import Waiters
 from mufakat_server.services.version import VERSION
 
 CLIENT_NAME_BYTES_MAX = 256
+
+_WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled."
+#: redis-py compares this whole text, so it cannot have a hint.
+_NO_PASSWORD = (
+    "ERR AUTH <password> called without any password configured for the default user. Are you sure your "
+    "configuration is correct?"
+)
+
+#: The arity of each subcommand.
+_CLIENT = {
+    b"CACHING": 3, b"GETNAME": 2, b"GETREDIR": -2, b"HELP": 2, b"ID": 2, b"INFO": 2, b"LIST": -2, b"NO-EVICT": 3,
+    b"NO-TOUCH": 3, b"SETINFO": 4, b"SETNAME": 3, b"TRACKING": -3, b"TRACKINGINFO": -2,
+}  # fmt: skip
+_COMMAND = {b"COUNT": -2, b"DOCS": -2, b"GETKEYS": -3, b"HELP": 2, b"INFO": -2, b"LIST": -2}
+_CONFIG_SUBCOMMANDS = {b"GET": -3, b"HELP": 2, b"RESETSTAT": -2, b"SET": -4}
+
+
+def _help(name: str, subcommands: Mapping[bytes, int]) -> list[str]:
+    """Returns the reply to `HELP`, to which the error for an unknown subcommand refers."""
+    return [f"{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", *map(bytes.decode, subcommands)]
 
 
 @connection("ping", -1)
@@ -73,7 +95,7 @@ def auth(session: Session, arguments: Arguments) -> Any:
     if not session.has_tokens:
         if len(arguments) == 3 and arguments[1] == b"default":
             return OK
-        raise RedisError("ERR AUTH <password> called without any password configured: this cluster has no tokens")
+        raise RedisError(_NO_PASSWORD if len(arguments) == 2 else _WRONG_PASSWORD)
     _show_token(session, arguments[-1])
     return OK
 
@@ -81,7 +103,7 @@ def auth(session: Session, arguments: Arguments) -> Any:
 def _show_token(session: Session, token: bytes) -> None:
     role = role_of_token(token.decode("utf-8", "replace"), session.call.context.settings)
     if role is None:
-        raise RedisError("WRONGPASS invalid username-password pair or user is disabled.")
+        raise RedisError(_WRONG_PASSWORD)
     session.call.token_role = role
 
 
@@ -89,9 +111,9 @@ def _show_token(session: Session, token: bytes) -> None:
 def hello(session: Session, arguments: Arguments) -> Any:
     protocol = session.protocol
     if len(arguments) > 1:
-        if arguments[1] not in (b"2", b"3"):
+        protocol = integer(arguments[1], "Protocol version is not an integer or out of range")
+        if protocol not in (2, 3):
             raise RedisError("NOPROTO unsupported protocol version")
-        protocol = int(arguments[1])
     rest = arguments[2:]
     name = session.name
     while rest:
@@ -134,18 +156,21 @@ def _name_of_client(name: bytes) -> bytes:
 
 @connection("client", -2)
 def client(session: Session, arguments: Arguments) -> Any:
+    check_subcommand(arguments, _CLIENT)
     subcommand, rest = arguments[1].upper(), arguments[2:]
-    if subcommand == b"SETNAME" and len(rest) == 1:
+    if subcommand == b"SETNAME":
         session.name = _name_of_client(rest[0])
         return OK
-    if subcommand == b"GETNAME" and not rest:
+    if subcommand == b"GETNAME":
         return session.name or None
-    if subcommand == b"ID" and not rest:
+    if subcommand == b"ID":
         return session.id
-    if subcommand == b"SETINFO" and len(rest) == 2 and rest[0].upper() in (b"LIB-NAME", b"LIB-VER"):
+    if subcommand == b"SETINFO":
+        if rest[0].upper() not in (b"LIB-NAME", b"LIB-VER"):
+            raise RedisError(f"ERR Unrecognized option '{text_of(rest[0])}'")
         session.library[rest[0].upper().decode()] = _name_of_client(rest[1])
         return OK
-    if subcommand == b"INFO" and not rest:
+    if subcommand == b"INFO":
         return _described(session)
     if subcommand == b"LIST":
         sessions = session.call.context.parts[Sessions]
@@ -153,12 +178,11 @@ def client(session: Session, arguments: Arguments) -> Any:
             wanted = {*map(integer, rest[1:])}
             sessions = [each for each in sessions if each.id in wanted]
         return b"".join(map(_described, sessions))
-    if subcommand in (b"NO-EVICT", b"NO-TOUCH") and len(rest) == 1:
+    if subcommand in (b"NO-EVICT", b"NO-TOUCH"):
         return OK
     if subcommand in TRACKING_SUBCOMMANDS:
         return TRACKING_SUBCOMMANDS[subcommand](session, rest)
-    name = arguments[1].decode("utf-8", "replace")
-    raise RedisError(f"ERR CLIENT {name} is not supported, or its arguments are wrong")
+    return _help("CLIENT", _CLIENT)
 
 
 def _described(session: Session) -> bytes:
@@ -179,9 +203,10 @@ def memory(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @connection("command", -1)
 def command(session: Session, arguments: Arguments) -> Any:
-    subcommand = arguments[1].upper() if len(arguments) > 1 else b""
-    if not subcommand:
+    if len(arguments) == 1:
         return [_row(each) for each in COMMANDS.values()]
+    check_subcommand(arguments, _COMMAND)
+    subcommand = arguments[1].upper()
     if subcommand == b"COUNT":
         return len(COMMANDS)
     if subcommand == b"INFO":
@@ -191,7 +216,7 @@ def command(session: Session, arguments: Arguments) -> Any:
         return {}
     if subcommand == b"LIST":
         return [each.name.encode() for each in COMMANDS.values()]
-    if subcommand == b"GETKEYS" and len(arguments) > 2:
+    if subcommand == b"GETKEYS":
         found = COMMANDS.get(arguments[2].upper())
         if found is None:
             raise RedisError("ERR Invalid command specified")
@@ -199,7 +224,7 @@ def command(session: Session, arguments: Arguments) -> Any:
         if not keys:
             raise RedisError("ERR The command has no key arguments")
         return keys
-    raise RedisError("ERR unknown subcommand. Try COMMAND COUNT, INFO, DOCS, LIST or GETKEYS")
+    return _help("COMMAND", _COMMAND)
 
 
 def _row(each: Command) -> list[Any]:
@@ -254,8 +279,9 @@ _CONFIG = {
 
 @connection("config", -2)
 def config(session: Session, arguments: Arguments) -> Any:
+    check_subcommand(arguments, _CONFIG_SUBCOMMANDS)
     subcommand = arguments[1].upper()
-    if subcommand == b"GET" and len(arguments) > 2:
+    if subcommand == b"GET":
         machine = session.call.context.nodes[session.call.group].machine.inner
         values = {**_CONFIG, "maxmemory": str(machine.limits.in_force["bytes_max"])}
         patterns = [glob(name.lower()) for name in arguments[2:]]
@@ -266,8 +292,13 @@ def config(session: Session, arguments: Arguments) -> Any:
         }
     if subcommand == b"RESETSTAT":
         return OK
-    if subcommand == b"SET" and len(arguments) == 4 and arguments[2].lower() == b"notify-keyspace-events":
+    if subcommand == b"HELP":
+        return _help("CONFIG", _CONFIG_SUBCOMMANDS)
+    if len(arguments) == 4 and arguments[2].lower() == b"notify-keyspace-events":
         if not set(arguments[3]) <= set(_CONFIG["notify-keyspace-events"].encode()):
             raise RedisError("ERR only the key events del, expired and evicted exist (gxeKE), and they are always on")
         return OK
-    raise RedisError("ERR this CONFIG subcommand is not supported; see `mufakat config` for the cluster's settings")
+    raise RedisError(
+        f"ERR Unknown option or number of arguments for CONFIG SET - '{text_of(arguments[2])}'. See `mufakat config` "
+        "for the cluster's settings"
+    )

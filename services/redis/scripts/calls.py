@@ -31,8 +31,8 @@ def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bo
         return arguments[0] if arguments else "PONG"
     command = COMMANDS.get(name)
     if command is None:
-        message = unsupported_message(name.decode("utf-8", "replace"))
-        raise RedisError(f"ERR {message or 'Unknown Redis command called from script'}")
+        hint = unsupported_message(name.decode("utf-8", "replace"))
+        raise RedisError(f"ERR Unknown Redis command called from script{hint and f'. {hint}'}")
     if command.on_staged is None or name in SCRIPTING:
         raise RedisError("ERR This Redis command is not allowed from script")
     words = [name, *arguments]
