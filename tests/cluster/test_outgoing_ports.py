@@ -9,8 +9,10 @@ import pytest
 
 from mufakat_server.common import ports
 from mufakat_server.services.http.listeners import listen_to
+from mufakat_server.services.launcher.backend import check_ports
 from mufakat_server.services.launcher.errors import Conflict
 from mufakat_server.services.launcher.lifecycle import up
+from mufakat_server.services.launcher.topology import COMBINED
 from mufakat_server.services.node.exit_reasons import CannotListen, advice_for
 from tests.cluster.tools import wait_until
 from tests.services.test_listeners import Greeters
@@ -30,10 +32,10 @@ def set_outgoing_range(tmp_path, monkeypatch):
 
 
 @contextmanager
-def connection_from(port: int, *, is_closed: bool = False) -> Iterator[int]:
+def connection_from_a_port(*, is_closed: bool = False) -> Iterator[int]:
     """Occupies a port with an outgoing connection, and yields the port."""
     with socket.create_server(("127.0.0.1", 0)) as server:
-        with socket.create_connection(server.getsockname(), source_address=("127.0.0.1", port)) as outgoing:
+        with socket.create_connection(server.getsockname(), source_address=("127.0.0.1", 0)) as outgoing:
             port = outgoing.getsockname()[1]
             # The side that closes first keeps its port in TIME-WAIT.
             with server.accept()[0]:
@@ -47,20 +49,21 @@ def connection_from(port: int, *, is_closed: bool = False) -> Iterator[int]:
 
 @pytest.mark.parametrize(("is_closed", "cause"), [(False, "an outgoing connection"), (True, "(TIME-WAIT)")])
 async def test_a_node_does_not_blame_a_listener_for_a_connection(is_closed, cause):
-    with connection_from(0, is_closed=is_closed) as port:
+    with connection_from_a_port(is_closed=is_closed) as port:
         with pytest.raises(CannotListen) as raised:
             await listen_to(Greeters(), "127.0.0.1", port, backlog=2)
         advice = advice_for(raised.value)
     assert advice.startswith("no program listens there") and cause in advice
 
 
-def test_up_tells_a_connection_from_a_listener(surroundings, request_combined):
-    first = 8001 + request_combined.port_offset
-    with connection_from(first), socket.create_server(("127.0.0.1", first + 1)), pytest.raises(Conflict) as raised:
-        up(surroundings, request_combined)
+def test_the_launcher_tells_a_connection_from_a_listener():
+    with connection_from_a_port() as first, socket.create_server(("127.0.0.1", 0)) as server:
+        second = server.getsockname()[1]
+        with pytest.raises(Conflict) as raised:
+            check_ports("127.0.0.1", [(first, COMBINED.nodes[0]), (second, COMBINED.nodes[1])])
     connection, listener = str(raised.value).splitlines()
     assert connection.startswith(f"Port {first} (node1) on 127.0.0.1: taken by an outgoing connection")
-    assert listener.startswith(f"Port {first + 1} (node2) on 127.0.0.1: taken by another program")
+    assert listener.startswith(f"Port {second} (node2) on 127.0.0.1: taken by another program")
 
 
 def test_up_names_the_chosen_ports_that_a_connection_may_take(
