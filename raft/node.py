@@ -35,11 +35,11 @@ from mufakat_server.raft.election_history import ElectionRecords
 from mufakat_server.raft.errors import Overloaded, RaftError, Stopping, StorageFailed, TooLarge
 from mufakat_server.raft.flow_control import SMALL_BYTES_MAX, LargeCommands
 from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE
-from mufakat_server.raft.leader_queries import LeaderQueries
 from mufakat_server.raft.loading import Loading, recovered_core
 from mufakat_server.raft.membership import Membership, hand_over
 from mufakat_server.raft.peer_messages import PeerMessage, Transport
 from mufakat_server.raft.proposals import Proposal
+from mufakat_server.raft.queries import Queries
 from mufakat_server.raft.snapshotter import Snapshotter
 from mufakat_server.raft.startup_read import StartupRead
 from mufakat_server.raft.state_log import StateLog
@@ -51,6 +51,8 @@ from mufakat_server.raft.versions import Versions
 
 #: Event topic for `subscribe`: this node stops accepting requests. The body is the error that new requests get.
 CLOSED_TOPIC = "raft.closed"
+#: Event topic: the connection to a peer broke or was refused. The body is the peer's id.
+PEER_LOST_TOPIC = "raft.peer_lost"
 #: Time limit for a stopping node to run `shutdown_hooks` and to finish its pending commands.
 DRAIN_SECONDS_MAX = 1.0
 #: While this many disk operations are queued, `write` drops messages that have nothing to persist.
@@ -108,7 +110,7 @@ class RaftNode(Driver):
         self.snapshotter = Snapshotter(self, storage, transport)
         self.maybe_take_snapshot = self.snapshotter.maybe_take
         self.membership = Membership(self, transport)
-        self.leader_queries, self.versions = LeaderQueries(self, transport), Versions(self)
+        self.queries, self.versions = Queries(self, transport), Versions(self)
         self.loading = Loading(self, recovered)
         self._startup_read = StartupRead(self)
         self.admitted = admitted
@@ -300,6 +302,7 @@ class RaftNode(Driver):
     def peer_lost(self, peer: NodeId) -> None:
         """Reports that the connection to `peer` broke or was refused."""
         self._lost_peers.append(peer)
+        self.applier.announce(PEER_LOST_TOPIC, peer)
         self.wake()
 
     def is_known_to_hold(self, peer: NodeId, index: Index) -> bool:

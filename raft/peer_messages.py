@@ -112,4 +112,4 @@ class Transport(Protocol):
         """Sends a membership change to the leader."""
 
     async def inquire(self, to: NodeId, question: bytes) -> bytes:
-        """Sends a service's query to the same service on the leader."""
+        """Sends a service's query to the same service on a peer."""

@@ -62,7 +62,7 @@ from mufakat_server.services.operations.history import record_history
 from mufakat_server.services.operations.limits import watch_limits
 from mufakat_server.services.operations.status import is_alone
 from mufakat_server.services.process_file import ProcessFile, take_process
-from mufakat_server.services.redis.port import serve_redis
+from mufakat_server.services.redis.port import RedisPort
 from mufakat_server.services.replicated.versions import KNOWN, UnknownCommand, check_entries, check_snapshot
 from mufakat_server.services.version import VERSION
 from mufakat_server.services.version0.detection import beginning_of
@@ -81,6 +81,7 @@ DIRECTORY_CHECK_SECONDS = 0.5
 #: The node's background tasks. Their `failed` future completes on a fatal error.
 TASKS: web.AppKey[Tasks] = web.AppKey("tasks", Tasks)
 QUOTAS: web.AppKey[ConnectionQuotas] = web.AppKey("quotas", ConnectionQuotas)
+REDIS: web.AppKey[RedisPort] = web.AppKey("redis", RedisPort)
 
 OnFatal = Callable[[BaseException], None]
 #: Extra tasks that run as long as the node, by name. Each receives a callback for reporting a fatal error.
@@ -107,7 +108,7 @@ def create_app(settings: Settings | None = None, environment: Environment = SYST
     )
     quotas = connection_quotas(settings, environment.open_files_max())
     app = application(context, OPERATIONS, relays_max=quotas.relays)
-    app[QUOTAS] = quotas
+    app[QUOTAS], app[REDIS] = quotas, RedisPort(context, quotas)
     app.cleanup_ctx.append(_groups)
     app.cleanup_ctx.append(_redis_port)
     app.on_shutdown.append(_stop_nodes)
@@ -225,6 +226,8 @@ async def serve(
         address = f"{settings.listen_host}:{settings.client_port}"
         logger.info("serving", address=address, groups=settings.groups, version=VERSION)
         failure = await _until(stop, tasks.failed)
+        if failure is None:
+            await app[REDIS].hand_over()
     finally:
         await runner.cleanup()
     return tasks.failed.result() if failure is None and tasks.failed.done() else failure
@@ -314,8 +317,9 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
 
 async def _redis_port(app: web.Application) -> AsyncIterator[None]:
     """Serves Redis clients while the Raft groups are running."""
-    async with serve_redis(app[CONTEXT], app[QUOTAS]):
-        yield
+    await app[REDIS].open()
+    yield
+    await app[REDIS].close()
 
 
 async def _stop_nodes(app: web.Application) -> None:

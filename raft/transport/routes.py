@@ -4,7 +4,7 @@
     POST /raft/{group}/append_entries    AppendEntries -> its reply
     POST /raft/{group}/install_snapshot  snapshot chunk -> the next offset, or the core's reply
     POST /raft/{group}/members           MemberChange for the leader -> its outcome
-    POST /raft/{group}/inquiry           a service's query to the leader -> its reply (`raft.leader_queries`)
+    POST /raft/{group}/inquiry           a service's query or probe -> its reply (`raft.queries`)
     POST /raft/{group}/admission         JoinRequest -> JoinReply; also open to nodes that are not members
     GET  /raft/namesake                  200 if the sender is this process, else 409 (`raft.transport.duplicate_id`)
     GET  /raft/stream                    one-way WebSocket: binary frames with messages, and text frames with the
@@ -156,7 +156,7 @@ class PeerListener:
 
     async def inquire(self, request: web.Request) -> web.Response:
         node = self._accepting_node(request)
-        return self._answer(node.leader_queries.answer_here(await request.read()))
+        return self._answer(node.queries.answer_here(await request.read()))
 
     async def admit(self, request: web.Request) -> web.Response:
         peer, claims = self._authenticate(request)

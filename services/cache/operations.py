@@ -53,7 +53,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     context.parts[WriteBatcher] = WriteBatcher(context)
     invalidations = Invalidations(node, context.metrics.cache_invalidation_wait_seconds.labels())
     node.withheld = invalidations
-    node.leader_queries.answer = invalidations.answer
+    node.queries.answer = invalidations.answer
     _attach_parts(context, node, coherence)
 
 

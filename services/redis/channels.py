@@ -51,6 +51,8 @@ SENTINEL_CHANNELS = frozenset(
     failover-end-for-timeout
     """.split()
 )
+#: Patterns that match only those channels. node-redis uses them.
+_SENTINEL_PATTERNS = SENTINEL_CHANNELS | {b"[-+]sdown", b"[-+]odown"}
 #: Some libraries subscribe to the Sentinel channels with this pattern, and need it most when there is no leader.
 ALL = b"*"
 
@@ -60,6 +62,11 @@ _KEY_EVENT = -1
 _KEY_EVENTS = {"expire": b"expired", "delete": b"del", "invalidate": b"del", "evict": b"evicted"}
 
 log = SparseLog(get_logger("services.redis"))
+
+
+def is_local(kind: int, name: bytes) -> bool:
+    """Returns True for a subscription to Sentinel messages only. It needs no leader."""
+    return kind != SHARD and name in (_SENTINEL_PATTERNS if kind == PATTERN else SENTINEL_CHANNELS)
 
 
 class Channels:
@@ -141,7 +148,7 @@ class Channels:
             self._send(session, encoded)
 
     def _on_changed(self, kind: int, name: bytes, more: int) -> None:
-        if kind != CHANNEL or name not in SENTINEL_CHANNELS:
+        if not is_local(kind, name):
             self._registry.set(kind, name, len(self._subscribers[kind].get(name, ())))
         self._key_subscriptions += more * name.startswith(KEY_EVENTS_PREFIX)
         if self._key_subscriptions and self._ignore_keys is None:
@@ -252,8 +259,8 @@ class Channels:
 
     def _disconnect_all(self, why: str, but: bytes | None = None) -> None:
         """Disconnects the clients that have a subscription other than a Sentinel channel or the pattern `but`."""
-        tables = [rows for table in self._subscribers.values() for rows in table.items()]
-        others = [sessions for name, sessions in tables if name not in SENTINEL_CHANNELS and name != but]
+        rows = [(kind, *row) for kind, table in self._subscribers.items() for row in table.items()]
+        others = [sessions for kind, name, sessions in rows if not is_local(kind, name) and name != but]
         for session in {session: None for sessions in others for session in sessions}:
             self._disconnect(session, why)
 

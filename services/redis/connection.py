@@ -13,16 +13,19 @@ does not read its replies.
 import asyncio
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Any, cast
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.runtime import settle
 from mufakat_server.raft.errors import OutcomeUnknown
 from mufakat_server.services.api.errors import from_raft, refused
 from mufakat_server.services.cache.databases import name_in
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.redis.errors import code_of, from_api
+from mufakat_server.services.redis.pauses import Pauses
 from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.requests import GET_PREFIX, READ_BYTES_MAX, ProtocolError, Requests, key_of_read
 from mufakat_server.services.redis.session import Session
@@ -39,6 +42,8 @@ BLOCKED_BYTES_MAX = 1 << 20
 TASK_NAME = "serve a client of Redis"
 
 _GET = frozenset({b"GET", b"get"})
+#: These libraries resend a command if its connection closes, but report an error reply or use up their retries on it.
+_RESENDING_LIBRARIES = (b"go-redis", b"ioredis", b"jedis", b"lettuce", b"node-redis", b"redis-py")
 
 log = SparseLog(get_logger("services.redis"))
 
@@ -85,6 +90,10 @@ class RedisConnection(asyncio.Protocol):
         self._drained: asyncio.Future[None] | None = None
         #: The callback from `push_soon` that builds the next push message, or None.
         self._next_push: Callable[[], Any] | None = None
+        #: Set by `finish`. Completes when the connection runs no more commands.
+        self._finished: asyncio.Future[None] | None = None
+        #: True if commands after `finish` get an error. Otherwise they get no reply.
+        self._may_reject = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -104,6 +113,7 @@ class RedisConnection(asyncio.Protocol):
         self._count_commands = context.metrics.redis_commands_total.labels
         self._gets = self._count_commands("get", "ok")
         self._served = context.metrics.served
+        self._pauses: Pauses = context.parts[Pauses]
         self._update_fast_path(session)
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -117,7 +127,7 @@ class RedisConnection(asyncio.Protocol):
             self._is_lost = True
             self._end_wait()
         else:
-            self._on_close(self)
+            self._close()
 
     def eof_received(self) -> bool:
         """Keeps a half-closed connection open for the pending replies. This is not possible with TLS."""
@@ -145,9 +155,16 @@ class RedisConnection(asyncio.Protocol):
                 self._send(reply)
                 return
         session, transport = self.session, self.transport
-        if session is None or transport is None or session.is_ending:
+        if session is None or transport is None:
+            return
+        if session.is_ending:
+            if self._may_reject:
+                self._reject(session, data)
             return
         self._is_fast_path_open = False
+        if self._pauses.is_abandoned(transport):
+            transport.abort()
+            return
         self._requests.feed(data)
         if not self._is_serving:
             self._begin(session, transport)
@@ -166,7 +183,7 @@ class RedisConnection(asyncio.Protocol):
     def on_blocked(self) -> None:
         """Keeps reading during a blocking command. A client that has left must not take an element."""
         assert self.transport is not None and self.session is not None
-        if self._is_eof or self._is_lost or self.session.is_ending:
+        if self._is_eof or self._is_lost or self.session.is_ending or self._finished is not None:
             self._end_wait()
         elif self._requests.unparsed_bytes < BLOCKED_BYTES_MAX:
             self._reads_until = self._requests.total_bytes + BLOCKED_BYTES_MAX - self._requests.unparsed_bytes
@@ -196,14 +213,40 @@ class RedisConnection(asyncio.Protocol):
             if message is not None and self.session is not None:
                 self.send(encode(message, self.session.protocol))
 
-    def leave(self) -> None:
-        """Closes the connection after the reply to the current command."""
+    def finish(self, *, may_continue: bool = True) -> asyncio.Future[None]:
+        """Stops running commands, but keeps the connection open. The future completes after the last reply.
+
+        Later commands never run, so the client can safely send them to another node. With `may_continue`, a pipeline
+        or transaction that has begun runs to its end first, because a client would repeat all of it.
+        """
+        if self._finished is None:
+            self._finished = asyncio.get_running_loop().create_future()
         self._is_fast_path_open = False
-        if self.session is not None:
-            self.session.is_ending = True
         self._end_wait()
-        if not self._is_serving and self.transport is not None:
-            self.transport.close()
+        if self.session is not None:
+            self.session.is_ending |= not may_continue
+            self._finish_if_idle(self.session, self._finished)
+        return self._finished
+
+    def _finish_if_idle(self, session: Session, finished: asyncio.Future[None]) -> None:
+        if not self._is_serving and (session.is_ending or (session.queue is None and not self._requests.has_input)):
+            # If a command was cut off, the client would take an error for its reply, although it may have run.
+            self._may_reject |= not session.is_ending and not session.uses(*_RESENDING_LIBRARIES)
+            session.is_ending = True
+            settle(finished, None)
+
+    def _reject(self, session: Session, data: bytes) -> None:
+        """Tells the client that the commands after `finish` did not run."""
+        self._requests.feed(data)
+        count = sum(1 for _ in iter(partial(self._next, session), None))
+        self.send(encode(from_api(refused("stopping")), 2) * count)
+        self._may_reject = self._drained is None and self._broken is None
+
+    def leave(self, *, may_continue: bool = False) -> None:
+        """Closes the connection after its last reply. See `finish`."""
+        transport = self.transport
+        if transport is not None:
+            self.finish(may_continue=may_continue).add_done_callback(lambda _: transport.close())
 
     def abort(self) -> None:
         if self.transport is not None:
@@ -295,14 +338,21 @@ class RedisConnection(asyncio.Protocol):
         """Resumes reading or closes the connection, after all commands have their replies."""
         self._is_serving = False
         if self._is_lost:
-            self._on_close(self)
+            self._close()
             return
         self._push_if_idle()
-        if session.is_ending or self._is_eof:
+        if self._is_eof or (session.is_ending and self._finished is None):
             transport.close()
-        else:
-            self._update_fast_path(session)
-            transport.resume_reading()
+            return
+        if self._finished is not None:
+            self._finish_if_idle(session, self._finished)
+        self._update_fast_path(session)
+        transport.resume_reading()
+
+    def _close(self) -> None:
+        if self._finished is not None:
+            settle(self._finished, None)
+        self._on_close(self)
 
     def _collect_batch(self, session: Session, first: Arguments) -> tuple[list[ClientCommand], Arguments | None]:
         """Collects the commands from `first` on that can run in one batch. Returns them and the next command. The

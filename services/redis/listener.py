@@ -12,13 +12,15 @@ from mufakat_server.common.listener import CHECK_SECONDS, Limits, Progress, chec
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache import GROUP
+from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.batches import Batches
 from mufakat_server.services.redis.call import RedisCall
-from mufakat_server.services.redis.channels import Channels
+from mufakat_server.services.redis.channels import SWITCHED, Channels
 from mufakat_server.services.redis.commands.client_tracking import forget
 from mufakat_server.services.redis.connection import RedisConnection
 from mufakat_server.services.redis.errors import from_api
+from mufakat_server.services.redis.pauses import TICK_SECONDS, Pauses
 from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.sentinel import Sentinel
@@ -27,7 +29,12 @@ from mufakat_server.services.redis.tracking import Tracking
 from mufakat_server.services.redis.waiters import Waiters
 from mufakat_server.services.redis.watches import Watches
 
-#: Maximum time that a stopping node waits for running commands.
+#: Maximum times that a stopping node waits: for the pipelines and transactions that have begun, and then for the
+#: running commands. The second time covers an election.
+PIPELINES_SECONDS_MAX, COMMANDS_SECONDS_MAX = 0.5, 2.0
+#: Time for the clients to read their last replies. go-redis drops an unread reply when its master changes.
+READ_SECONDS = 0.1
+#: Maximum time that a node waits for its connections to close.
 CLOSE_SECONDS_MAX = 0.5
 
 log = SparseLog(get_logger("services.redis"))
@@ -62,12 +69,13 @@ class RedisListener:
         context.parts[Batches] = Batches(context)
         self._sessions = context.parts[Sessions] = Sessions()
         context.parts[QueuedBytes] = QueuedBytes()
-        self._sentinel = context.parts[Sentinel] = Sentinel(context, self._channels)
+        self._pauses = context.parts[Pauses] = Pauses()
+        self.sentinel = context.parts[Sentinel] = Sentinel(context, self._channels, self._reconnect_go_redis)
         #: Open connection -> client address.
         self._open: dict[RedisConnection, str] = {}
         self._by_address: Counter[str] = Counter()
         self._ids = count(1)
-        self._is_closed = False
+        self._is_leaving = self._is_closed = False
         self._progress: dict[RedisConnection, Progress] = {}
         context.metrics.redis_connections.watch(lambda: [((), len(self._open))])
 
@@ -85,11 +93,25 @@ class RedisListener:
         subscriptions, until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
-            await asyncio.sleep(CHECK_SECONDS)
-            self._sentinel.look()
+            for _ in range(round(CHECK_SECONDS / TICK_SECONDS)):
+                self._pauses.tick()
+                await asyncio.sleep(TICK_SECONDS)
+            self.sentinel.look()
             self._registry.send()
             for connection in tuple(self._open):
                 self._look_at(connection, loop.time())
+
+    async def hand_over(self) -> None:
+        """Answers the running commands, and only then directs the clients to another node. A client that switched
+        earlier would miss a reply, and repeat a command that this node has executed."""
+        self._is_leaving = True
+        had_clients = bool(self._open)
+        for may_continue, seconds_max in ((True, PIPELINES_SECONDS_MAX), (False, COMMANDS_SECONDS_MAX)):
+            if finished := [connection.finish(may_continue=may_continue) for connection in self._open]:
+                await asyncio.wait(finished, timeout=seconds_max)
+        if had_clients:
+            await asyncio.sleep(READ_SECONDS)
+            await self.sentinel.availability.leave()
 
     async def close(self) -> None:
         """Closes each connection after the reply to its current command, and waits for all connection tasks."""
@@ -105,6 +127,21 @@ class RedisListener:
                 # Abort the connection, because its task did not end in time. The client is not reading its replies.
                 connection.abort()
         await asyncio.wait(tasks)
+
+    def _reconnect_go_redis(self) -> None:
+        """Makes go-redis clients choose another Sentinel than this node, which is their master.
+
+        go-redis asks its Sentinel only for a new connection. So this closes its connections between two commands,
+        unless they have state. The library then sends the next command on a new connection.
+        """
+        sessions = [session for session in self._sessions if session.uses(b"go-redis")]
+        watching = {each.call.asked_from for each in sessions if SWITCHED in each.subscriptions.get(CHANNEL, ())}
+        for connection, address in self._open.items():
+            session = connection.session
+            if session is None or session.subscriptions or session.watch is not None or session.waiter is not None:
+                continue
+            if address in watching and session.uses(b"go-redis"):
+                connection.leave(may_continue=True)
 
     def _on_open(self, connection: RedisConnection, transport: asyncio.Transport) -> Session:
         address = counted_address(transport.get_extra_info("peername"))
@@ -125,6 +162,8 @@ class RedisListener:
             connection=connection,
             reached=transport.get_extra_info("sockname")[:2],
         )
+        # A client that connects during `hand_over` gets no reply, and is disconnected with the others.
+        session.is_ending = self._is_leaving
         self._sessions[session] = None
         return session
 

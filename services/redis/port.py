@@ -1,16 +1,13 @@
-"""Opens the Redis port on a node that hosts the cache.
+"""Opens the Redis port on a node that hosts the cache, and closes it in the order that clients need.
 
 If the port is unavailable, the node logs a warning and keeps running, because its other protocols still work.
 """
 
-import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-
 from mufakat_server.common.descriptors import ConnectionQuotas
 from mufakat_server.common.logs import get_logger
+from mufakat_server.common.runtime import Background
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.http.listeners import listen_to
+from mufakat_server.services.http.listeners import OpenPort, listen_to
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.exit_reasons import CannotListen
 from mufakat_server.services.redis.listener import RedisListener
@@ -18,34 +15,51 @@ from mufakat_server.services.redis.listener import RedisListener
 logger = get_logger("services.redis.port")
 
 
-@asynccontextmanager
-async def serve_redis(context: NodeContext, quotas: ConnectionQuotas) -> AsyncIterator[None]:
-    """Serves Redis clients inside the `async with` block, if the port is configured."""
-    settings = context.settings
-    if not settings.redis_port or GROUP not in context.nodes:
-        yield
-        return
-    listener = RedisListener(context, quotas.clients)
-    looking = asyncio.create_task(listener.look(), name="check Redis clients")
-    port = None
-    try:
-        port = await listen_to(
-            listener,
-            settings.listen_host,
-            settings.redis_port,
-            backlog=quotas.backlog,
-            tls=context.encryption.clients,
-            is_plain_served=settings.tls_optional,
-        )
+class RedisPort:
+    """Does nothing on a node that has no Redis port."""
+
+    def __init__(self, context: NodeContext, quotas: ConnectionQuotas) -> None:
+        self._context = context
+        self._quotas = quotas
+        self._tasks = Background()
+        self._opened: tuple[RedisListener, OpenPort] | None = None
+
+    async def open(self) -> None:
+        context, settings = self._context, self._context.settings
+        if not settings.redis_port or GROUP not in context.nodes:
+            return
+        listener = RedisListener(context, self._quotas.clients)
+        self._tasks.start("check Redis clients", listener.look())
+        try:
+            port = await listen_to(
+                listener,
+                settings.listen_host,
+                settings.redis_port,
+                backlog=self._quotas.backlog,
+                tls=context.encryption.clients,
+                is_plain_served=settings.tls_optional,
+            )
+        except CannotListen as error:
+            logger.warning(
+                "cannot open the Redis port",
+                problem=str(error),
+                advice="stop the process that uses the port, or set MUFAKAT_REDIS_PORT to another port or to 0",
+            )
+            return
+        self._opened = listener, port
         context.serves_redis = True
-    except CannotListen as error:
-        logger.warning(
-            "cannot open the Redis port",
-            problem=str(error),
-            advice="stop the process that uses the port, or set MUFAKAT_REDIS_PORT to another port or to 0",
-        )
-    yield
-    if port is not None:
-        port.close()
-    looking.cancel()
-    await listener.close()
+        self._tasks.start("probe the Redis nodes", listener.sentinel.availability.run())
+
+    async def hand_over(self) -> None:
+        """Directs the clients to another node, and closes the port. The cache group must still be running."""
+        if self._opened is not None:
+            await self._opened[0].hand_over()
+        await self.close()
+
+    async def close(self) -> None:
+        opened, self._opened = self._opened, None
+        if opened is not None:
+            listener, port = opened
+            port.close()
+            await listener.close()
+        await self._tasks.stop()

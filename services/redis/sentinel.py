@@ -1,15 +1,19 @@
-"""Emulates Redis Sentinel, so that client libraries fail over to another node when their node dies.
+"""Emulates Redis Sentinel, so that client libraries fail over to another node when their node dies or freezes.
 
-Any available node can act as the master. The master name that a client requests selects the node:
+Any available node can act as the master. A client's Sentinel should be another node than its master, because a frozen
+master cannot report its own failure. The master name selects a node from the order of `services.redis.availability`:
 
+    `AGREED_NAME`    the first node. That node declines to be the Sentinel, so that the client asks another node.
     a node id        that node, or the next available node while it is unavailable
-    any other name   this node, or the next available node while it is unavailable
+    any other name   the first node other than this one
 
-Clients that require several Sentinels to agree must use a node id, because all nodes resolve it in the same way.
-A node checks its own health, and treats another node as available if it is connected. It reports another node to
-clients only if the setting `redis_site` (node id -> Redis address) has that node's address.
+Some libraries close their connections, and repeat the running commands, if a Sentinel names another master than the
+previous Sentinel did. They need `AGREED_NAME`. It cannot be the default, because it requires a second Sentinel.
+
+A node knows only the nodes of the setting `redis_site` (node id -> Redis address). Without it, it names itself.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import sha1
 
@@ -17,11 +21,12 @@ from mufakat_server.common.parsers import Address
 from mufakat_server.raft.node import CLOSED_TOPIC
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.node.leaderless import LEADERLESS_SECONDS
+from mufakat_server.services.redis.availability import UNKNOWN, Availability
 from mufakat_server.services.redis.channels import DOWN, SWITCHED, UP, Channels
 
+AGREED_NAME = "mufakat-agreed"
 #: Master names in addition to the node ids. Some tools assume `mymaster`.
-SERVICE_NAMES = ("mufakat", "mymaster")
+SERVICE_NAMES = ("mufakat", "mymaster", AGREED_NAME)
 
 #: One row of `SENTINEL MASTERS` and similar replies.
 Row = dict[bytes, bytes]
@@ -35,24 +40,21 @@ class NodeAddress:
     host: str
     port: int
 
-    def __str__(self) -> str:
-        return f"{self.host} {self.port}"
-
 
 class Sentinel:
-    """One node's view of the nodes that can serve Redis clients."""
+    """Chooses the masters, and announces changes. Calls `on_declining` when this node begins to decline."""
 
-    def __init__(self, context: NodeContext, channels: Channels) -> None:
+    def __init__(self, context: NodeContext, channels: Channels, on_declining: Callable[[], None]) -> None:
+        self._on_declining = on_declining
         self.node_id = context.node_id
-        self._node = context.nodes[GROUP]
         self._site = context.settings.redis_site
         self._channels = channels
-        #: Local time at which this node was last ready, or None if it has not been ready since its start.
-        self._ready_ms: int | None = None
-        #: The available nodes at the last check.
-        self._serving: frozenset[str] = frozenset()
+        self.availability = Availability(context, self.look)
+        #: The result of `Availability.current` at the last check.
+        self._serving: dict[str, float] = {}
+        self._is_declining = False
         self.look()
-        self._node.subscribe(CLOSED_TOPIC, lambda _: self.look())
+        context.nodes[GROUP].subscribe(CLOSED_TOPIC, lambda _: self.look())
 
     def serves(self) -> bool:
         """Returns whether this node is available to clients."""
@@ -67,25 +69,32 @@ class Sentinel:
 
     def look(self) -> None:
         """Refreshes the set of available nodes, and notifies subscribers of each change."""
-        found, now_ms = self._node.status(), self._node.now_ms()
-        if found.ready:
-            self._ready_ms = now_ms
-        # Stay available during a short election. Other nodes have no leader either, so a failover would not help.
-        was_ready = self._ready_ms is not None and now_ms - self._ready_ms < LEADERLESS_SECONDS * 1000
-        serves = was_ready and self._node.closed is None and not found.disk_full
-        before = self._serving
-        self._serving = frozenset((*self._site.keys() & set(found.connected), *([self.node_id] if serves else [])))
-        for node in sorted(before - self._serving):
-            self._announce(node, is_gone=True)
-        for node in sorted(self._serving - before):
-            self._announce(node, is_gone=False)
+        before, self._serving = self._serving, self.availability.current()
+        if before.keys() != self._serving.keys():
+            for name in self.names:
+                self._announce(name, before)
+        # Do not decline if the other nodes have no majority without this one. Its failure would stop them anyway.
+        has_spare = 2 * (sum(since_ms != UNKNOWN for since_ms in self._serving.values()) - 1) > len(self._site)
+        was_declining = self._is_declining
+        self._is_declining = has_spare and self._choose(AGREED_NAME, self._serving) == self.node_id
+        if self._is_declining and not was_declining:
+            self._on_declining()
 
     def master(self, name: str, reached: Address) -> NodeAddress | None:
         """Returns the available node for the master name, if any. `reached` is the address that the client used."""
-        nodes = sorted({self.node_id, *self._site})
-        first = nodes.index(name if name in self._site else self.node_id)
-        serving = [node for node in (*nodes[first:], *nodes[:first]) if node in self._serving]
-        return self._address(serving[0], reached) if serving else None
+        node = self._choose(name, self._serving)
+        return None if node is None else self._address(node, reached)
+
+    def declines(self, name: str) -> bool:
+        """Returns True if the client must ask another Sentinel, because this node is the master of `AGREED_NAME`."""
+        return name == AGREED_NAME and self._is_declining
+
+    def _choose(self, name: str, serving: dict[str, float]) -> str | None:
+        if name in self._site:
+            return min(serving, key=lambda node: (node < name, node), default=None)
+        # Other Sentinels do not know a node that is missing in the site, so they could not agree on it.
+        avoided = self.node_id if name != AGREED_NAME or self.node_id not in self._site else None
+        return min(serving, key=lambda node: (serving[node] == UNKNOWN, node == avoided), default=None)
 
     def master_row(self, name: str, reached: Address) -> Row:
         master = self.master(name, reached)
@@ -113,9 +122,11 @@ class Sentinel:
             for address in (self._address(node, reached) for node in self._others(master.node))
         ]
 
-    def sentinel_rows(self, reached: Address) -> list[Row]:
-        """Returns a row for each other node, because every node acts as a Sentinel."""
-        addresses = [self._address(node, reached) for node in self._others(self.node_id)]
+    def sentinel_rows(self, name: str, reached: Address) -> list[Row]:
+        """Returns a row for each other node, except the master of `AGREED_NAME`. Redisson polls the listed Sentinels
+        at random, and would wait for a frozen master."""
+        master = self._choose(name, self._serving) if name == AGREED_NAME else None
+        addresses = [self._address(node, reached) for node in self._others(self.node_id) if node != master]
         return [
             {
                 b"name": run_id(address.node),
@@ -138,21 +149,19 @@ class Sentinel:
             b"flags": f"s_down,{kind},disconnected".encode() if is_down else kind.encode(),
         }
 
-    def _announce(self, node: str, *, is_gone: bool) -> None:
-        """Announces that `node` is down or up again. If it is down, also announces the new master for each name."""
-        address = self._site.get(node)
-        if address is None:
-            # Without an address in `redis_site`, there is nothing to announce.
+    def _announce(self, name: str, before: dict[str, float]) -> None:
+        """Announces the nodes that are down or up again, and the new master of `name` if the old one is down."""
+        master, previous = self._choose(name, self._serving), self._choose(name, before)
+        if master is None or master not in self._site:
             return
-        node_text = "{} {}".format(*address)
-        for name in self.names:
-            master = self.master(name, address)
-            if master is None:
-                continue
-            if is_gone:
-                self._channels.announce(SWITCHED, f"{name} {node_text} {master}".encode())
-            if master.node != node:
-                about = "slave {}:{} ".format(*address) + f"{node_text} @ {name} {master}"
+        master_text = "{} {}".format(*self._site[master])
+        for node in sorted(self._site.keys() & (before.keys() ^ self._serving.keys())):
+            node_text, is_gone = "{} {}".format(*self._site[node]), node in before
+            # With a node id, a client stays at the substitute after that node has returned. So it may be at any node.
+            if is_gone and (node == previous or name in self._site):
+                self._channels.announce(SWITCHED, f"{name} {node_text} {master_text}".encode())
+            if node != master:
+                about = "slave {}:{} ".format(*self._site[node]) + f"{node_text} @ {name} {master_text}"
                 self._channels.announce(DOWN if is_gone else UP, about.encode())
 
 

@@ -217,6 +217,10 @@ class Session:
         except ApiError as error:
             raise from_api(error) from None
 
+    def uses(self, *libraries: bytes) -> bool:
+        """Returns True if the client has named one of these libraries, given in lower case, in `CLIENT SETINFO`."""
+        return self.library.get("LIB-NAME", b"").lower().startswith(libraries)
+
     def reset(self) -> None:
         self.end_transaction()
         self.protocol, self.database, self.name = 2, 0, b""

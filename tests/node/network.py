@@ -66,7 +66,7 @@ class MemoryNetwork:
         return await self._reached(sender, to).membership.change_here(change)
 
     async def inquire(self, sender: NodeId, to: NodeId, question: bytes) -> bytes:
-        return self._reached(sender, to).leader_queries.answer_here(question)
+        return self._reached(sender, to).queries.answer_here(question)
 
     async def ask(self, sender: NodeId, to: NodeId, request: JoinRequest) -> JoinReply | None:
         """Sends an admission request. Returns None if the node is unreachable."""

@@ -37,7 +37,7 @@ class CacheGroup(Group):
         coherence = self._coherence[node.id] = Coherence(node, metrics)
         node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
         node.withheld = Invalidations(node, metrics.cache_invalidation_wait_seconds.labels())
-        node.leader_queries.answer = node.withheld.answer
+        node.queries.answer = node.withheld.answer
 
     async def put(self, id: str, key: str, value: bytes, *tags: str) -> dict[str, Any]:
         answer = await self.nodes[id].propose(encode_command(Put(key, value, id, tags=tags)))

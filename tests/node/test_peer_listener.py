@@ -16,8 +16,8 @@ from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapsho
 from mufakat_server.raft.core.types import NO_NODE, Role, SnapshotMeta
 from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE, given_life, restored_life
 from mufakat_server.raft.joining import EMPTY, OTHER_LIFE, WAIT, JoinRequest
-from mufakat_server.raft.leader_queries import LeaderQueries
 from mufakat_server.raft.peer_messages import SnapshotChunk
+from mufakat_server.raft.queries import Queries
 from mufakat_server.raft.transport import routes
 from mufakat_server.raft.transport.codec import decode_admission_reply, encode_admission_request, encode_chunk
 from mufakat_server.raft.transport.identity import CLUSTER_HEADER, KNOWN_HEADER, LIVES_HEADER, does_reply_count
@@ -106,8 +106,8 @@ async def test_fc3f489_can_decode_the_admission_reply_of_a_node_with_data(client
 @pytest.mark.parametrize(("role", "answer"), [(Role.LEADER, b"what?"), (Role.FOLLOWER, b"")])
 async def test_only_the_leader_answers_a_service_query(node, client, role, answer):
     node.core.state.role = role
-    node.leader_queries = LeaderQueries(node, None)
-    node.leader_queries.answer = lambda question: question + b"?"
+    node.queries = Queries(node, None)
+    node.queries.answer = lambda question: question + b"?"
     response = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("b", "b1"))
     stranger = await client.post("/raft/lock/inquiry", data=b"what", headers=headers_of("d", "d1"))
 

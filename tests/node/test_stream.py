@@ -14,8 +14,8 @@ from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply,
 from mufakat_server.raft.core.types import Entry, EntryKind
 from mufakat_server.raft.group_identity import ANY_LIFE, given_life
 from mufakat_server.raft.joining import JoinRequest
-from mufakat_server.raft.leader_queries import LeaderQueries
 from mufakat_server.raft.peer_messages import Forward
+from mufakat_server.raft.queries import Queries
 from mufakat_server.raft.transport import client as client_module
 from mufakat_server.raft.transport.client import BACKLOG_BYTES_MAX, HEARTBEATS_MAX, PeerLink
 from mufakat_server.raft.transport.codec import decode_frame
@@ -309,7 +309,7 @@ async def test_pongs_are_not_buffered_for_a_peer_that_does_not_read(wire):
 
 async def test_peer_that_has_moved_is_reached_at_its_new_address(node):
     """The host name resolves to a new address, as for a restarted pod. The old address must not be cached."""
-    node.leader_queries = LeaderQueries(node, None)
+    node.queries = Queries(node, None)
     with socket.socket() as left:
         left.bind(("127.0.0.1", 0))
         patch_dns(left.getsockname()[1])

@@ -67,13 +67,10 @@ class Replica:
         self.lease_valid = True
         self.withheld: Any = None
         #: The first node is the leader.
-        self.leader_queries = SimpleNamespace(ask=self._ask_leader)
+        self.queries = SimpleNamespace(ask_leader=self._ask_leader)
         #: If set, the node is closed and rejects proposals with this error.
         self.closed: RaftError | None = None
         self.shutdown_hooks: list[Callable[[], Awaitable[None]]] = []
-        self.is_ready = True
-        #: Ids of the connected peers.
-        self.connected: set[str] = set()
         #: If not None, linearizable reads block until this event is set, as on a lagging follower.
         self.behind: asyncio.Event | None = None
         #: If set, every linearizable read raises this error.
@@ -86,7 +83,7 @@ class Replica:
         log.nodes.append(self)
 
     async def _ask_leader(self, question: bytes) -> bytes:
-        return self.log.nodes[0].leader_queries.answer(question)
+        return self.log.nodes[0].queries.answer(question)
 
     def carry_out(self, context: ApplyContext, command: bytes) -> dict[str, Any]:
         answer = self.machine.apply(context, command)
@@ -165,9 +162,7 @@ class Replica:
         return self.log.time_ms
 
     def status(self) -> Any:
-        return fake_status(
-            applied_index=self.log.index, ready=self.is_ready, disk_full=False, connected=tuple(self.connected)
-        )
+        return fake_status(applied_index=self.log.index, ready=True, disk_full=False)
 
     def connected_peers(self) -> tuple[str, ...]:
         return tuple(each.id for each in self.log.nodes if each is not self and each.closed is None)

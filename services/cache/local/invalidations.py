@@ -190,5 +190,5 @@ async def pending_of(node: RaftNode, keys: Iterable[str]) -> list[list[str] | No
     keys = tuple(keys)
     if not keys:
         return []
-    reply = await node.leader_queries.ask(pack(keys))
+    reply = await node.queries.ask_leader(pack(keys))
     return unpack(reply) if reply else [None] * len(keys)

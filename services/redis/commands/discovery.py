@@ -9,17 +9,20 @@ from mufakat_server.services.redis.table import Arguments, connection
 
 
 @connection("sentinel", -2, is_queued=False)
-def ask_sentinel(session: Session, arguments: Arguments) -> Any:
+async def ask_sentinel(session: Session, arguments: Arguments) -> Any:
     sentinel, reached = session.call.context.parts[Sentinel], session.reached
+    await sentinel.availability.is_complete.wait()
     sentinel.look()
     subcommand = arguments[1].upper()
     if len(arguments) == 2:
         if subcommand == b"MASTERS":
-            return [sentinel.master_row(name, reached) for name in sentinel.names]
+            return [sentinel.master_row(name, reached) for name in sentinel.names if not sentinel.declines(name)]
         if subcommand == b"MYID":
             return run_id(sentinel.node_id)
     elif len(arguments) == 3:
         name = arguments[2].decode("utf-8", "replace")
+        if subcommand in (b"GET-MASTER-ADDR-BY-NAME", b"MASTER") and sentinel.declines(name):
+            raise RedisError(f"ERR this node is the master of {name}; use another node as the Sentinel")
         if subcommand == b"GET-MASTER-ADDR-BY-NAME":
             master = sentinel.master(name, reached)
             return None if master is None else [master.host.encode(), b"%d" % master.port]
@@ -28,7 +31,7 @@ def ask_sentinel(session: Session, arguments: Arguments) -> Any:
         if subcommand in (b"REPLICAS", b"SLAVES"):
             return sentinel.replica_rows(name, reached)
         if subcommand == b"SENTINELS":
-            return sentinel.sentinel_rows(reached)
+            return sentinel.sentinel_rows(name, reached)
         if subcommand == b"CKQUORUM":
             if sentinel.master(name, reached) is None:
                 raise RedisError("NOQUORUM no node is known to be available")

@@ -3,7 +3,7 @@
 from typing import Any
 
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SHARD
-from mufakat_server.services.redis.channels import ALL, NAME_BYTES_MAX, SENTINEL_CHANNELS, Channels
+from mufakat_server.services.redis.channels import ALL, NAME_BYTES_MAX, SENTINEL_CHANNELS, Channels, is_local
 from mufakat_server.services.redis.containers import matches
 from mufakat_server.services.redis.errors import misused_subcommand
 from mufakat_server.services.redis.registry import Registry
@@ -25,7 +25,7 @@ def _count(session: Session, kind: int) -> int:
 
 
 def _is_local(kind: int, names: Arguments) -> bool:
-    return kind == CHANNEL and SENTINEL_CHANNELS.issuperset(names)
+    return all(is_local(kind, name) for name in names)
 
 
 @connection("subscribe", -2, is_queued=False)

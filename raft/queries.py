@@ -1,0 +1,50 @@
+"""Lets a service query the same service on another node of the group: on the leader, or on any peer (a probe).
+
+A node replies from memory, without a log entry or a quorum check. So safety must never depend on a reply. The only
+guarantee for the leader's reply is that the node believed it was the leader when it replied.
+
+A probe is an empty query. Older releases send an empty reply to it.
+"""
+
+from collections.abc import Callable
+
+from mufakat_server.raft.core.types import NO_NODE, NodeId, Role
+from mufakat_server.raft.node_view import NodeView
+from mufakat_server.raft.peer_messages import Transport
+
+
+class Queries:
+    """Sends the queries of this node's service, and passes the queries of peers to the service."""
+
+    def __init__(self, node: NodeView, transport: Transport) -> None:
+        self._node = node
+        self._transport = transport
+        #: The service's handler, called when this node is the leader. Returns empty bytes if it has no reply.
+        self.answer: Callable[[bytes], bytes] = lambda question: b""
+        #: The service's handler for probes.
+        self.answer_probe: Callable[[], bytes] = lambda: b""
+
+    async def ask_leader(self, question: bytes) -> bytes:
+        """Returns the leader's reply, or empty bytes if no leader is known or no reply arrived."""
+        leader = self._node.core.state.leader
+        if leader == self._node.id:
+            return self.answer_here(question)
+        if leader == NO_NODE:
+            return b""
+        try:
+            return await self._transport.inquire(leader, question)
+        except (ConnectionError, TimeoutError):
+            return b""
+
+    async def probe(self, peer: NodeId) -> bytes | None:
+        """Returns the peer's reply, or None if the connection failed or no reply arrived within a second."""
+        try:
+            return await self._transport.inquire(peer, b"")
+        except (ConnectionError, TimeoutError):
+            return None
+
+    def answer_here(self, question: bytes) -> bytes:
+        """Handles a query at this node. Only the leader replies to a query other than a probe."""
+        if not question:
+            return self.answer_probe()
+        return self.answer(question) if self._node.core.state.role is Role.LEADER else b""

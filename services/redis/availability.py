@@ -1,0 +1,149 @@
+"""Finds out which nodes can serve Redis clients, and orders them by how long they have been available.
+
+Every node probes the nodes of the setting `redis_site`. The reply has the cluster time at which that node became
+available. So all nodes find the same order, and a node that returns after a failure comes last. The first node stays
+first until it fails. This matters because a client may repeat its running commands when its master changes.
+
+    node1 since 5000, node2 since 5200, node3 since 5300   ->   node1, node2, node3
+    node1 restarts, and is available since 9000            ->   node2, node3, node1
+
+The order only directs clients. Every node serves every command correctly, so a wrong order cannot corrupt data.
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from math import inf
+
+from mufakat_server.common.wire import WireError, pack, unpacker
+from mufakat_server.raft.node import PEER_LOST_TOPIC
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.node.leaderless import LEADERLESS_SECONDS
+
+#: Pause between two probes of a peer.
+PROBE_SECONDS = 0.2
+#: A probe fails after this time (`raft.queries`). A node that got no probe for so long has failed for its peers.
+SILENCE_MS = 1_000
+#: A probe that took longer than this was delayed by a pause of this process, so it says nothing about the peer.
+PAUSED_MS = SILENCE_MS + 250
+#: The position of a peer that replies but does not report its state, such as an older release.
+UNKNOWN = inf
+
+_unpack_since = unpacker(int | None)
+
+
+@dataclass(slots=True)
+class _Peer:
+    #: The cluster time since which the peer is available, `UNKNOWN`, or None if it is unavailable.
+    since_ms: float | None = None
+    #: Local time of the last reply.
+    replied_ms: float = -inf
+    #: Local time at the middle of the first failed probe, or None if the last probe got a reply.
+    failed_ms: float | None = None
+    #: Set to end the pause before the next probe.
+    is_urgent: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+class Availability:
+    """One node's view of the available nodes. Calls `on_change` whenever the view may have changed."""
+
+    def __init__(self, context: NodeContext, on_change: Callable[[], None]) -> None:
+        self._node = context.nodes[GROUP]
+        self._on_change = on_change
+        self._peers = {node: _Peer() for node in context.settings.redis_site if node != context.node_id}
+        #: The cluster time since which this node is available, or None.
+        self._since_ms: int | None = None
+        #: Local times at which this node was last ready, and at which it was last probed.
+        self._ready_ms = self._probed_ms = -inf
+        self._is_leaving = False
+        #: Released once for each probe that has learned that this node is leaving.
+        self._informed = asyncio.Semaphore(0)
+        #: Set once every peer was probed. Before that, the order may lack its first node.
+        self.is_complete = asyncio.Event()
+        self.is_complete.set()
+
+    async def run(self) -> None:
+        """Probes the peers and replies to their probes, until cancelled."""
+        self._node.queries.answer_probe = self._answer_probe
+        self._node.subscribe(PEER_LOST_TOPIC, self._suspect)
+        self.is_complete.clear()
+        await asyncio.gather(*map(self._probe, self._peers))
+        self.is_complete.set()
+        await asyncio.gather(*map(self._keep_probing, self._peers))
+
+    async def leave(self) -> None:
+        """Makes this node unavailable, and waits until its peers have learned that."""
+        probing = [node for node, since_ms in self.current().items() if node in self._peers and since_ms != UNKNOWN]
+        self._is_leaving = True
+        self._on_change()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(3 * PROBE_SECONDS):
+                for _ in probing:
+                    await self._informed.acquire()
+
+    def current(self) -> dict[str, float]:
+        """Returns the available nodes in their order, each with the cluster time since which it is available."""
+        self._check_self()
+        found = [] if self._since_ms is None else [(float(self._since_ms), self._node.id)]
+        for node, peer in self._peers.items():
+            if peer.failed_ms is not None and (self._since_ms is None or self._reaches_majority(peer.failed_ms)):
+                peer.since_ms = None
+            if peer.since_ms is not None:
+                found.append((peer.since_ms, node))
+        return {node: since_ms for since_ms, node in sorted(found)}
+
+    def _reaches_majority(self, after_ms: float) -> bool:
+        """Returns True if a majority has replied since `after_ms`. If not, this node may be the one that is cut off,
+        and it must not draw clients away from a healthy peer."""
+        replied = sum(peer.failed_ms is None and peer.replied_ms >= after_ms for peer in self._peers.values())
+        return 2 * (1 + replied) > 1 + len(self._peers)
+
+    def _check_self(self) -> None:
+        status, now_ms = self._node.status(), self._node.now_ms()
+        if status.ready:
+            self._ready_ms = now_ms
+        # Stay available during a short election. Other nodes have no leader either, so a failover would not help.
+        was_ready = now_ms - self._ready_ms < LEADERLESS_SECONDS * 1000
+        if not was_ready or self._is_leaving or self._node.closed is not None or status.disk_full:
+            self._since_ms = None
+        elif self._since_ms is None or now_ms - self._probed_ms >= SILENCE_MS:
+            self._since_ms = self._node.cluster_time_ms()
+
+    def _answer_probe(self) -> bytes:
+        self._check_self()
+        self._probed_ms = self._node.now_ms()
+        if self._is_leaving:
+            self._informed.release()
+        return pack(self._since_ms)
+
+    async def _keep_probing(self, node: str) -> None:
+        is_urgent = self._peers[node].is_urgent
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(PROBE_SECONDS):
+                    await is_urgent.wait()
+            is_urgent.clear()
+            await self._probe(node)
+
+    def _suspect(self, node: str) -> None:
+        """Probes all peers at once, unless the node is already known to be unavailable."""
+        if node in self._peers and self._peers[node].since_ms is not None:
+            for peer in self._peers.values():
+                peer.is_urgent.set()
+
+    async def _probe(self, node: str) -> None:
+        peer, began_ms = self._peers[node], self._node.now_ms()
+        reply = await self._node.queries.probe(node)
+        now_ms = self._node.now_ms()
+        if reply is not None:
+            peer.replied_ms, peer.failed_ms = now_ms, None
+            try:
+                peer.since_ms = _unpack_since(reply)
+            except WireError:
+                peer.since_ms = UNKNOWN
+        elif peer.failed_ms is None and now_ms - began_ms < PAUSED_MS:
+            peer.failed_ms = (began_ms + now_ms) / 2
+            self._suspect(node)
+        self._on_change()

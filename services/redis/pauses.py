@@ -1,0 +1,44 @@
+"""Recognizes commands that a client gave up while this process was paused (SIGSTOP, a suspended machine, swapping).
+
+Such a client has closed its connection, and has probably sent the command to another node. The command is still in
+the kernel's buffer when the process continues. Running it then would repeat it, or overwrite a newer value.
+"""
+
+import asyncio
+import select
+from math import inf
+
+#: Interval between the calls of `Pauses.tick`.
+TICK_SECONDS = 0.25
+#: A longer time between two ticks counts as a pause.
+PAUSE_SECONDS = 1.0
+#: Time after a pause in which connections are checked. It covers the connections that still wait to be accepted.
+CHECKED_SECONDS = 2.0
+
+#: Only Linux reports the end of input while there is unread data. Other systems report a reset connection.
+_CLOSED = getattr(select, "POLLRDHUP", 0)
+
+
+class Pauses:
+    def __init__(self) -> None:
+        self._time = asyncio.get_running_loop().time
+        #: Connections are checked from this time on.
+        self._checks_from_s = inf
+        self._checks_until_s = -inf
+
+    def tick(self) -> None:
+        now_s = self._time()
+        if now_s >= self._checks_from_s:
+            self._checks_until_s = now_s + CHECKED_SECONDS
+        self._checks_from_s = now_s + PAUSE_SECONDS
+
+    def is_abandoned(self, transport: asyncio.BaseTransport) -> bool:
+        """Returns True if the process was just paused, and the client has closed this connection."""
+        if self._checks_until_s <= self._time() < self._checks_from_s:
+            return False
+        connection = transport.get_extra_info("socket")
+        if connection is None or connection.fileno() < 0 or not hasattr(select, "poll"):
+            return False
+        poll = select.poll()
+        poll.register(connection.fileno(), _CLOSED)
+        return bool(poll.poll(0))

@@ -1,0 +1,174 @@
+"""Tests which master the Sentinels name, and what they announce, while simulated nodes fail and return."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from mufakat_server.services.redis.sentinel import AGREED_NAME
+from mufakat_server.services.simulation.world import mufakat_world
+from tests.services.redis.tools import Refused, said
+from tests.simulation.plan import REDIS_PORT
+from tests.simulation.test_redis_nodes import connect
+
+NODES = ("n1", "n2", "n3")
+SETTINGS = {
+    "MUFAKAT_REDIS_PORT": str(REDIS_PORT),
+    "MUFAKAT_REDIS_SITE": ",".join(f"{node}={node}:{REDIS_PORT}" for node in NODES),
+}
+
+
+@pytest.fixture
+def world():
+    """A cluster in which n1 has been available for the longest time, and n3 for the shortest."""
+    with mufakat_world(seed=5, groups=("cache",), settings=SETTINGS) as world:
+        world.until_all_serve()
+        for node in NODES[1:]:
+            world.nodes[node].kill()
+            recover(world)
+        yield world
+        assert world.failures == []
+
+
+def recover(world):
+    world.heal()
+    world.until_all_serve()
+    world.sleep(1)
+
+
+def ask(world, node, *words):
+    async def send():
+        client = await connect(world.nodes[node])
+        return (await client.together(("HELLO", 3), words))[1]
+
+    return world.run(send())
+
+
+def masters(world, name, nodes=NODES):
+    replies = [ask(world, node, "SENTINEL", "get-master-addr-by-name", name) for node in nodes]
+    return ["declined" if isinstance(reply, Refused) else reply and reply[0].decode() for reply in replies]
+
+
+def listen(world, node, name):
+    """Returns a list that collects the announcements of this node for a master name, without their ports."""
+    heard = []
+
+    async def collect(client):
+        with suppress(asyncio.IncompleteReadError, ConnectionError):
+            while True:
+                *_, channel, text = await client._read()
+                words = text.decode().replace(f" {REDIS_PORT}", "").split()
+                if words[-2 if "@" in words else 0] == name:
+                    heard.append(f"{channel.decode()} {' '.join(words)}")
+
+    async def subscribe():
+        client = await connect(world.nodes[node])
+        client.writer.write(said("PSUBSCRIBE", "+switch-master", "[-+]sdown"))
+        await client.heard(), await client.heard()
+        return [asyncio.create_task(collect(client))]
+
+    world.run(subscribe())
+    return heard
+
+
+def test_each_kind_of_name_selects_its_master(world):
+    assert masters(world, "mufakat") == masters(world, "any other") == ["n2", "n1", "n1"]
+    assert masters(world, AGREED_NAME) == ["declined", "n1", "n1"]
+    assert masters(world, "n3") == ["n3", "n3", "n3"]
+
+
+def test_the_master_of_the_agreed_name_is_no_sentinel_in_any_listing(world):
+    names = [[row[b"name"].decode() for row in ask(world, node, "SENTINEL", "MASTERS")] for node in NODES[:2]]
+
+    assert names == [["mufakat", "mymaster", *NODES], ["mufakat", "mymaster", AGREED_NAME, *NODES]]
+    assert isinstance(ask(world, "n1", "SENTINEL", "MASTER", AGREED_NAME), Refused)
+    assert [row[b"ip"] for row in ask(world, "n2", "SENTINEL", "SENTINELS", AGREED_NAME)] == [b"n3"]
+
+
+@pytest.mark.parametrize(("fault", "seconds"), [("kill", 0.1), ("stop", 0.5), ("freeze", 1.3), ("power_off", 1.3)])
+def test_other_sentinels_announce_a_failed_master_and_do_not_return_to_it(world, fault, seconds):
+    heard = listen(world, "n3", AGREED_NAME)
+
+    getattr(world.nodes["n1"], fault)()
+    world.sleep(seconds)
+
+    about = f"slave n1:{REDIS_PORT} n1 @ {AGREED_NAME} n2"
+    assert heard == [f"+switch-master {AGREED_NAME} n1 n2", f"+sdown {about}"]
+    assert masters(world, AGREED_NAME, ["n2", "n3"]) == ["n2", "n2"]
+    assert masters(world, "mufakat", ["n2", "n3"]) == ["n3", "n2"]
+    assert masters(world, "n1", ["n2", "n3"]) == ["n2", "n2"]
+
+    world.sleep(2)
+    recover(world)
+
+    assert heard[2:] == [f"-sdown {about}"]
+    assert masters(world, AGREED_NAME) == ["n2", "declined", "n2"]
+    assert masters(world, "mufakat") == ["n2", "n3", "n2"]
+
+
+@pytest.mark.parametrize("name", ["mufakat", AGREED_NAME])
+def test_the_failure_of_another_node_switches_no_client(world, name):
+    heard = listen(world, "n2", name)
+
+    world.nodes["n3"].kill()
+    world.sleep(2)
+    replicas = ask(world, "n2", "SENTINEL", "REPLICAS", name)
+
+    assert heard == [f"+sdown slave n3:{REDIS_PORT} n3 @ {name} n1"]
+    assert {row[b"ip"]: row[b"flags"] for row in replicas} == {b"n2": b"slave", b"n3": b"s_down,slave,disconnected"}
+
+
+def test_a_restarted_sentinel_names_the_same_master_in_its_first_reply(world):
+    world.nodes["n2"].kill()
+    world.nodes["n2"].start()
+    world.until(lambda: (context := world.nodes["n2"].context) and context.serves_redis, 5, "the port is open")
+
+    assert masters(world, AGREED_NAME, ["n2"]) == ["n1"]
+
+
+def test_a_sentinel_that_was_frozen_or_cut_off_does_not_take_clients_from_a_healthy_master(world):
+    heard = listen(world, "n3", AGREED_NAME)
+
+    for seconds in (1.1, 1.23, 5):
+        world.nodes["n3"].freeze()
+        world.sleep(seconds)
+        recover(world)
+    world.isolate("n3")
+    world.sleep(2.5)
+    during = masters(world, AGREED_NAME, ["n3"])
+    world.sleep(3)
+
+    assert [text for text in heard if text.startswith("+switch-master")] == []
+    assert (during, masters(world, AGREED_NAME, ["n3"])) == (["n1"], [None])
+    assert ask(world, "n3", "ROLE")[0] == b"slave"
+
+
+def test_a_peer_of_an_older_release_is_named_only_if_no_other_node_is_left(world):
+    for node in ("n1", "n2"):
+        world.nodes[node].context.nodes["cache"].queries.answer_probe = lambda: b""
+    world.sleep(1)
+
+    assert masters(world, "mufakat", ["n3"]) == masters(world, AGREED_NAME, ["n3"]) == ["n3"]
+    heard = listen(world, "n3", "mufakat")
+    world.nodes["n3"].stop()
+    world.sleep(1)
+    assert heard[0] == "+switch-master mufakat n3 n1"
+
+
+@pytest.mark.parametrize("sentinel", ["n1", "n3"])
+def test_a_stopping_node_answers_its_open_write_before_any_announcement(world, sentinel):
+    """The write is slow, because it waits for the read lease of a frozen node."""
+    heard, node = listen(world, sentinel, "n1"), world.nodes["n1"]
+
+    async def write_and_stop():
+        client, reader = await connect(node), await connect(world.nodes["n2"])
+        await client("SET", "count", 1), await reader("GET", "count")
+        world.nodes["n2"].freeze()
+        client.writer.write(said("INCR", "count"))
+        await asyncio.sleep(0.05)
+        node.stop()
+        return await client.heard(), [text for text in heard if text.startswith("+switch-master n1 n1")]
+
+    assert world.run(write_and_stop()) == (2, [])
+    world.sleep(2)
+    assert any(text.startswith("+switch-master n1 n1 ") for text in heard)
