@@ -64,7 +64,7 @@ COMMAND_VARIABLES = frozenset(
 PORT_VARIABLE_PREFIX = "MUFAKAT_PORT_"
 REDIS_PORT_VARIABLE_PREFIX = "MUFAKAT_REDIS_PORT_"
 
-#: The peer port of every node is its client port plus this offset.
+#: By default, the peer port of every node is its client port plus this offset.
 PEER_PORT_OFFSET = 10_000
 
 #: Replaced by the node id in certificate and key paths, so that all nodes can use the same settings.
@@ -116,9 +116,14 @@ class Settings:
     peer_listen_host: str = _setting("", "Address to listen on for other nodes. Empty: listen_host.", parse_host)
     peer_port: int = _setting(
         0,
-        f"Port to listen on for other nodes. 0: this node's port in MUFAKAT_CLUSTER + {PEER_PORT_OFFSET}, which is "
-        "the port that other nodes connect to.",
+        "Port to listen on for other nodes. 0: this node's port in MUFAKAT_CLUSTER + MUFAKAT_PEER_PORT_OFFSET, which "
+        "is the port that other nodes connect to.",
         bounds=(0, 65_535),
+    )
+    peer_port_offset: int = _setting(
+        PEER_PORT_OFFSET,
+        "Added to a node's client port to get its peer port. It must be the same on all nodes.",
+        bounds=(-65_534, 65_534),
     )
     redis_port: int = _setting(
         0, "Port for Redis clients on listen_host, if the node hosts the cache. 0: disabled.", bounds=(0, 65_535)
@@ -291,6 +296,11 @@ class Settings:
     )
     wal_segment_bytes: int = _setting(64 << 20, "Size of one segment file of the Raft log.", bounds=(4_096, 1 << 32))
 
+    @property
+    def client_ports(self) -> range:
+        """The client ports that have a valid peer port."""
+        return range(max(1, 1 - self.peer_port_offset), min(65_536, 65_536 - self.peer_port_offset))
+
     def address_of(self, node_id: str) -> str:
         return join_address(*self.cluster[node_id])
 
@@ -392,7 +402,7 @@ def _complete(settings: Settings) -> Settings:
         cluster=cluster,
         join=settings.join or not is_founder,
         client_port=settings.client_port or port,
-        peer_port=settings.peer_port or port + PEER_PORT_OFFSET,
+        peer_port=settings.peer_port or port + settings.peer_port_offset,
         redis_port=settings.redis_port if "cache" in settings.groups else 0,
         peer_listen_host=settings.peer_listen_host or settings.listen_host,
         data_dir=settings.data_dir or f".mufakat/{settings.node_id}",
@@ -405,13 +415,13 @@ def _complete(settings: Settings) -> Settings:
 
 def _check(settings: Settings) -> None:
     _check_tls(settings)
-    port_max = 65_535 - PEER_PORT_OFFSET
+    ports = settings.client_ports
     for node_id, (_, port) in settings.cluster.items():
-        if not 1 <= port <= port_max:
+        if port not in ports:
             raise SettingsError(
                 "MUFAKAT_CLUSTER",
-                f"the client port of {node_id} must be from 1 to {port_max}: "
-                f"its peer port is {PEER_PORT_OFFSET} higher",
+                f"the client port of {node_id} must be from {ports[0]} to {ports[-1]}: its peer port is "
+                f"{abs(settings.peer_port_offset)} {'lower' if settings.peer_port_offset < 0 else 'higher'}",
             )
     if len(set(settings.cluster.values())) != len(settings.cluster):
         raise SettingsError("MUFAKAT_CLUSTER", "two nodes have the same address")

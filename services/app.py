@@ -357,6 +357,7 @@ def _peers(
             cluster=context.cluster,
             known=KNOWN,
             boot=context.boot,
+            peer_port_offset=settings.peer_port_offset,
         ),
         nodes,
         {node_id: settings.address_of(node_id) for node_id in settings.cluster},

@@ -91,7 +91,7 @@ def check_client(cluster: Cluster, environment: Path, version: str) -> None:
 
 
 def _free_offset() -> int:
-    ports = [port for node in COMBINED.nodes for port in (node.client_port, node.peer_port)]
+    ports = [port for node in COMBINED.nodes for port in (node.client_port, COMBINED.peer_port(node))]
     ports += range(REDIS_PORT, REDIS_PORT + len(COMBINED.nodes))
     for offset in random.sample(PORT_OFFSETS, 100):
         if all(is_port_free(HOST, port + offset) for port in ports):

@@ -30,7 +30,7 @@ async def detect_duplicate_id(
 ) -> None:
     """Polls this node's configured address until this process itself responds. Calls `report` with the reason why
     this node may be misconfigured, and with "" once the node has reached itself."""
-    endpoint = Endpoint(identity.node, peer_url(identity.address), tls)
+    endpoint = Endpoint(identity.node, peer_url(identity.address, identity.peer_port_offset), tls)
     headers = {**identity.request_headers(), BOOT_HEADER: identity.boot}
     timeout = aiohttp.ClientTimeout(total=ASK_TIMEOUT_S, connect=CONNECT_TIMEOUT_S)
     # Use a new connection for each attempt, because the address may lead to this node by then.

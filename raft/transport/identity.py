@@ -25,6 +25,7 @@ Neither is ever accepted from a node with a different group identity or cluster 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
+from mufakat_server.common.config import PEER_PORT_OFFSET
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.core.types import NO_NODE, NodeId
 from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE, is_life, may_be_the_same
@@ -59,6 +60,8 @@ class Identity:
     known: int = FIRST_VERSION
     #: Identifies this run of the process.
     boot: str = ""
+    #: The difference between the peer port and the client port of every node in the cluster.
+    peer_port_offset: int = PEER_PORT_OFFSET
 
     def request_headers(self) -> dict[str, str]:
         return {

@@ -14,7 +14,6 @@ from collections.abc import Callable, Mapping
 
 import aiohttp
 
-from mufakat_server.common.config import PEER_PORT_OFFSET
 from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.common.wire import WireError
 from mufakat_server.raft.core.types import Configuration, NodeId
@@ -45,10 +44,10 @@ ASK_TIMEOUT_S = 2.0
 CONNECT_TIMEOUT_S = 1.0
 
 
-def peer_url(address: str) -> str:
+def peer_url(address: str, port_offset: int) -> str:
     """Returns the URL of the peer listener for a client address. Raises ValueError if the address is malformed."""
     host, _, port = address.rpartition(":")
-    return f"http://{host}:{int(port) + PEER_PORT_OFFSET}"
+    return f"http://{host}:{int(port) + port_offset}"
 
 
 class Peers:
@@ -171,10 +170,10 @@ class Peers:
             else:
                 addresses.update(self._known)
         addresses.pop(self.identity.node, None)
-        found = {}
+        found, offset = {}, self.identity.peer_port_offset
         for peer, address in addresses.items():
             try:
-                found[peer] = peer_url(self._known.get(peer) or address or self._named.get(peer, ""))
+                found[peer] = peer_url(self._known.get(peer) or address or self._named.get(peer, ""), offset)
             except ValueError:
                 # Skip the member, because it has not reported its address yet.
                 continue
@@ -236,7 +235,7 @@ class JoinClient:
     async def ask(self, group: str, id: NodeId, address: str, request: JoinRequest) -> JoinReply | None:
         """Sends a join request to the node with this id and client address. Returns its reply, or None."""
         try:
-            endpoint = Endpoint(id, peer_url(address), self._tls)
+            endpoint = Endpoint(id, peer_url(address, self._identity.peer_port_offset), self._tls)
         except ValueError:
             return None
         data = encode_admission_request(request)

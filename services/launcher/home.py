@@ -23,7 +23,7 @@ from pathlib import Path
 
 import msgspec
 
-from mufakat_server.common.config import CLUSTER_SECRET_LENGTH_MIN
+from mufakat_server.common.config import CLUSTER_SECRET_LENGTH_MIN, PEER_PORT_OFFSET
 from mufakat_server.raft.storage.cluster import load_cluster_id
 from mufakat_server.services.launcher.errors import ClusterError, Conflict, NoCluster, UsageError
 from mufakat_server.services.launcher.topology import TOPOLOGIES, Node, Topology
@@ -53,6 +53,8 @@ class Record:
     topology: str
     #: Added to every port of the topology.
     port_offset: int = 0
+    #: Added to a client port to get the peer port in local mode. Older releases store none and use the default.
+    peer_port_offset: int = PEER_PORT_OFFSET
 
     def __str__(self) -> str:
         offset = f", ports moved by {self.port_offset}" if self.port_offset else ""
@@ -80,7 +82,8 @@ class Cluster:
     def nodes(self) -> Topology:
         """Returns the topology with the added nodes and the port offset. The cluster must have run before."""
         assert self.record is not None
-        return TOPOLOGIES[self.record.topology].with_added(self.added_here()).shifted(self.record.port_offset)
+        topology = replace(TOPOLOGIES[self.record.topology], peer_port_offset=self.record.peer_port_offset)
+        return topology.with_added(self.added_here()).shifted(self.record.port_offset)
 
     def added_here(self) -> tuple[Node, ...]:
         return self.added.get(self.record.topology, ()) if self.record else ()

@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from mufakat_server.common.config import PEER_PORT_OFFSET
 from mufakat_server.common.ports import RESERVE_ADVICE, at_risk, outgoing_range
 from mufakat_server.services import process_file
 from mufakat_server.services.launcher.backend import Backend
@@ -21,8 +22,8 @@ from mufakat_server.services.launcher.journal import remove_journal, restores_in
 from mufakat_server.services.launcher.local import SERVE_COMMAND, LocalBackend
 from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.redis_ports import redis_port, with_free_redis_ports
-from mufakat_server.services.launcher.settings import TOKENS_VARIABLE, settle
-from mufakat_server.services.launcher.topology import TOPOLOGIES
+from mufakat_server.services.launcher.settings import PEER_OFFSET_VARIABLE, TOKENS_VARIABLE, settle
+from mufakat_server.services.launcher.topology import TOPOLOGIES, choose_peer_port_offset
 from mufakat_server.services.launcher.waiting import wait_for_shutdown, wait_ready
 from mufakat_server.services.launcher.wiping import wipe_nodes
 
@@ -45,7 +46,10 @@ class Request:
         """
         topology = self.topology or (last.topology if last else stored or next(iter(TOPOLOGIES)))
         offset = self.port_offset if self.port_offset is not None else last.port_offset if last else 0
-        return Record(mode, topology, offset)
+        # Keep the peer ports unless all ports move, because nodes that were started by hand rely on them.
+        if last and last.port_offset == offset:
+            return replace(last, mode=mode, topology=topology)
+        return Record(mode, topology, offset, choose_peer_port_offset(offset))
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,6 +166,7 @@ def _up_stopped(context: LauncherContext, cluster: Cluster, request: Request) ->
     backend = _prepared(context, cluster, request, mode)
     _warn_of_other_data(context.home, cluster, backend)
     _warn_of_outgoing_range(backend)
+    _tell_peer_ports(backend)
     _start(context.home, backend)
     return backend
 
@@ -222,7 +227,7 @@ def _warn_of_outgoing_range(backend: Backend) -> None:
     ports = {
         "client": [node.client_port for node in nodes],
         "Redis": [redis_port(backend.cluster, node) for node in nodes],
-        "peer": [node.peer_port for node in nodes if backend.mode == "local"],
+        "peer": [backend.topology.peer_port(node) for node in nodes if backend.mode == "local"],
     }
     risky = {kind: found for kind, each in ports.items() if (found := at_risk(each))}
     if risky:
@@ -231,6 +236,15 @@ def _warn_of_outgoing_range(backend: Backend) -> None:
             f"Note: {named} are in the range that this system uses for outgoing connections ({outgoing[0]} to "
             f"{outgoing[-1]}). If a connection takes the port of a node that is down, the node cannot start. Choose "
             f"other ports (`--port-offset`, `mufakat config set redis-port=...`), or {RESERVE_ADVICE}."
+        )
+
+
+def _tell_peer_ports(backend: Backend) -> None:
+    offset = backend.topology.peer_port_offset
+    if backend.mode == "local" and offset != PEER_PORT_OFFSET:
+        echo(
+            "Note: this cluster does not use the default peer ports, because outgoing connections could take them. "
+            f"A node that you start by hand needs {PEER_OFFSET_VARIABLE}={offset}."
         )
 
 

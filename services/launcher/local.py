@@ -11,7 +11,7 @@ import sys
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from pathlib import Path
 
-from mufakat_server.common.config import VARIABLE_PREFIX
+from mufakat_server.common.config import PEER_PORT_OFFSET, VARIABLE_PREFIX
 from mufakat_server.common.start_mark import start_mark
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
 from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
@@ -21,7 +21,7 @@ from mufakat_server.services.launcher.log_tail import LogTail
 from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.processes import Process, end_all, holder, kill_all, spawn
 from mufakat_server.services.launcher.redis_ports import REDIS_VARIABLE, redis_port, redis_site
-from mufakat_server.services.launcher.settings import ID_VARIABLE, SECRET_VARIABLE
+from mufakat_server.services.launcher.settings import ID_VARIABLE, PEER_OFFSET_VARIABLE, SECRET_VARIABLE
 from mufakat_server.services.launcher.topology import TOPOLOGIES, Node
 from mufakat_server.services.launcher.wiping import holds_anything, wipe_nodes
 from mufakat_server.services.process_file import ProcessFile, probe_any_release, reserve, runs_version0
@@ -64,14 +64,15 @@ class LocalBackend(Backend):
     def prepare(self) -> None:
         processes = self.processes()
         missing = [node for node in self.topology.nodes if not processes[node.id].is_running]
-        check_ports(LOCAL_HOST, [(port, node) for node in missing for port in (node.client_port, node.peer_port)])
+        peer_port = self.topology.peer_port
+        check_ports(LOCAL_HOST, [(port, node) for node in missing for port in (node.client_port, peer_port(node))])
 
     def node_environ(self, node: Node) -> dict[str, str]:
         """Returns the environment of a node's process.
 
         The cluster's settings replace all MUFAKAT_ variables of the caller (`services.launcher.settings`).
         """
-        companions = self.topology.companions(node)
+        companions, peer_offset = self.topology.companions(node), self.topology.peer_port_offset
         inherited = {name: text for name, text in self._environ.items() if not name.startswith(VARIABLE_PREFIX)}
         return {
             **inherited,
@@ -88,6 +89,8 @@ class LocalBackend(Backend):
             REDIS_VARIABLE: str(redis_port(self.cluster, node)),
             "MUFAKAT_REDIS_SITE": redis_site(self.cluster, lambda _, port: f"{LOCAL_HOST}:{port}"),
             **({"MUFAKAT_JOIN": "true"} if self._joins(node) else {}),
+            # Omit the default, because older releases do not know this setting.
+            **({PEER_OFFSET_VARIABLE: str(peer_offset)} if peer_offset != PEER_PORT_OFFSET else {}),
         }
 
     def _joins(self, node: Node) -> bool:

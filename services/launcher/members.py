@@ -221,7 +221,7 @@ def _new_node(backend: Backend, group: str | None, node_id: str) -> Node:
     first = max(node.client_port for node in nodes if node.groups == hosted) + 1
     for port in itertools.count(first):
         node = Node(node_id, hosted, port)
-        if node.peer_port > PORT_MAX:
+        if max(port, backend.topology.peer_port(node)) > PORT_MAX:
             break
         ports = _ports(backend, node)
         if not taken.intersection(ports) and all(is_port_free(backend.host, each) for each in ports):
@@ -230,7 +230,8 @@ def _new_node(backend: Backend, group: str | None, node_id: str) -> Node:
 
 
 def _ports(backend: Backend, node: Node) -> tuple[int, ...]:
-    return tuple(filter(None, (node.client_port, node.peer_port, redis_port(backend.cluster, node))))
+    ports = (node.client_port, backend.topology.peer_port(node), redis_port(backend.cluster, node))
+    return tuple(filter(None, ports))
 
 
 def _adopt(context: LauncherContext, node_id: str) -> None:

@@ -45,9 +45,10 @@ def with_free_redis_ports(cluster: Cluster, host: str) -> Cluster:
         UsageError: a configured port is out of range, or collides with a client or peer port.
     """
     cluster = replace(cluster, is_without_redis=False)
-    nodes = cluster.nodes().nodes
+    topology = cluster.nodes()
+    nodes = topology.nodes
     ports = [port for node in nodes if (port := redis_port(cluster, node))]
-    others = {port: node.id for node in nodes for port in (node.client_port, node.peer_port)}
+    others = {port: node.id for node in nodes for port in (node.client_port, topology.peer_port(node))}
     for port in ports:
         if port in others or not 1 <= port <= PORT_MAX:
             why = f"is a port of {others[port]} already" if port in others else f"is not from 1 to {PORT_MAX}"

@@ -27,6 +27,7 @@ from mufakat_server.services.launcher.home import Cluster
 from mufakat_server.services.launcher.redis_ports import REDIS_VARIABLE
 from mufakat_server.services.launcher.topology import REDIS_PORT
 
+PEER_OFFSET_VARIABLE = "MUFAKAT_PEER_PORT_OFFSET"
 #: Variables that the launcher sets for each node. Users cannot set them for the whole cluster.
 OWN_VARIABLES = frozenset(
     {
@@ -37,6 +38,7 @@ OWN_VARIABLES = frozenset(
         "MUFAKAT_SITE_NODES",
         "MUFAKAT_CLIENT_PORT",
         "MUFAKAT_PEER_PORT",
+        PEER_OFFSET_VARIABLE,
         "MUFAKAT_REDIS_SITE",
         "MUFAKAT_DATA_DIR",
         "MUFAKAT_LISTEN_HOST",

@@ -8,12 +8,19 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from mufakat_server.common.config import PEER_PORT_OFFSET
+from mufakat_server.common.ports import at_risk
 from mufakat_server.services.launcher.errors import UsageError
 
 PORT_MAX = 65_535
 
 #: The default Redis port of the first node that hosts the cache, in every topology.
 REDIS_PORT = 6380
+
+#: The choices for the difference between peer ports and client ports, best first. The later ones are not round, so
+#: that clusters whose port offsets are multiples of 1000 never share a port.
+PEER_PORT_OFFSETS = (PEER_PORT_OFFSET, -9_500, -19_450, -29_425)
+#: The client ports of all topologies, with room for added nodes.
+CLIENT_PORTS = range(8000, 8225)
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,10 +34,6 @@ class Node:
     #: Set only for a node that was started manually on this host. The launcher chooses the folder of its own nodes.
     data_dir: str = ""
 
-    @property
-    def peer_port(self) -> int:
-        return self.client_port + PEER_PORT_OFFSET
-
 
 @dataclass(frozen=True, slots=True)
 class Topology:
@@ -39,6 +42,10 @@ class Topology:
     nodes: tuple[Node, ...]
     #: Ids of the nodes that were added later.
     added: frozenset[str] = frozenset()
+    peer_port_offset: int = PEER_PORT_OFFSET
+
+    def peer_port(self, node: Node) -> int:
+        return node.client_port + self.peer_port_offset
 
     def node(self, node_id: str) -> Node:
         """Returns the node with this id. Raises UsageError if there is none."""
@@ -91,9 +98,19 @@ class Topology:
             node if node.data_dir else replace(node, client_port=node.client_port + port_offset)
             for node in self.nodes
         )
-        if any(node.client_port < 1 or node.peer_port > PORT_MAX for node in nodes):
+        if any(node.client_port < 1 or not 1 <= self.peer_port(node) <= PORT_MAX for node in nodes):
             raise UsageError(f"A port offset of {port_offset} moves a port out of the range 1 to {PORT_MAX}.")
         return replace(self, nodes=nodes)
+
+
+def choose_peer_port_offset(port_offset: int) -> int:
+    """Returns an offset that gives peer ports which no outgoing connection can take, or the default if none does."""
+    for offset in PEER_PORT_OFFSETS:
+        ports = [port + port_offset + offset for port in CLIENT_PORTS]
+        # Only root may listen on a port below 1024.
+        if ports[0] >= 1024 and not at_risk(ports):
+            return offset
+    return PEER_PORT_OFFSET
 
 
 def _trio(prefix: str, groups: tuple[str, ...], first_port: int) -> tuple[Node, ...]:

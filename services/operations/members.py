@@ -10,7 +10,6 @@ from typing import Annotated, Any, ClassVar, Literal
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import bad_request
-from mufakat_server.common.config import PEER_PORT_OFFSET
 from mufakat_server.common.logs import get_logger
 from mufakat_server.common.parsers import join_address, parse_address, parse_node_id
 from mufakat_server.raft.errors import MembershipRefused, OutcomeUnknown, RaftError
@@ -105,7 +104,7 @@ async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotA
     """Add or remove one server."""
     if (body.add is None) == (body.remove is None):
         raise bad_request("Give exactly one of `add` and `remove`.")
-    change = _change(body)
+    change = _change(body, call.context.settings.client_ports)
     if change.action == ADD and not call.context.settings.cluster_secret:
         raise refused(
             "membership_refused", "Set MUFAKAT_CLUSTER_SECRET on this node first: nodes authenticate with it."
@@ -130,13 +129,13 @@ async def change_members(call: Call, body: MembersBody) -> MembersChanged | NotA
     return MembersChanged(changed=any(changed.values()), groups=_all_described(call, groups))
 
 
-def _change(body: MembersBody) -> MemberChange:
+def _change(body: MembersBody, ports: range) -> MemberChange:
     if body.remove is not None:
         return MemberChange(REMOVE, _checked("remove.id", parse_node_id, body.remove.id))
     assert body.add is not None
     address = _checked("add.address", parse_address, body.add.address)
-    if not 1 <= address[1] <= 65_535 - PEER_PORT_OFFSET:
-        raise bad_request(f"`add.address` must have a client port from 1 to {65_535 - PEER_PORT_OFFSET}.")
+    if address[1] not in ports:
+        raise bad_request(f"`add.address` must have a client port from {ports[0]} to {ports[-1]}.")
     return MemberChange(ADD, _checked("add.id", parse_node_id, body.add.id), join_address(*address))
 
 

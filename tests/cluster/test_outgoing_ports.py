@@ -1,5 +1,6 @@
-"""Tests how the launcher and a node treat the ports of outgoing connections. Uses stub nodes."""
+"""Tests how the launcher and a node treat the ports of outgoing connections."""
 
+import json
 import socket
 import sys
 from collections.abc import Iterator
@@ -8,13 +9,17 @@ from contextlib import contextmanager
 import pytest
 
 from mufakat_server.common import ports
+from mufakat_server.common.config import SettingsError, load_settings
 from mufakat_server.services.http.listeners import listen_to
+from mufakat_server.services.launcher import topology
 from mufakat_server.services.launcher.backend import check_ports
 from mufakat_server.services.launcher.errors import Conflict
-from mufakat_server.services.launcher.lifecycle import up
-from mufakat_server.services.launcher.topology import COMBINED
+from mufakat_server.services.launcher.lifecycle import Request, down, up
+from mufakat_server.services.launcher.members import Target, add_member
+from mufakat_server.services.launcher.processes import is_port_free
+from mufakat_server.services.launcher.topology import COMBINED, SEPARATED, choose_peer_port_offset
 from mufakat_server.services.node.exit_reasons import CannotListen, advice_for
-from tests.cluster.tools import wait_until
+from tests.cluster.tools import cluster_in, free_node_port, wait_until
 from tests.services.test_listeners import Greeters
 
 pytestmark = [pytest.mark.cluster, pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")]
@@ -79,3 +84,54 @@ def test_a_system_without_proc_has_no_ports_at_risk(tmp_path, monkeypatch):
     monkeypatch.setattr(ports, "SETTINGS", tmp_path)
     monkeypatch.setattr(ports, "TABLES", tmp_path)
     assert (ports.at_risk([40_000]), ports.occupant(40_000)) == ([], "listener")
+
+
+def test_peer_ports_avoid_the_range_and_the_ports_of_other_clusters(set_outgoing_range):
+    set_outgoing_range(32_768, 60_999)
+    peers = [
+        node.client_port + offset + choose_peer_port_offset(offset)
+        for offset in range(0, 47_001, 1000)
+        for node in SEPARATED.nodes
+    ]
+    assert ports.at_risk(peers) == []
+    assert len(set(peers)) == len(peers)
+    assert {choose_peer_port_offset(offset) for offset in (0, 14_000, 43_000)} == {10_000}
+    set_outgoing_range(1024, 65_535)
+    assert choose_peer_port_offset(22_000) == 10_000
+
+
+def test_a_client_port_needs_a_valid_peer_port():
+    environ = {"MUFAKAT_PEER_PORT_OFFSET": "-9500"}
+    assert load_settings({**environ, "MUFAKAT_CLUSTER": "node1=h:60000"}).peer_port == 50_500
+    with pytest.raises(SettingsError, match="from 9501 to 65535: its peer port is 9500 lower"):
+        load_settings({**environ, "MUFAKAT_CLUSTER": "node1=h:9500"})
+
+
+def test_a_cluster_of_an_older_release_keeps_its_peer_ports(stubs, request_combined, set_outgoing_range, capsys):
+    down(stubs, wipe=False)
+    content = json.loads(stubs.home.cluster_path.read_text())
+    del content["record"]["peer_port_offset"]
+    stubs.home.cluster_path.write_text(json.dumps(content))
+    first = 18_001 + request_combined.port_offset
+    set_outgoing_range(first, first + 1)
+
+    backend = up(stubs, request_combined)
+
+    assert "MUFAKAT_PEER_PORT_OFFSET" not in backend.node_environ(backend.topology.nodes[0])
+    assert f"Note: the peer ports {first}, {first + 1} are in the range" in capsys.readouterr().out
+
+
+def test_nodes_with_moved_peer_ports_form_a_cluster_and_admit_a_node(
+    tmp_path, request_combined, set_outgoing_range, monkeypatch
+):
+    first = 8001 + request_combined.port_offset
+    set_outgoing_range(first + 10_000, first + 10_010)
+    # Occupy the first client port and its default peer port, so that the search finds other ports.
+    with socket.create_server(("127.0.0.1", first)), socket.create_server(("127.0.0.1", first + 10_000)):
+        offset = free_node_port() - first
+    monkeypatch.setattr(topology, "PEER_PORT_OFFSETS", (10_000, offset))
+    with cluster_in(tmp_path / "home") as context:
+        up(context, request_combined)
+        add_member(context, Target(), "node4", "")
+        assert not any(is_port_free("127.0.0.1", first + offset + number) for number in range(4))
+        assert up(context, Request()).topology.peer_port_offset == offset

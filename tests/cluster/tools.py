@@ -64,7 +64,7 @@ def free_port_offset(topology: str) -> int:
         ports = [
             port
             for node in cluster.nodes().nodes
-            for port in (node.client_port, node.peer_port, redis_port(cluster, node))
+            for port in (node.client_port, cluster.nodes().peer_port(node), redis_port(cluster, node))
         ]
         if all(is_port_free("127.0.0.1", port) for port in ports if port):
             return offset

@@ -122,7 +122,7 @@ async def test_link_sends_its_cluster_id_on_the_stream_as_soon_as_it_learns_it(c
 async def test_admission_request_to_another_cluster_reports_the_mismatch(cluster, client, monkeypatch):
     """`/readyz` can then name the wrong address instead of reporting that no node responds."""
     cluster.maybe_learn("c-1")
-    monkeypatch.setattr(peers_module, "peer_url", lambda address: f"http://127.0.0.1:{client.port}")
+    monkeypatch.setattr(peers_module, "peer_url", lambda *_: f"http://127.0.0.1:{client.port}")
     verdicts = []
     for ours in ("c-1", "", "c-2"):
         asker = JoinClient(Identity("b", "b:1", SECRET, {"lock": "b1"}, cluster=ClusterId(ours)))

@@ -260,4 +260,4 @@ async def test_peer_that_disconnects_during_a_request_causes_no_error():
 
 @pytest.mark.parametrize(("address", "url"), [("h:8000", "http://h:18000"), ("[::1]:8001", "http://[::1]:18001")])
 def test_the_peer_port_follows_from_the_address(address, url):
-    assert peer_url(address) == url
+    assert peer_url(address, 10_000) == url

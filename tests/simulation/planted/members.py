@@ -21,8 +21,8 @@ BUGS = (
     Bug(
         "member_that_joins_is_not_reached",
         "raft.transport.peers:Peers._wanted",
-        'peer_url(self._known.get(peer) or address or self._named.get(peer, ""))',
-        'peer_url(self._known.get(peer, ""))',
+        'peer_url(self._known.get(peer) or address or self._named.get(peer, ""), offset)',
+        'peer_url(self._known.get(peer, ""), offset)',
         group="lock",
         symptom="nobody sends anything to a node that was added",
     ),
