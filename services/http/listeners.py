@@ -4,6 +4,7 @@ import asyncio
 import os
 import socket
 from collections.abc import Iterable
+from functools import partial
 from typing import Any, Protocol
 
 from aiohttp import web
@@ -66,7 +67,21 @@ def client_runner(
         body_timeout_s=settings.body_timeout_ms / 1000,
         bytes_per_second_min=settings.body_bytes_per_second_min,
     )
-    return _runner(app, app, "clients", limits, handler_cancellation=True, find=app[FAST_PATH], **options)
+    runner = _runner(app, app, "clients", limits, handler_cancellation=True, find=app[FAST_PATH], **options)
+    app.on_shutdown.insert(0, partial(_close_idle_connections, runner))
+    return runner
+
+
+async def _close_idle_connections(runner: ListenerRunner, _: web.Application) -> None:
+    """Closes the connections that wait for a request. Must be the first step of the application's shutdown.
+
+    aiohttp has just cancelled their wait and now discards their input, but closes them only after the last step. A
+    request on such a connection would get no response while the node hands over its leadership.
+    """
+    assert runner.server is not None
+    for connection in runner.server.connections:
+        if connection._waiter is not None and connection._waiter.cancelled():
+            connection.force_close()
 
 
 def peer_runner(
