@@ -1,14 +1,22 @@
 """The context of an SQS request, which is passed to its operation."""
 
+import re
+
 from aiohttp import web
 from multidict import istr
 
 from mufakat_server.services.http.routes import HttpCall
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue import GROUP
+from mufakat_server.services.sqs.errors import SqsError
 
 #: SDKs send the same invocation id with each retry of a call. The PHP SDK uses another header name.
 _INVOCATION, _INVOCATION_OF_PHP = istr("amz-sdk-invocation-id"), istr("aws-sdk-invocation-id")
+#: A proxy that resends requests adds this header. It protects clients that send no invocation id.
+_KEY_OF_PROXY = istr("Idempotency-Key")
+#: The seconds since a request reached nginx. With this header, nginx asks for a long poll in slices.
+_WAITED = istr("Mufakat-Waited")
+_SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]{1,9})?")
 #: The scheme with which the client reached a proxy. With several proxies, the first value counts.
 _SCHEME = istr("X-Forwarded-Proto")
 
@@ -16,14 +24,17 @@ _SCHEME = istr("X-Forwarded-Proto")
 class SqsCall(HttpCall):
     """An SQS request. The SDK's invocation id is the idempotency key, so a retry does not enqueue a message twice."""
 
-    __slots__ = ("_role", "key", "origin")
+    __slots__ = ("_role", "is_unfinished", "key", "origin")
 
     def __init__(self, context: NodeContext, request: web.Request, role: str | None) -> None:
-        super().__init__(context, GROUP, request.method, request.headers, request.protocol)
+        headers = request.headers
+        super().__init__(context, GROUP, request.method, headers, request.protocol)
         self._role = role
         #: The idempotency key. An operation may replace it or set it to None.
-        self.key = request.headers.get(_INVOCATION) or request.headers.get(_INVOCATION_OF_PHP)
-        scheme = "https" if request.headers.get(_SCHEME, "").startswith("https") else request.scheme
+        self.key = headers.get(_INVOCATION) or headers.get(_INVOCATION_OF_PHP) or headers.get(_KEY_OF_PROXY)
+        #: True if only a slice of the wait is over, so nginx must send the request again.
+        self.is_unfinished = False
+        scheme = "https" if headers.get(_SCHEME, "").startswith("https") else request.scheme
         #: The address at which the client reached this node or its TLS proxy.
         self.origin = f"{scheme}://{request.host}"
 
@@ -34,3 +45,12 @@ class SqsCall(HttpCall):
     @property
     def given_key(self) -> str | None:
         return self.key
+
+    def waited_s(self) -> float | None:
+        """Returns how long the request has waited at nginx, or None if the request does not ask for slices."""
+        text = self._headers.get(_WAITED)
+        if text is None:
+            return None
+        if not _SECONDS.fullmatch(text):
+            raise SqsError("InvalidParameterValue", f"The header {_WAITED} must be a number of seconds, such as 2.5.")
+        return float(text)

@@ -11,6 +11,7 @@ from mufakat_server.services.queue.local.consuming import consume, consumer_args
 from mufakat_server.services.queue.local.metrics import count_deliveries
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import Dequeue
+from mufakat_server.services.queue.replicated.delivery_results import nothing_for
 from mufakat_server.services.queue.replicated.messages import Message
 from mufakat_server.services.sqs import headers, shapes
 from mufakat_server.services.sqs.addresses import ACCOUNT, arn_of
@@ -24,6 +25,8 @@ from mufakat_server.services.sqs.sending import check_id, sequence_number, uuid_
 
 #: Retry interval of a long poll while there is no leader.
 RETRY_SECONDS = 0.5
+#: The longest part of a long poll behind nginx. nginx repeats a request at most ten times, and a poll may last 20 s.
+SLICE_SECONDS = 2.0
 
 
 async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shapes.ReceiveMessageResult:
@@ -44,7 +47,7 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
         queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=keeps_order,
         wall_ms=call.context.environment.wall_ms(), **consumer_args(call, None),
     )  # fmt: skip
-    result = await _consume_with_retries(call, command, wait_s)
+    result = await _consume_slice(call, command, wait_s)
     check(result)
     deliveries = result.get("messages", [])
     count_deliveries(call, queue.name, [each["delivery"] for each in deliveries])
@@ -54,7 +57,25 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
     )
 
 
-async def _consume_with_retries(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, Any]:
+async def _consume_slice(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, Any]:
+    """Waits for messages. Behind nginx, waits at most `SLICE_SECONDS` and leaves the rest to the next request.
+
+    nginx has no health checks. It can tell a waiting node from a frozen one only if the node responds regularly.
+    """
+    waited_s = call.waited_s()
+    left_s = max(0.0, wait_s - (waited_s or 0.0))
+    if waited_s is None or left_s <= SLICE_SECONDS:
+        return await _consume_with_retries(call, command, left_s)
+    try:
+        # The slice must also end in time during an election. A cancelled dequeue requeues its messages.
+        async with asyncio.timeout(SLICE_SECONDS):
+            return await _consume_with_retries(call, command, left_s)
+    except TimeoutError:
+        call.is_unfinished = True
+        return nothing_for(command)
+
+
+async def _consume_with_retries(call: SqsCall, command: Dequeue, wait_s: float) -> dict[str, Any]:
     """Waits up to `wait_s` for messages. Retries if the leader fails, because Celery workers exit on such an error.
 
     A failed attempt may have dequeued messages. They are redelivered after their visibility timeout.

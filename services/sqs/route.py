@@ -4,7 +4,9 @@ This module handles only SQS requests and has no code for specific operations. E
 protocol of the request, with a status or a code that tells an SDK whether to retry.
 """
 
+import asyncio
 import re
+from contextlib import suppress
 from functools import partial
 
 from aiohttp import hdrs, web
@@ -12,6 +14,7 @@ from multidict import istr
 
 from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
 from mufakat_server.common.middleware import unexpected_error
+from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.services.http.guard import Guard, check_right, role_of
 from mufakat_server.services.http.routes import deliver, write
 from mufakat_server.services.node.context import NodeContext
@@ -20,6 +23,7 @@ from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.errors import SqsError, as_sqs, from_api
 from mufakat_server.services.sqs.json_protocol import TARGET, JsonRequest
 from mufakat_server.services.sqs.query_protocol import QueryRequest
+from mufakat_server.services.sqs.shapes import Shape
 from mufakat_server.services.sqs.signatures import Signed, signer
 from mufakat_server.services.sqs.table import OPERATIONS, Row
 
@@ -32,6 +36,8 @@ ROUTES = (ANY_OPERATION, *OF_OPERATION.values())
 _PATH = re.compile(r"/|/\d+/[^/]+")
 _FORM = "application/x-www-form-urlencoded"
 _TARGET = istr("X-Amz-Target")
+#: This header makes nginx discard the response and send the request again, through a location of docs/deployment.md.
+_ASK_AGAIN = {"X-Accel-Redirect": "@mufakat"}
 
 Protocol = type[JsonRequest] | type[QueryRequest]
 
@@ -91,7 +97,9 @@ class SqsResource(web.DynamicResource):
         await self._context.wait_started(GROUP)
         call = SqsCall(self._context, request, role)
         try:
-            result = await row.carry_out(call, asked.read(row.asked))
+            result = await self._carry_out(row, call, asked.read(row.asked))
+            if call.is_unfinished:
+                headers |= _ASK_AGAIN
             response = web.Response(body=asked.answer(result, request_id), headers=headers)
         except BaseException:
             if call.undo is not None:
@@ -100,6 +108,25 @@ class SqsResource(web.DynamicResource):
         if call.undo is not None:
             await deliver(call, partial(write, request, response))
         return response
+
+    async def _carry_out(self, row: Row, call: SqsCall, params: Shape) -> Shape | None:
+        """Runs the operation. If the leader is lost and the request has a key, tries once more within the time limit.
+
+        The SDK would retry, too. But a proxy takes the 503 as a failure of this node, and may send the retry to the
+        lost leader.
+        """
+        has_key = call.key is not None
+        now = asyncio.get_running_loop().time
+        give_up = now() + self._context.settings.request_timeout_ms / 1000
+        try:
+            return await row.carry_out(call, params)
+        except OutcomeUnknown:
+            if has_key and now() < give_up:
+                # If this attempt fails, too, the outcome of the first one is still unknown.
+                with suppress(TimeoutError, RaftError):
+                    async with asyncio.timeout_at(give_up):
+                        return await row.carry_out(call, params)
+            raise
 
     async def _read(self, request: web.Request) -> bytes:
         try:

@@ -110,6 +110,37 @@ async def test_the_invocation_id_of_the_php_sdk_sets_the_idempotency_key(serving
     assert [call.idempotency_key for call, _ in node.calls] == ["5b6c"]
 
 
+async def test_the_key_of_a_proxy_counts_only_without_an_invocation_id(serving):
+    """A proxy makes a new key for each attempt of the SDK."""
+    node = await serving()
+
+    await node.send(headers={"Idempotency-Key": "proxy"})
+    await node.send(headers={"Idempotency-Key": "proxy", "amz-sdk-invocation-id": "sdk"})
+
+    assert [call.idempotency_key for call, _ in node.calls] == ["proxy", "sdk"]
+
+
+@pytest.mark.parametrize(("headers", "status"), [({"amz-sdk-invocation-id": "one"}, 200), ({}, 503)])
+async def test_node_repeats_a_request_after_losing_the_leader_only_if_it_has_a_key(serving, headers, status):
+    node = await serving()
+    outcomes = [OutcomeUnknown(), shapes.SendMessageResult(message_id="1")]
+    node.does = lambda call, asked: outcomes.pop(0)
+
+    answer = await node.send(headers=headers)
+
+    assert answer["ResponseMetadata"]["HTTPStatusCode"] == status
+
+
+async def test_repeated_request_keeps_the_time_limit_and_the_unknown_outcome(serving):
+    node = await serving(request_timeout_ms="100", leader_wait_ms="50")
+    node.does = lambda call, asked: OutcomeUnknown() if len(node.calls) == 1 else asyncio.Event().wait()
+
+    answer = await node.send(headers={"amz-sdk-invocation-id": "one"})
+
+    assert (len(node.calls), error_of(answer)) == (2, (503, "ServiceUnavailable"))
+    assert "may or may not" in answer["Error"]["Message"]
+
+
 async def test_each_error_maps_to_an_sqs_error_code(serving):
     node = await serving()
     for raised, error in (
