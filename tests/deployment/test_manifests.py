@@ -8,6 +8,7 @@ from docker.monitoring import kubernetes
 from docker.monitoring.grafana import files
 from docker.monitoring.server import FOLDER
 from mufakat_server.common.config import Settings, load_settings
+from tests.cluster.tools import ROOT
 from tests.deployment.manifests import (
     KUBERNETES,
     OWN,
@@ -122,8 +123,28 @@ def test_redis_clients_can_reach_the_nodes_that_host_the_cache(overlay):
         port = next(each["containerPort"] for each in node["ports"] if each["name"] == "redis")
         assert (port if "cache" in settings.groups else 0) == settings.redis_port
         assert f"{name}-4.{pods['spec']['serviceName']}.apps.svc:{settings.redis_port}" == settings.redis_address
-        ports = of_kind(manifests, "Service")[name]["spec"]["ports"]
-        assert {"name": "redis", "port": 6380, "targetPort": "redis"} in ports
+        for service in (name, pods["spec"]["serviceName"]):
+            ports = of_kind(manifests, "Service")[service]["spec"]["ports"]
+            assert {"name": "redis", "port": 6380, "targetPort": "redis"} in ports
+
+
+@pytest.mark.parametrize(("overlay", "name"), [("combined", "mufakat"), ("separated", "mufakat-cache")])
+def test_sentinels_know_the_first_three_pods_by_the_documented_names(overlay, name):
+    manifests = rendered(overlay)
+    founders = {node: (host, 6380) for node, (host, _) in settings_of(manifests, name, 0).cluster.items()}
+
+    assert [settings_of(manifests, name, number).redis_site for number in (0, 4)] == [founders] * 2
+    assert "`{}:{}`".format(*founders[f"{name}-0"]) in (ROOT / "docs" / "kubernetes.md").read_text("utf-8")
+
+
+def test_readiness_probe_outlasts_two_election_timeouts_and_finds_a_frozen_pod_in_four_seconds():
+    manifests = rendered("combined")
+    (node,) = of_kind(manifests, "StatefulSet")["mufakat"]["spec"]["template"]["spec"]["containers"]
+    probe = node["readinessProbe"]
+    period, timeout, failures = probe["periodSeconds"], probe["timeoutSeconds"], probe["failureThreshold"]
+
+    assert 1000 * period * (failures - 1) > 2 * settings_of(manifests, "mufakat", 0).election_timeout_max_ms
+    assert period + (failures - 1) * max(period, timeout) + timeout <= 4
 
 
 def test_each_service_knows_the_addresses_of_the_other_services():

@@ -7,10 +7,12 @@ import shutil
 from collections.abc import Iterator
 
 import pytest
+import redis
 import yaml
 
+from tests.cluster.tools import wait_until
 from tests.deployment.manifests import KUBERNETES, rendered
-from tests.deployment.pods import PodSite
+from tests.deployment.pods import WITHIN_SECONDS, PodSite
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
@@ -33,6 +35,21 @@ def members(site: PodSite) -> dict[str, str]:
     return {each["id"]: each["role"] for each in told}
 
 
+def wait_names_another_founder(site: PodSite, pod: str) -> None:
+    """Waits until the pod's Sentinel names one of the other founding pods as master."""
+    others = {(f"{each}.mufakat-peers.apps.svc", 6380) for each in FIRST if each != pod}
+    with redis.Redis(site.host(pod), 6380, password="token-of-admin", decode_responses=True) as sentinel:
+        wait_until(
+            lambda: sentinel.sentinel_get_master_addr_by_name("mufakat", return_responses=True) in others,
+            timeout_seconds=WITHIN_SECONDS,
+        )
+
+
+def test_sentinel_of_each_pod_names_another_pod(site):
+    for pod in FIRST:
+        wait_names_another_founder(site, pod)
+
+
 def test_pods_of_two_zones_keep_serving_without_the_third(site):
     leader = site.ask("mufakat-0", "/admin/members")["groups"]["lock"]["leader"]
     other = next(pod for pod in FIRST if pod != leader)
@@ -50,6 +67,7 @@ def test_added_pod_joins_automatically_and_is_removed_only_by_a_job(site):
     site.start(FOURTH)
     site.wait_ready(FOURTH)
     assert members(site) == dict.fromkeys((*FIRST, FOURTH), "voter")
+    wait_names_another_founder(site, FOURTH)
 
     site.stop(FOURTH)
     assert members(site) == dict.fromkeys((*FIRST, FOURTH), "voter")

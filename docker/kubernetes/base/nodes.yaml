@@ -111,6 +111,11 @@ spec:
             # Port for Redis clients. Only nodes that host the cache listen on it.
             - name: MUFAKAT_REDIS_PORT
               value: "6380"
+            # The nodes that a Sentinel may name as master. Pods without the cache ignore this setting.
+            - name: MUFAKAT_REDIS_SITE
+              value: "$(SET)-0=$(SET)-0.$(PEERS).$(NAMESPACE).svc:6380,\
+                $(SET)-1=$(SET)-1.$(PEERS).$(NAMESPACE).svc:6380,\
+                $(SET)-2=$(SET)-2.$(PEERS).$(NAMESPACE).svc:6380"
             - name: MUFAKAT_DATA_DIR
               value: /var/lib/mufakat
           # A node reads its log before it listens, and a large log takes longer. The probe allows five minutes.
@@ -129,13 +134,15 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 3
             failureThreshold: 3
+          # A frozen pod is unready within 4 s. An election makes /readyz fail on all pods, but three failures in a
+          # row take 2 s, which is longer than an election.
           readinessProbe:
             httpGet:
               path: /readyz
               port: http
-            periodSeconds: 2
-            timeoutSeconds: 2
-            failureThreshold: 2
+            periodSeconds: 1
+            timeoutSeconds: 1
+            failureThreshold: 3
           # There is no CPU limit, because a throttled node misses heartbeats and causes elections. The memory covers
           # the limits of all three groups (docs/limits.md), plus space for a snapshot.
           resources:

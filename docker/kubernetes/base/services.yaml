@@ -31,3 +31,6 @@ spec:
     - name: peers
       port: 18000
       targetPort: peers
+    - name: redis
+      port: 6380
+      targetPort: redis
