@@ -51,7 +51,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache bench-hit-ratio
-.PHONY: chaos-library chaos-operator chaos-upgrade
+.PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade
 .PHONY: base-image release lock clean
 
 help:  ## show this list
@@ -196,6 +196,9 @@ bench-cache: $(DEV)  ## measure how long a frozen node delays the writes of a ca
 
 bench-hit-ratio: $(DEV)  ## compare the hit ratio of a bounded node with an ideal LRU on a Zipf trace
 	$(BIN)/python -m bench.costs.hit_ratio
+
+chaos-clients: $(DEV)  ## measure the pauses of Redis and SQS clients in four languages under faults: ONLY=text FAULT=name
+	@$(BIN)/python -m tests.chaos.clients $(if $(ONLY),--only "$(ONLY)") $(if $(FAULT),--fault "$(FAULT)")
 
 chaos-library: $(DEV)  ## inject faults for two minutes while twenty programs use the library: SECONDS=n SEED=n (partitions as root)
 	$(BIN)/python -m tests.chaos.library --seconds $(or $(SECONDS),120) $(if $(SEED),--seed $(SEED))

@@ -44,6 +44,8 @@ TASK_NAME = "serve a client of Redis"
 _GET = frozenset({b"GET", b"get"})
 #: These libraries resend a command if its connection closes, but report an error reply or use up their retries on it.
 _RESENDING_LIBRARIES = (b"go-redis", b"ioredis", b"jedis", b"lettuce", b"node-redis", b"redis-py")
+#: A younger connection may not have named its library yet.
+HANDSHAKE_SECONDS = 0.5
 
 log = SparseLog(get_logger("services.redis"))
 
@@ -94,6 +96,7 @@ class RedisConnection(asyncio.Protocol):
         self._finished: asyncio.Future[None] | None = None
         #: True if commands after `finish` get an error. Otherwise they get no reply.
         self._may_reject = False
+        self._opened_s = asyncio.get_running_loop().time()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -231,7 +234,8 @@ class RedisConnection(asyncio.Protocol):
     def _finish_if_idle(self, session: Session, finished: asyncio.Future[None]) -> None:
         if not self._is_serving and (session.is_ending or (session.queue is None and not self._requests.has_input)):
             # If a command was cut off, the client would take an error for its reply, although it may have run.
-            self._may_reject |= not session.is_ending and not session.uses(*_RESENDING_LIBRARIES)
+            if not session.is_ending and finished.get_loop().time() - self._opened_s >= HANDSHAKE_SECONDS:
+                self._may_reject = not session.uses(*_RESENDING_LIBRARIES)
             session.is_ending = True
             settle(finished, None)
 

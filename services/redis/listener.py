@@ -112,6 +112,9 @@ class RedisListener:
         if had_clients:
             await asyncio.sleep(READ_SECONDS)
             await self.sentinel.availability.leave()
+            # A client that hears a second announcement leaves its new master, too. Let that master reply first,
+            # because this node's stop may delay all writes for a second.
+            await asyncio.sleep(READ_SECONDS)
 
     async def close(self) -> None:
         """Closes each connection after the reply to its current command, and waits for all connection tasks."""
@@ -149,12 +152,10 @@ class RedisListener:
         self._by_address[address] += 1
         if self._is_closed:
             raise from_api(refused("stopping"))
-        if len(self._open) > self.limits.connections_max:
+        limits = self.limits
+        if len(self._open) > limits.connections_max or self._by_address[address] > limits.connections_per_address_max:
             self.count_refused("too_many_connections")
             raise RedisError("ERR max number of clients reached")
-        if self._by_address[address] > self.limits.connections_per_address_max:
-            self.count_refused("too_many_connections")
-            raise RedisError("ERR max number of clients reached for your address")
         session = Session(
             RedisCall(self.context, address),
             next(self._ids),

@@ -9,7 +9,7 @@ from mufakat_server.common.runtime import Background
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.http.listeners import OpenPort, listen_to
 from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.node.exit_reasons import CannotListen
+from mufakat_server.services.node.exit_reasons import CannotListen, advice_for
 from mufakat_server.services.redis.listener import RedisListener
 
 logger = get_logger("services.redis.port")
@@ -43,7 +43,7 @@ class RedisPort:
             logger.warning(
                 "cannot open the Redis port",
                 problem=str(error),
-                advice="stop the process that uses the port, or set MUFAKAT_REDIS_PORT to another port or to 0",
+                advice=f"{advice_for(error)}; MUFAKAT_REDIS_PORT=0 disables the port",
             )
             return
         self._opened = listener, port

@@ -200,7 +200,7 @@ class PodSite:
             mounts += [source, mount["mountPath"]]
         environ = environment(self._manifests, template, name, namespace=NAMESPACE, kept=SECRETS)
         command = container["command"]
-        assert command[0] == "mufakat"
+        at = command.index("mufakat")
         network = self.networks.prefixes[self.pods.index(machine)]
         with (self._folder / f"{name}.log").open("ab") as log:
             return subprocess.Popen(
@@ -211,7 +211,7 @@ class PodSite:
                     "setpriv", f"--reuid={user}", f"--regid={user}", f"--groups={group}",
                     "--bounding-set=-all", "--inh-caps=-all", "--no-new-privs",
                     "env", "-i", "PYTHONDONTWRITEBYTECODE=1", *(f"{key}={value}" for key, value in environ.items()),
-                    *PROGRAM, *command[1:],
+                    *command[:at], *PROGRAM, *command[at + 1 :],
                 ],
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log,
             )  # fmt: skip

@@ -1,5 +1,7 @@
 """Tests that the manifests in docker/kubernetes are valid and give the nodes the correct settings."""
 
+import subprocess
+
 import kubernetes_validate
 import pytest
 import yaml
@@ -28,10 +30,13 @@ OVERLAYS = {"combined": {"mufakat"}, "separated": {"mufakat-lock", "mufakat-queu
 overlays = pytest.mark.parametrize("overlay", OVERLAYS)
 
 
-def settings_of(manifests: tuple[Manifest, ...], name: str, number: int) -> Settings:
-    """Returns the settings that a pod of the StatefulSet loads at startup."""
+def settings_of(manifests: tuple[Manifest, ...], name: str, number: int, **configured: str) -> Settings:
+    """Returns the settings that a pod of the StatefulSet loads at startup. `configured` is in `mufakat-settings`."""
     template = of_kind(manifests, "StatefulSet")[name]["spec"]["template"]
-    return load_settings(environment(manifests, template, f"{name}-{number}", namespace="apps", kept=SECRETS))
+    environ = configured | environment(manifests, template, f"{name}-{number}", namespace="apps", kept=SECRETS)
+    command = template["spec"]["containers"][0]["command"]
+    printed = subprocess.check_output([*command[: command.index("mufakat")], "env"], env=environ, text=True)
+    return load_settings(dict(line.split("=", 1) for line in printed.splitlines()))
 
 
 @pytest.mark.long
@@ -134,6 +139,7 @@ def test_sentinels_know_the_first_three_pods_by_the_documented_names(overlay, na
     founders = {node: (host, 6380) for node, (host, _) in settings_of(manifests, name, 0).cluster.items()}
 
     assert [settings_of(manifests, name, number).redis_site for number in (0, 4)] == [founders] * 2
+    assert settings_of(manifests, name, 0, MUFAKAT_REDIS_SITE="a=b:1").redis_site == {"a": ("b", 1)}
     assert "`{}:{}`".format(*founders[f"{name}-0"]) in (ROOT / "docs" / "kubernetes.md").read_text("utf-8")
 
 

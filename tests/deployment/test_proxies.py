@@ -102,9 +102,9 @@ def frozen(cluster: Cluster, node: str) -> Iterator[None]:
 
 
 def redis_client(proxy: Proxy) -> redis.Redis:
-    """Returns a client that has no timeout, and repeats a command if its connection closes or its node stops."""
-    retries = {"retry": Retry(ConstantBackoff(0.05), 20), "retry_on_error": [redis.ReadOnlyError]}
-    return redis.Redis("127.0.0.1", proxy.redis_port, password=TOKEN, socket_timeout=None, **retries)
+    """Returns a client that has no timeout, and repeats a command if its connection closes."""
+    retry = Retry(ConstantBackoff(0.05), 20)
+    return redis.Redis("127.0.0.1", proxy.redis_port, password=TOKEN, socket_timeout=None, retry=retry)
 
 
 def restart_all(cluster: Cluster) -> None:

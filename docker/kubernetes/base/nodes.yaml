@@ -53,7 +53,14 @@ spec:
       containers:
         - name: mufakat
           image: mufakat:local
-          command: ["mufakat", "serve"]
+          # The shell applies a default. An entry of `env` would override the value in mufakat-settings.
+          command:
+            - sh
+            - -c
+            - export MUFAKAT_REDIS_SITE="${MUFAKAT_REDIS_SITE-$DEFAULT_REDIS_SITE}"; exec "$@"
+            - sh
+            - mufakat
+            - serve
           # Wait until the Service stops routing to this pod, because a stopping node accepts no new connections.
           lifecycle:
             preStop:
@@ -112,7 +119,7 @@ spec:
             - name: MUFAKAT_REDIS_PORT
               value: "6380"
             # The nodes that a Sentinel may name as master. Pods without the cache ignore this setting.
-            - name: MUFAKAT_REDIS_SITE
+            - name: DEFAULT_REDIS_SITE
               value: "$(SET)-0=$(SET)-0.$(PEERS).$(NAMESPACE).svc:6380,\
                 $(SET)-1=$(SET)-1.$(PEERS).$(NAMESPACE).svc:6380,\
                 $(SET)-2=$(SET)-2.$(PEERS).$(NAMESPACE).svc:6380"

@@ -15,6 +15,8 @@ PAUSE_SECONDS_MAX = 3.0
 #: A node stays down until all workers have an answer again, within these bounds. The minimum exposes a client that
 #: returns to the failed node.
 DOWN_SECONDS_MIN, DOWN_SECONDS_MAX = 4.0, 15.0
+#: Time between two separate failures, in which clients find the returned node. A rolling restart does not wait.
+CALM_SECONDS = 2.0
 #: Time limit for the first answers. Several Java programs may start at once.
 BEGIN_SECONDS_MAX = 90.0
 
@@ -90,7 +92,9 @@ def wait_for_answers(clients: Sequence[Client], seconds_max: float) -> None:
         )
 
 
-def measure(cluster: Cluster, clients: Sequence[Client], fault: str, nodes: Sequence[str] = NODES) -> Iterator[Result]:
+def measure(
+    cluster: Cluster, clients: Sequence[Client], fault: str, nodes: Sequence[str] = NODES
+) -> Iterator[Result]:
     """Applies the fault to each of the nodes in turn. So it hits a client wherever that client is connected."""
 
     def stay_down() -> None:
@@ -103,6 +107,8 @@ def measure(cluster: Cluster, clients: Sequence[Client], fault: str, nodes: Sequ
     before = [client.audit() for client in clients]
     since_s = time.monotonic()
     for node in nodes:
+        if FAULTS[fault] is not restart:
+            time.sleep(CALM_SECONDS)
         FAULTS[fault](cluster, node, stay_down)
     wait_for_answers(clients, BEGIN_SECONDS_MAX)
     until_s = time.monotonic()

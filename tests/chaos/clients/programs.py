@@ -5,8 +5,8 @@ A program runs `WORKERS` workers until it is killed. A worker prints one line fo
     ok 2 731          worker 2 got an answer; the rest of the line depends on the workload
     error 2 timeout   the call failed, after all retries of the library
 
-The code that connects is not in the program's folder. It is a code block of the docs whose first line is a comment with
-a file name, such as `// redis.go`. So the programs use the configurations exactly as the pages show them.
+The code that connects is not in the program's folder. It is a code block of the docs whose first line is a comment
+with a file name, such as `// redis.go`. So the programs use the configurations exactly as the pages show them.
 """
 
 import os
@@ -28,7 +28,7 @@ WORKERS = 3
 
 def documented_file(name: str) -> str:
     """Returns the only code block of the docs that begins with the comment `name`."""
-    block = re.compile(rf"^```\w+\n((?://|#) {re.escape(name)}\n.*?)^```", re.MULTILINE | re.DOTALL)
+    block = re.compile(rf"^```\w+\n((?://|#|<!--) {re.escape(name)}(?: -->)?\n.*?)^```", re.MULTILINE | re.DOTALL)
     (found,) = (text for page in (ROOT / "docs").glob("*.md") for text in block.findall(page.read_text("utf-8")))
     return found
 

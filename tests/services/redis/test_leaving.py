@@ -6,6 +6,7 @@ import socket
 
 import pytest
 
+from mufakat_server.services.redis import connection as connection_module
 from mufakat_server.services.redis import listener as listener_module
 from mufakat_server.services.redis.pauses import Pauses
 from tests.helpers import eventually
@@ -13,7 +14,8 @@ from tests.services.redis.tools import said
 
 
 @pytest.fixture
-def listener(redis):
+def listener(redis, monkeypatch):
+    monkeypatch.setattr(connection_module, "HANDSHAKE_SECONDS", 0)
     return redis.listeners["node1"]
 
 
@@ -73,6 +75,18 @@ async def test_later_commands_of_a_resending_library_get_no_reply_and_never_run(
 
     assert await client.reader.read() == b""
     assert await other("GET", "a") is None
+
+
+async def test_a_client_in_its_handshake_gets_no_error(listener, client, monkeypatch):
+    monkeypatch.setattr(connection_module, "HANDSHAKE_SECONDS", 60)
+    await client("HELLO", 3)
+
+    leaving = await begin_hand_over(listener)
+    client.writer.write(said("CLIENT", "SETINFO", "LIB-NAME", "redis-py"))
+    await leaving
+    await listener.close()
+
+    assert await client.reader.read() == b""
 
 
 async def test_blocked_and_new_clients_take_nothing_from_a_stopping_node(redis, listener, client, other):
