@@ -1,8 +1,9 @@
 """Finds out which nodes can serve Redis clients, and orders them by how long they have been available.
 
-Every node probes the nodes of the setting `redis_site`. The reply has the cluster time at which that node became
-available. So all nodes find the same order, and a node that returns after a failure comes last. The first node stays
-first until it fails. This matters because a client may repeat its running commands when its master changes.
+A node with the setting `redis_site` probes the other members of the cache group. A reply has the member's Redis
+address and the cluster time at which it became available. So all nodes find the same order, and a node that returns
+after a failure comes last. The first node stays first until it fails. This matters because a client may repeat its
+running commands when its master changes.
 
     node1 since 5000, node2 since 5200, node3 since 5300   ->   node1, node2, node3
     node1 restarts, and is available since 9000            ->   node2, node3, node1
@@ -16,6 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 
+from mufakat_server.common.parsers import Address
 from mufakat_server.common.wire import WireError, pack, unpacker
 from mufakat_server.raft.node import PEER_LOST_TOPIC
 from mufakat_server.services.cache import GROUP
@@ -31,7 +33,10 @@ PAUSED_MS = SILENCE_MS + 250
 #: The position of a peer that replies but does not report its state, such as an older release.
 UNKNOWN = inf
 
-_unpack_since = unpacker(int | None)
+#: The reply of a node that has no Redis port.
+NO_PORT = pack((None, None))
+
+_unpack_reply = unpacker(tuple[int | None, Address | None])
 
 
 @dataclass(slots=True)
@@ -52,7 +57,10 @@ class Availability:
     def __init__(self, context: NodeContext, on_change: Callable[[], None]) -> None:
         self._node = context.nodes[GROUP]
         self._on_change = on_change
-        self._peers = {node: _Peer() for node in context.settings.redis_site if node != context.node_id}
+        self._site = context.settings.redis_site
+        #: The Redis address of each node: from the setting, or else as the node has reported it.
+        self.addresses = dict(self._site)
+        self._peers: dict[str, _Peer] = {}
         #: The cluster time since which this node is available, or None.
         self._since_ms: int | None = None
         #: Local times at which this node was last ready, and at which it was last probed.
@@ -68,14 +76,28 @@ class Availability:
         """Probes the peers and replies to their probes, until cancelled."""
         self._node.queries.answer_probe = self._answer_probe
         self._node.subscribe(PEER_LOST_TOPIC, self._suspect)
+        if not self._site:
+            return
         self.is_complete.clear()
-        await asyncio.gather(*map(self._probe, self._peers))
+        await asyncio.gather(*map(self._probe, self._add_members()))
         self.is_complete.set()
-        await asyncio.gather(*map(self._keep_probing, self._peers))
+        async with asyncio.TaskGroup() as tasks:
+            added = list(self._peers)
+            while True:
+                for node in added:
+                    tasks.create_task(self._keep_probing(node), name=f"probe {node}")
+                await asyncio.sleep(PROBE_SECONDS)
+                added = self._add_members()
+
+    def _add_members(self) -> list[str]:
+        """Adds the members that are not probed yet, and returns them."""
+        added = sorted({*self._node.core.configuration.members} - {self._node.id, *self._peers})
+        self._peers.update((node, _Peer()) for node in added)
+        return added
 
     async def leave(self) -> None:
         """Makes this node unavailable, and waits until its peers have learned that."""
-        probing = [node for node, since_ms in self.current().items() if node in self._peers and since_ms != UNKNOWN]
+        probing = self._healthy_peers()
         self._is_leaving = True
         self._on_change()
         with suppress(TimeoutError):
@@ -90,15 +112,27 @@ class Availability:
         for node, peer in self._peers.items():
             if peer.failed_ms is not None and (self._since_ms is None or self._reaches_majority(peer.failed_ms)):
                 peer.since_ms = None
-            if peer.since_ms is not None:
+            if peer.since_ms is not None and node in self.addresses:
                 found.append((peer.since_ms, node))
         return {node: since_ms for since_ms, node in sorted(found)}
+
+    def is_spare(self) -> bool:
+        """Returns True if the group would keep its majority without this node."""
+        return self._is_majority(self._healthy_peers())
+
+    def _healthy_peers(self) -> list[str]:
+        return [node for node, peer in self._peers.items() if peer.since_ms not in (None, UNKNOWN)]
 
     def _reaches_majority(self, after_ms: float) -> bool:
         """Returns True if a majority has replied since `after_ms`. If not, this node may be the one that is cut off,
         and it must not draw clients away from a healthy peer."""
-        replied = sum(peer.failed_ms is None and peer.replied_ms >= after_ms for peer in self._peers.values())
-        return 2 * (1 + replied) > 1 + len(self._peers)
+        peers = self._peers.items()
+        replied = [node for node, peer in peers if peer.failed_ms is None and peer.replied_ms >= after_ms]
+        return self._is_majority([self._node.id, *replied])
+
+    def _is_majority(self, nodes: list[str]) -> bool:
+        voters = self._node.core.configuration.voters
+        return 2 * sum(node in voters for node in nodes) > len(voters)
 
     def _check_self(self) -> None:
         status, now_ms = self._node.status(), self._node.now_ms()
@@ -116,16 +150,18 @@ class Availability:
         self._probed_ms = self._node.now_ms()
         if self._is_leaving:
             self._informed.release()
-        return pack(self._since_ms)
+        return pack((self._since_ms, self._site.get(self._node.id)))
 
     async def _keep_probing(self, node: str) -> None:
         is_urgent = self._peers[node].is_urgent
-        while True:
+        while node in self._node.core.configuration.members:
             with suppress(TimeoutError):
                 async with asyncio.timeout(PROBE_SECONDS):
                     await is_urgent.wait()
             is_urgent.clear()
             await self._probe(node)
+        del self._peers[node]
+        self._on_change()
 
     def _suspect(self, node: str) -> None:
         """Probes all peers at once, unless the node is already known to be unavailable."""
@@ -140,9 +176,11 @@ class Availability:
         if reply is not None:
             peer.replied_ms, peer.failed_ms = now_ms, None
             try:
-                peer.since_ms = _unpack_since(reply)
+                peer.since_ms, address = _unpack_reply(reply)
             except WireError:
-                peer.since_ms = UNKNOWN
+                peer.since_ms, address = UNKNOWN, None
+            if address is not None and node not in self._site:
+                self.addresses[node] = address
         elif peer.failed_ms is None and now_ms - began_ms < PAUSED_MS:
             peer.failed_ms = (began_ms + now_ms) / 2
             self._suspect(node)

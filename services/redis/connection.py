@@ -13,7 +13,6 @@ does not read its replies.
 import asyncio
 from collections import Counter
 from collections.abc import Callable
-from functools import partial
 from typing import Any, cast
 
 from mufakat_server.common.api_error import ApiError
@@ -25,6 +24,7 @@ from mufakat_server.services.cache.databases import name_in
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.redis.errors import code_of, from_api
+from mufakat_server.services.redis.finishing import Finisher
 from mufakat_server.services.redis.pauses import Pauses
 from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.requests import GET_PREFIX, READ_BYTES_MAX, ProtocolError, Requests, key_of_read
@@ -42,10 +42,6 @@ BLOCKED_BYTES_MAX = 1 << 20
 TASK_NAME = "serve a client of Redis"
 
 _GET = frozenset({b"GET", b"get"})
-#: These libraries resend a command if its connection closes, but report an error reply or use up their retries on it.
-_RESENDING_LIBRARIES = (b"go-redis", b"ioredis", b"jedis", b"lettuce", b"node-redis", b"redis-py")
-#: A younger connection may not have named its library yet.
-HANDSHAKE_SECONDS = 0.5
 
 log = SparseLog(get_logger("services.redis"))
 
@@ -92,10 +88,8 @@ class RedisConnection(asyncio.Protocol):
         self._drained: asyncio.Future[None] | None = None
         #: The callback from `push_soon` that builds the next push message, or None.
         self._next_push: Callable[[], Any] | None = None
-        #: Set by `finish`. Completes when the connection runs no more commands.
-        self._finished: asyncio.Future[None] | None = None
-        #: True if commands after `finish` get an error. Otherwise they get no reply.
-        self._may_reject = False
+        #: Set by `finish`.
+        self._finisher: Finisher | None = None
         self._opened_s = asyncio.get_running_loop().time()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -107,7 +101,7 @@ class RedisConnection(asyncio.Protocol):
             self.transport.close()
             return
         self.session = session
-        self._send = self.transport.write
+        self._send: Callable[[bytes], None] = self.transport.write
         context = session.call.context
         self._requests = Requests(context.settings.body_bytes_max)
         coherence: Coherence = context.parts[Coherence]
@@ -137,6 +131,8 @@ class RedisConnection(asyncio.Protocol):
         assert self.transport is not None
         self._is_eof = self._is_serving and self.transport.get_extra_info("ssl_object") is None
         self._end_wait()
+        if self._finisher is not None:
+            self._finisher.flush()
         return self._is_eof
 
     def pause_writing(self) -> None:
@@ -161,8 +157,8 @@ class RedisConnection(asyncio.Protocol):
         if session is None or transport is None:
             return
         if session.is_ending:
-            if self._may_reject:
-                self._reject(session, data)
+            if self._finisher is not None:
+                self._finisher.on_late_input(data)
             return
         self._is_fast_path_open = False
         if self._pauses.is_abandoned(transport):
@@ -186,7 +182,7 @@ class RedisConnection(asyncio.Protocol):
     def on_blocked(self) -> None:
         """Keeps reading during a blocking command. A client that has left must not take an element."""
         assert self.transport is not None and self.session is not None
-        if self._is_eof or self._is_lost or self.session.is_ending or self._finished is not None:
+        if self._is_eof or self._is_lost or self.session.is_ending or self._finisher is not None:
             self._end_wait()
         elif self._requests.unparsed_bytes < BLOCKED_BYTES_MAX:
             self._reads_until = self._requests.total_bytes + BLOCKED_BYTES_MAX - self._requests.unparsed_bytes
@@ -216,40 +212,28 @@ class RedisConnection(asyncio.Protocol):
             if message is not None and self.session is not None:
                 self.send(encode(message, self.session.protocol))
 
-    def finish(self, *, may_continue: bool = True) -> asyncio.Future[None]:
+    def finish(self, *, may_continue: bool) -> asyncio.Future[None]:
         """Stops running commands, but keeps the connection open. The future completes after the last reply.
 
         Later commands never run, so the client can safely send them to another node. With `may_continue`, a pipeline
-        or transaction that has begun runs to its end first, because a client would repeat all of it.
+        or transaction that has begun runs to its end first.
         """
-        if self._finished is None:
-            self._finished = asyncio.get_running_loop().create_future()
-        self._is_fast_path_open = False
+        session, transport = self.session, self.transport
+        assert session is not None and transport is not None
+        if self._finisher is None:
+            self._finisher = Finisher(session, transport, self._requests, lambda: self._is_serving, self._opened_s)
+            self._send, self._is_fast_path_open = self._finisher.write, False
         self._end_wait()
-        if self.session is not None:
-            self.session.is_ending |= not may_continue
-            self._finish_if_idle(self.session, self._finished)
-        return self._finished
-
-    def _finish_if_idle(self, session: Session, finished: asyncio.Future[None]) -> None:
-        if not self._is_serving and (session.is_ending or (session.queue is None and not self._requests.has_input)):
-            # If a command was cut off, the client would take an error for its reply, although it may have run.
-            if not session.is_ending and finished.get_loop().time() - self._opened_s >= HANDSHAKE_SECONDS:
-                self._may_reject = not session.uses(*_RESENDING_LIBRARIES)
-            session.is_ending = True
-            settle(finished, None)
-
-    def _reject(self, session: Session, data: bytes) -> None:
-        """Tells the client that the commands after `finish` did not run."""
-        self._requests.feed(data)
-        count = sum(1 for _ in iter(partial(self._next, session), None))
-        self.send(encode(from_api(refused("stopping")), 2) * count)
-        self._may_reject = self._drained is None and self._broken is None
+        session.is_ending |= not may_continue
+        # Do not wait for a client that is not reading its replies.
+        if not self._is_serving or (session.is_ending and self._drained is not None):
+            self._finisher.on_idle()
+        return self._finisher.done
 
     def leave(self, *, may_continue: bool = False) -> None:
         """Closes the connection after its last reply. See `finish`."""
         transport = self.transport
-        if transport is not None:
+        if transport is not None and self.session is not None:
             self.finish(may_continue=may_continue).add_done_callback(lambda _: transport.close())
 
     def abort(self) -> None:
@@ -283,6 +267,7 @@ class RedisConnection(asyncio.Protocol):
         self._is_fast_path_open = (
             not self._is_serving
             and self._drained is None
+            and self._finisher is None
             and not self._requests.has_input
             and not session.is_ending
             and session.can_read_directly
@@ -345,17 +330,18 @@ class RedisConnection(asyncio.Protocol):
             self._close()
             return
         self._push_if_idle()
-        if self._is_eof or (session.is_ending and self._finished is None):
+        if self._finisher is not None:
+            session.is_ending |= self._is_eof
+            self._finisher.on_idle()
+        if self._is_eof or (session.is_ending and self._finisher is None):
             transport.close()
-            return
-        if self._finished is not None:
-            self._finish_if_idle(session, self._finished)
-        self._update_fast_path(session)
-        transport.resume_reading()
+        else:
+            self._update_fast_path(session)
+            transport.resume_reading()
 
     def _close(self) -> None:
-        if self._finished is not None:
-            settle(self._finished, None)
+        if self._finisher is not None:
+            settle(self._finisher.done, None)
         self._on_close(self)
 
     def _collect_batch(self, session: Session, first: Arguments) -> tuple[list[ClientCommand], Arguments | None]:
@@ -483,6 +469,6 @@ class RedisConnection(asyncio.Protocol):
     def _write(self) -> None:
         if self._replies and self.transport is not None:
             if not self._is_lost:
-                self.transport.write(b"".join(self._replies))
+                self._send(b"".join(self._replies))
             self._replies.clear()
             self._reply_bytes = 0

@@ -107,8 +107,8 @@ class RedisListener:
         self._is_leaving = True
         had_clients = bool(self._open)
         for may_continue, seconds_max in ((True, PIPELINES_SECONDS_MAX), (False, COMMANDS_SECONDS_MAX)):
-            if finished := [connection.finish(may_continue=may_continue) for connection in self._open]:
-                await asyncio.wait(finished, timeout=seconds_max)
+            if accepted := [connection for connection in self._open if connection.session is not None]:
+                await asyncio.wait([each.finish(may_continue=may_continue) for each in accepted], timeout=seconds_max)
         if had_clients:
             await asyncio.sleep(READ_SECONDS)
             await self.sentinel.availability.leave()

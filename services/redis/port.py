@@ -10,6 +10,7 @@ from mufakat_server.services.cache import GROUP
 from mufakat_server.services.http.listeners import OpenPort, listen_to
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.exit_reasons import CannotListen, advice_for
+from mufakat_server.services.redis.availability import NO_PORT
 from mufakat_server.services.redis.listener import RedisListener
 
 logger = get_logger("services.redis.port")
@@ -26,7 +27,10 @@ class RedisPort:
 
     async def open(self) -> None:
         context, settings = self._context, self._context.settings
-        if not settings.redis_port or GROUP not in context.nodes:
+        if GROUP not in context.nodes:
+            return
+        context.nodes[GROUP].queries.answer_probe = lambda: NO_PORT
+        if not settings.redis_port:
             return
         listener = RedisListener(context, self._quotas.clients)
         self._tasks.start("check Redis clients", listener.look())

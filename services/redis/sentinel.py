@@ -10,7 +10,7 @@ master cannot report its own failure. The master name selects a node from the or
 Some libraries close their connections, and repeat the running commands, if a Sentinel names another master than the
 previous Sentinel did. They need `AGREED_NAME`. It cannot be the default, because it requires a second Sentinel.
 
-A node knows only the nodes of the setting `redis_site` (node id -> Redis address). Without it, it names itself.
+A node names only itself unless it has the setting `redis_site` (node id -> Redis address).
 """
 
 from collections.abc import Callable
@@ -47,9 +47,11 @@ class Sentinel:
     def __init__(self, context: NodeContext, channels: Channels, on_declining: Callable[[], None]) -> None:
         self._on_declining = on_declining
         self.node_id = context.node_id
-        self._site = context.settings.redis_site
         self._channels = channels
         self.availability = Availability(context, self.look)
+        self._site = self.availability.addresses
+        #: The last master of each name. It stays here while there is none, because clients may still be at it.
+        self._named: dict[str, str] = {}
         #: The result of `Availability.current` at the last check.
         self._serving: dict[str, float] = {}
         self._is_declining = False
@@ -70,13 +72,13 @@ class Sentinel:
     def look(self) -> None:
         """Refreshes the set of available nodes, and notifies subscribers of each change."""
         before, self._serving = self._serving, self.availability.current()
-        if before.keys() != self._serving.keys():
+        if list(before) != list(self._serving):
             for name in self.names:
                 self._announce(name, before)
         # Do not decline if the other nodes have no majority without this one. Its failure would stop them anyway.
-        has_spare = 2 * (sum(since_ms != UNKNOWN for since_ms in self._serving.values()) - 1) > len(self._site)
         was_declining = self._is_declining
-        self._is_declining = has_spare and self._choose(AGREED_NAME, self._serving) == self.node_id
+        is_master = len(self._serving) > 1 and self._choose(AGREED_NAME, self._serving) == self.node_id
+        self._is_declining = is_master and self.availability.is_spare()
         if self._is_declining and not was_declining:
             self._on_declining()
 
@@ -150,19 +152,20 @@ class Sentinel:
         }
 
     def _announce(self, name: str, before: dict[str, float]) -> None:
-        """Announces the nodes that are down or up again, and the new master of `name` if the old one is down."""
-        master, previous = self._choose(name, self._serving), self._choose(name, before)
+        """Announces a new master of `name`, and the nodes that are down or up again."""
+        master = self._choose(name, self._serving)
         if master is None or master not in self._site:
             return
+        previous, self._named[name] = self._named.get(name, master), master
         master_text = "{} {}".format(*self._site[master])
-        for node in sorted(self._site.keys() & (before.keys() ^ self._serving.keys())):
-            node_text, is_gone = "{} {}".format(*self._site[node]), node in before
-            # With a node id, a client stays at the substitute after that node has returned. So it may be at any node.
-            if is_gone and (node == previous or name in self._site):
-                self._channels.announce(SWITCHED, f"{name} {node_text} {master_text}".encode())
-            if node != master:
-                about = "slave {}:{} ".format(*self._site[node]) + f"{node_text} @ {name} {master_text}"
-                self._channels.announce(DOWN if is_gone else UP, about.encode())
+        changed = self._site.keys() & (before.keys() ^ self._serving.keys()) | ({previous} - self._serving.keys())
+        # With a node id, a client stays at the substitute after that node has returned. So it may be at any node.
+        left = changed - self._serving.keys() if name in self._site else {previous} - {master}
+        for node in sorted(left):
+            self._channels.announce(SWITCHED, "{} {} {} {}".format(name, *self._site[node], master_text).encode())
+        for node in sorted(changed - {master}):
+            about = "slave {0}:{1} {0} {1} @ {2} {3}".format(*self._site[node], name, master_text)
+            self._channels.announce(UP if node in self._serving else DOWN, about.encode())
 
 
 def run_id(node: str) -> bytes:

@@ -10,6 +10,7 @@ from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.redis.tools import Refused, said
 from tests.simulation.plan import REDIS_PORT
 from tests.simulation.test_redis_nodes import connect
+from tests.simulation.test_world import ask as post
 
 NODES = ("n1", "n2", "n3")
 SETTINGS = {
@@ -22,7 +23,7 @@ SETTINGS = {
 def world():
     """A cluster in which n1 has been available for the longest time, and n3 for the shortest."""
     with mufakat_world(seed=5, groups=("cache",), settings=SETTINGS) as world:
-        world.until_all_serve()
+        recover(world)
         for node in NODES[1:]:
             world.nodes[node].kill()
             recover(world)
@@ -141,6 +142,78 @@ def test_a_sentinel_that_was_frozen_or_cut_off_does_not_take_clients_from_a_heal
     assert [text for text in heard if text.startswith("+switch-master")] == []
     assert (during, masters(world, AGREED_NAME, ["n3"])) == (["n1"], [None])
     assert ask(world, "n3", "ROLE")[0] == b"slave"
+
+
+def switches(heard):
+    return [text.split()[2:] for text in heard if text.startswith("+switch-master")]
+
+
+@pytest.mark.parametrize("seconds", [0.82, 0.9, 0.98])
+def test_a_master_that_changes_after_a_short_stall_is_announced(world, seconds):
+    heard = listen(world, "n3", AGREED_NAME)
+
+    world.nodes["n1"].freeze()
+    world.sleep(seconds)
+    recover(world)
+
+    assert (masters(world, AGREED_NAME, ["n3"]), switches(heard)) in [(["n1"], []), (["n2"], [["n1", "n2"]])]
+
+
+def test_a_sentinel_announces_its_return_to_a_master_that_only_it_could_not_reach(world):
+    heard = listen(world, "n3", AGREED_NAME)
+
+    world.cut("n1", "n3")
+    world.sleep(2)
+    recover(world)
+
+    assert switches(heard) == [["n1", "n2"], ["n2", "n1"]]
+
+
+def test_a_master_that_failed_without_a_majority_is_announced_when_the_majority_is_back(world):
+    heard = listen(world, "n3", AGREED_NAME)
+    world.nodes["n2"].kill()
+    world.nodes["n1"].freeze()
+    world.sleep(8)
+
+    world.nodes["n2"].start()
+    world.sleep(10)
+
+    assert switches(heard)[0][0] == "n1"
+    assert masters(world, AGREED_NAME, ["n3"]) == switches(heard)[-1][1:]
+
+
+def change_members(world, node, change):
+    assert world.run(post(f"{world.url(node)}/admin/members", change), within_s=60)["ok"]
+    world.sleep(2)
+
+
+def test_sentinels_follow_added_and_removed_members(world):
+    """Only n4 has a Redis address in its settings. n5 only helps to form the majority."""
+    for name in ("n4", "n5"):
+        node = world.add_node()
+        node.variables["MUFAKAT_REDIS_SITE"] = f"{SETTINGS['MUFAKAT_REDIS_SITE']},n4=n4:{REDIS_PORT}"
+        node.start()
+        change_members(world, "n1", {"add": {"id": name, "address": world.address(name)}})
+
+    world.nodes["n1"].kill(), world.nodes["n2"].freeze()
+    world.sleep(2)
+    assert masters(world, "mufakat", ["n3", "n4", "n5"]) == ["n4", "n3", "n3"]
+    assert masters(world, AGREED_NAME, ["n3", "n4", "n5"]) == ["n3", "n3", "n3"]
+
+    for name in ("n1", "n2"):
+        change_members(world, "n3", {"remove": {"id": name}})
+    assert masters(world, AGREED_NAME, ["n3", "n4", "n5"]) == ["declined", "n3", "n3"]
+    world.nodes["n3"].freeze()
+    world.sleep(2)
+    assert masters(world, "mufakat", ["n4", "n5"]) == ["n4", "n4"]
+
+
+def test_a_node_without_a_redis_port_is_never_named(world):
+    world.nodes["n2"].kill()
+    world.nodes["n2"].variables["MUFAKAT_REDIS_PORT"] = "0"
+    recover(world)
+
+    assert masters(world, "n2", ["n1", "n3"]) == ["n3", "n3"]
 
 
 def test_a_peer_of_an_older_release_is_named_only_if_no_other_node_is_left(world):

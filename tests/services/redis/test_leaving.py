@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from mufakat_server.services.redis import connection as connection_module
+from mufakat_server.services.redis import finishing
 from mufakat_server.services.redis import listener as listener_module
 from mufakat_server.services.redis.pauses import Pauses
 from tests.helpers import eventually
@@ -15,7 +15,7 @@ from tests.services.redis.tools import said
 
 @pytest.fixture
 def listener(redis, monkeypatch):
-    monkeypatch.setattr(connection_module, "HANDSHAKE_SECONDS", 0)
+    monkeypatch.setattr(finishing, "HANDSHAKE_SECONDS", 0)
     return redis.listeners["node1"]
 
 
@@ -39,6 +39,50 @@ async def test_a_pipeline_and_a_transaction_that_have_begun_run_to_their_end(red
     piping.writer.write(pipeline[30:])
 
     assert [2, 3, [1]] == [await piping.heard(), await piping.heard(), await client("EXEC")]
+    await leaving
+
+
+async def test_a_pipeline_whose_parts_end_with_a_command_runs_to_its_end(listener, client, other, monkeypatch):
+    """redis-py sends a pipeline in such parts. The client's next pipeline must not begin."""
+    monkeypatch.setattr(finishing, "QUIET_SECONDS", 0.1)
+    monkeypatch.setattr(listener_module, "PIPELINES_SECONDS_MAX", 60)
+    assert [1, 2] == await client.together(("INCR", "a"), ("INCR", "a"))
+
+    leaving = await begin_hand_over(listener)
+    client.writer.write(said("INCR", "a") * 2)
+    assert 3 == await client.heard()
+    assert [4, 5] == [await client("INCR", "a"), await client.heard()]
+    rejected = await client("INCR", "a")
+    await leaving
+
+    assert rejected.startswith("READONLY") and b"5" == await other("GET", "a")
+
+
+async def test_a_client_that_does_not_read_does_not_delay_the_announcement(listener, client, monkeypatch):
+    monkeypatch.setattr(listener_module, "PIPELINES_SECONDS_MAX", 0.01)
+    monkeypatch.setattr(listener_module, "COMMANDS_SECONDS_MAX", 600)
+    await client("SET", "a", "x" * 1_000_000)
+    client.writer.transport.pause_reading()
+    client.writer.write(said("GET", "a") * 50)
+    await eventually(lambda: any(connection.progress() for connection in listener._open))
+
+    async with asyncio.timeout(20):
+        await listener.hand_over()
+
+    assert not listener.sentinel.serves()
+    await listener.close()
+
+
+async def test_a_client_that_stops_sending_gets_its_whole_last_reply(listener, client, monkeypatch):
+    monkeypatch.setattr(finishing, "QUIET_SECONDS", 60)
+    await client("PING")
+
+    leaving = await begin_hand_over(listener)
+    client.writer.write(said("INCR", "a"))
+    assert b":1\r" == await client.reader.readexactly(3)
+    client.writer.write_eof()
+
+    assert b"\n" == await client.reader.read()
     await leaving
 
 
@@ -68,22 +112,22 @@ async def test_later_commands_of_an_unknown_library_get_readonly(listener, clien
 async def test_later_commands_of_a_resending_library_get_no_reply_and_never_run(listener, client, other, library):
     await client("CLIENT", "SETINFO", "LIB-NAME", library)
 
-    leaving = await begin_hand_over(listener)
+    await listener.hand_over()
     client.writer.write(said("INCR", "a"))
-    await leaving
+    assert await other("GET", "a") is None
     await listener.close()
 
     assert await client.reader.read() == b""
     assert await other("GET", "a") is None
 
 
-async def test_a_client_in_its_handshake_gets_no_error(listener, client, monkeypatch):
-    monkeypatch.setattr(connection_module, "HANDSHAKE_SECONDS", 60)
+async def test_a_client_in_its_handshake_gets_no_error(listener, client, other, monkeypatch):
+    monkeypatch.setattr(finishing, "HANDSHAKE_SECONDS", 60)
     await client("HELLO", 3)
 
-    leaving = await begin_hand_over(listener)
+    await listener.hand_over()
     client.writer.write(said("CLIENT", "SETINFO", "LIB-NAME", "redis-py"))
-    await leaving
+    await other("PING")
     await listener.close()
 
     assert await client.reader.read() == b""

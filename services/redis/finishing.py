@@ -1,0 +1,97 @@
+"""Ends the commands of a connection at a point at which the client can safely continue on another node.
+
+A client that loses its connection repeats a whole pipeline or transaction, so the end must not fall inside one. The
+protocol does not mark the end of a pipeline, and a pipeline may arrive in parts. But its client sends nothing new
+before it has all replies. So the last byte of the replies is held back until the client has been quiet for a moment:
+
+    client   INCR a  INCR a     INCR a                        INCR a (never runs)
+    node                 :1 :2         :3    (quiet) last byte
+"""
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from mufakat_server.common.runtime import settle
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.redis.errors import from_api
+from mufakat_server.services.redis.replies import encode
+from mufakat_server.services.redis.requests import ProtocolError, Requests
+from mufakat_server.services.redis.session import Session
+
+#: A client is quiet if it sends nothing for this time, twice in a row. After a stall of the event loop, the first
+#: timer may run before the socket is read.
+QUIET_SECONDS = 0.015
+#: These libraries resend a command if its connection closes, but report an error reply or use up their retries on it.
+RESENDING_LIBRARIES = (b"go-redis", b"ioredis", b"jedis", b"lettuce", b"node-redis", b"redis-py")
+#: A younger connection may not have named its library yet.
+HANDSHAKE_SECONDS = 0.5
+
+
+class Finisher:
+    """Sets `session.is_ending` at the next safe point. `is_busy` returns True while a command runs."""
+
+    def __init__(
+        self,
+        session: Session,
+        transport: asyncio.Transport,
+        requests: Requests,
+        is_busy: Callable[[], bool],
+        opened_s: float,
+    ) -> None:
+        self._session = session
+        self._transport = transport
+        self._requests = requests
+        self._is_busy = is_busy
+        self._loop = asyncio.get_running_loop()
+        self._is_new = self._loop.time() - opened_s < HANDSHAKE_SECONDS
+        #: Completes after the last reply.
+        self.done: asyncio.Future[None] = self._loop.create_future()
+        self._held = b""
+        #: True if later commands get an error. That is never the case after a command was cut off, because the client
+        #: would take the error for the reply to that command, which may have run.
+        self._rejects = False
+
+    def write(self, replies: bytes) -> None:
+        replies = self._held + replies
+        self._held = b"" if self._session.is_ending else replies[-1:]
+        self._transport.write(replies[: len(replies) - len(self._held)])
+
+    def flush(self) -> None:
+        held, self._held = self._held, b""
+        if not self._transport.is_closing():
+            self._transport.write(held)
+
+    def on_idle(self) -> None:
+        """Must be called whenever the connection has run all commands that it has received."""
+        if self._session.is_ending:
+            self.flush()
+            settle(self.done, None)
+        else:
+            self._loop.call_later(QUIET_SECONDS, self._check_quiet, self._requests.total_bytes, False)
+
+    def on_late_input(self, data: bytes) -> None:
+        """Tells the client that its commands after the end did not run, unless its library resends them anyway."""
+        if not self._rejects:
+            return
+        self._requests.feed(data)
+        count, self._rejects = 0, False
+        with suppress(ProtocolError):
+            while self._requests.next() is not None:
+                count += 1
+            # Stop replying to a client that does not read.
+            self._rejects = not self._transport.get_write_buffer_size()
+        self._transport.write(encode(from_api(refused("stopping")), 2) * count)
+
+    def _check_quiet(self, total_bytes: int, was_quiet: bool) -> None:
+        session = self._session
+        if session.is_ending or self._is_busy() or self._requests.total_bytes != total_bytes:
+            return
+        if not was_quiet:
+            self._loop.call_later(QUIET_SECONDS, self._check_quiet, total_bytes, True)
+            return
+        self.flush()
+        if session.queue is None and not self._requests.has_input:
+            session.is_ending = True
+            self._rejects = not self._is_new and not session.uses(*RESENDING_LIBRARIES)
+            settle(self.done, None)
