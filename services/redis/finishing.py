@@ -15,7 +15,7 @@ from contextlib import suppress
 from mufakat_server.common.runtime import settle
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.redis.errors import from_api
-from mufakat_server.services.redis.replies import encode
+from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.requests import ProtocolError, Requests
 from mufakat_server.services.redis.session import Session
 
@@ -26,6 +26,9 @@ QUIET_SECONDS = 0.015
 RESENDING_LIBRARIES = (b"go-redis", b"ioredis", b"jedis", b"lettuce", b"node-redis", b"redis-py")
 #: A younger connection may not have named its library yet.
 HANDSHAKE_SECONDS = 0.5
+#: Redisson's locks fail after `READONLY`, but are retried after this error. Redisson does not name its library, so
+#: the docs give it a client name.
+_TRY_AGAIN = RedisError("TRYAGAIN this node is stopping, so the command was not executed")
 
 
 class Finisher:
@@ -81,7 +84,8 @@ class Finisher:
                 count += 1
             # Stop replying to a client that does not read.
             self._rejects = not self._transport.get_write_buffer_size()
-        self._transport.write(encode(from_api(refused("stopping")), 2) * count)
+        error = _TRY_AGAIN if self._session.name.startswith(b"redisson") else from_api(refused("stopping"))
+        self._transport.write(encode(error, 2) * count)
 
     def _check_quiet(self, total_bytes: int, was_quiet: bool) -> None:
         session = self._session

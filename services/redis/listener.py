@@ -23,7 +23,7 @@ from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.pauses import TICK_SECONDS, Pauses
 from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import RedisError, encode
-from mufakat_server.services.redis.sentinel import Sentinel
+from mufakat_server.services.redis.sentinel import AGREED_NAME, Sentinel
 from mufakat_server.services.redis.session import QueuedBytes, Session, Sessions
 from mufakat_server.services.redis.tracking import Tracking
 from mufakat_server.services.redis.waiters import Waiters
@@ -36,6 +36,8 @@ PIPELINES_SECONDS_MAX, COMMANDS_SECONDS_MAX = 0.5, 2.0
 READ_SECONDS = 0.1
 #: Maximum time that a node waits for its connections to close.
 CLOSE_SECONDS_MAX = 0.5
+#: Time between the two attempts to make go-redis choose another Sentinel.
+RECONNECT_AGAIN_SECONDS = 3.0
 
 log = SparseLog(get_logger("services.redis"))
 
@@ -70,7 +72,7 @@ class RedisListener:
         self._sessions = context.parts[Sessions] = Sessions()
         context.parts[QueuedBytes] = QueuedBytes()
         self._pauses = context.parts[Pauses] = Pauses()
-        self.sentinel = context.parts[Sentinel] = Sentinel(context, self._channels, self._reconnect_go_redis)
+        self.sentinel = context.parts[Sentinel] = Sentinel(context, self._channels, self._on_declining)
         #: Open connection -> client address.
         self._open: dict[RedisConnection, str] = {}
         self._by_address: Counter[str] = Counter()
@@ -131,12 +133,19 @@ class RedisListener:
                 connection.abort()
         await asyncio.wait(tasks)
 
+    def _on_declining(self) -> None:
+        self._reconnect_go_redis()
+        # A client may still be opening connections with this node's last answer.
+        asyncio.get_running_loop().call_later(RECONNECT_AGAIN_SECONDS, self._reconnect_go_redis)
+
     def _reconnect_go_redis(self) -> None:
         """Makes go-redis clients choose another Sentinel than this node, which is their master.
 
         go-redis asks its Sentinel only for a new connection. So this closes its connections between two commands,
         unless they have state. The library then sends the next command on a new connection.
         """
+        if self._is_leaving or not self.sentinel.declines(AGREED_NAME):
+            return
         sessions = [session for session in self._sessions if session.uses(b"go-redis")]
         watching = {each.call.asked_from for each in sessions if SWITCHED in each.subscriptions.get(CHANNEL, ())}
         for connection, address in self._open.items():

@@ -83,10 +83,9 @@ def test_the_first_program_of_a_page_prints_its_documented_output(page, combined
     sources, start = PAGES[page]
     folder, text = tmp_path / "example", (ROOT / "docs" / page).read_text()
     (folder / sources).mkdir(parents=True)
+    ports = dict(enumerate(redis_ports(combined).values(), 6380)) | dict(enumerate(combined.ports(), 8000))
     for name in re.findall(r"^```\w+\n(?://|#|<!--) (\S+\.\w+)", text, re.MULTILINE):
-        content = documented_file(name)
-        for published, port in zip(("6380", "6381", "6382"), redis_ports(combined).values(), strict=True):
-            content = re.sub(rf"\b{published}\b", str(port), content)
+        content = re.sub(r"\b(638|800)[012]\b", lambda found: str(ports[int(found[0])]), documented_file(name))
         (folder / ("." if name == "pom.xml" else sources) / name).write_text(content)
     for line in "".join(code_blocks(page, "sh")).splitlines():
         # The test environment has the Python packages.

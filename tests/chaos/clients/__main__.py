@@ -30,7 +30,8 @@ BATCHES = (
 
 
 def cell(result: Result) -> str:
-    counts = {"errors": len(result.errors), "lost": result.lost, "twice": result.repeated}
+    errors = len(result.errors)
+    counts = {"error" if errors == 1 else "errors": errors, "lost": result.lost, "twice": result.repeated}
     parts = [f"{result.pause_s:.1f} s", *(f"{count} {what}" for what, count in counts.items() if count)]
     return ", ".join(parts) + ("" if result.is_good else " FAILED")
 

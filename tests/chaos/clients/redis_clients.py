@@ -29,7 +29,7 @@ NAMES = tuple(LIBRARIES)
 DOCUMENTED = {
     "go": ["redis.go"],
     "node": ["ioredis.js", "node-redis.js"],
-    "java": ["MufakatJedis.java", "MufakatLettuce.java", "MufakatRedisson.java"],
+    "java": ["MufakatJedis.java", "MufakatLettuce.java", "CloseWhenStuck.java", "MufakatRedisson.java"],
     "python": ["redis_client.py"],
 }
 

@@ -97,13 +97,14 @@ async def test_a_transaction_that_stays_open_does_not_keep_the_node(listener, cl
     assert await other("GET", "a") is None
 
 
-async def test_later_commands_of_an_unknown_library_get_readonly(listener, client, other):
-    await client("PING")
+@pytest.mark.parametrize(("name", "code"), [("shop", "READONLY"), ("redisson-shop", "TRYAGAIN")])
+async def test_later_commands_of_other_libraries_get_an_error(listener, client, other, name, code):
+    await client("CLIENT", "SETNAME", name)
 
     await listener.hand_over()
     replies = await client.together(("INCR", "a"), ("INCR", "a"))
 
-    assert [reply.split()[0] for reply in replies] == ["READONLY", "READONLY"]
+    assert [reply.split()[0] for reply in replies] == [code, code]
     assert await other("GET", "a") is None
     assert not listener.sentinel.serves()
 
@@ -148,6 +149,7 @@ async def test_blocked_and_new_clients_take_nothing_from_a_stopping_node(redis, 
 
 
 async def test_only_go_redis_connections_without_state_are_closed_to_change_the_sentinel(redis, listener, client):
+    listener.sentinel.declines = lambda name: True
     idle, subscriber, watcher = clients = [await redis.connect() for _ in range(3)]
     for each in clients:
         await each("CLIENT", "SETINFO", "LIB-NAME", "go-redis(,go1.26)")

@@ -7,7 +7,14 @@ public class Work {
     static ToLongFunction<String> incrementer(String name, List<String> nodes, String token) {
         if (name.equals("Redisson")) {
             var client = MufakatRedisson.connect(nodes, token);
-            return key -> client.getAtomicLong(key).incrementAndGet();
+            // Redisson sends the commands of a lock in batches, which have their own rules for retries.
+            return key -> {
+                var lock = client.getLock(key + ":lock");
+                lock.lock();
+                long count = client.getAtomicLong(key).incrementAndGet();
+                lock.unlock();
+                return count;
+            };
         }
         return name.equals("Jedis")
             ? MufakatJedis.connect(nodes, token)::incr
