@@ -163,6 +163,10 @@ class LockInvariants:
         is_silent = node.name == self.run.nemesis.silent and node.name != replica.id
         if not is_silent and node.context is not None and node.context.boot == boot[1]:
             return
+        voters = replica.core.configuration.voters
+        if self.run.phase == "stopped" and 2 * sum(self.run.world.nodes[each].runs for each in voters) <= len(voters):
+            # The last nodes of a run cannot commit the removal of a waiter.
+            return
         healed_us = self.run.healed_us
         if healed_us is not None and now_us > max(healed_us, self.restarted_us) + CLEARED_US:
             self.run.fail(f"requests wait at {boot[0]} in a boot of it that has ended")
