@@ -94,7 +94,9 @@ class RedisCacheClient(CacheClient):
         asked = [self._replace(key, read.value), *(self._any_change() for _ in range(self.random.randrange(3)))]
         words = [("MULTI",), *(words for words, _ in asked), ("EXEC",)]
         *queued, told = await self._hear_all(node, wire, words)
-        if queued != ["OK", *["QUEUED"] * len(asked)]:
+        # A stopping node rejects either all commands of a transaction or none.
+        is_rejected = all(str(reply).startswith("READONLY ") for reply in (*queued, told))
+        if not is_rejected and queued != ["OK", *["QUEUED"] * len(asked)]:
             self.run.fail(f"{self.name} was told in MULTI: {queued}")
         self.world.count(f"redis: transaction {'refused' if told is None else 'answered'}")
         for position, (_, deed) in enumerate(asked):
