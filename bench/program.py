@@ -9,15 +9,17 @@ from typing import NoReturn
 from mufakat_server.common.descriptors import raise_limit
 
 
-def run_program(main: Callable[[], int]) -> NoReturn:
-    """Runs `main`, reports the CPU time that the hypervisor took meanwhile, and exits with the status of `main`.
-
-    Ctrl-C and SIGTERM unwind the stack, so that all nodes are stopped.
-    """
-    raise_limit()
+def interrupt_on_signals() -> None:
+    """Makes Ctrl-C and SIGTERM raise KeyboardInterrupt, so that the program stops all its nodes."""
     # A shell starts background jobs with SIGINT ignored, so restore the handler.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+
+
+def run_program(main: Callable[[], int]) -> NoReturn:
+    """Runs `main`, reports the CPU time that the hypervisor took meanwhile, and exits with the status of `main`."""
+    raise_limit()
+    interrupt_on_signals()
     before = _ticks()
     try:
         status = main()

@@ -19,6 +19,7 @@ from math import inf
 
 from mufakat_server.common.parsers import Address
 from mufakat_server.common.wire import WireError, pack, unpacker
+from mufakat_server.raft.core.quorum import quorum_size
 from mufakat_server.raft.node import PEER_LOST_TOPIC
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.node.context import NodeContext
@@ -26,7 +27,8 @@ from mufakat_server.services.node.leaderless import LEADERLESS_SECONDS
 
 #: Pause between two probes of a peer.
 PROBE_SECONDS = 0.2
-#: A probe fails after this time (`raft.queries`). A node that got no probe for so long has failed for its peers.
+#: The timeout of a probe: `POST_TIMEOUT_S` of `raft.transport.client`, which services may not import. If this node
+#: answers no probe for this time, its peers have declared it failed.
 SILENCE_MS = 1_000
 #: A probe that took longer than this was delayed by a pause of this process, so it says nothing about the peer.
 PAUSED_MS = SILENCE_MS + 250
@@ -45,7 +47,8 @@ class _Peer:
     since_ms: float | None = None
     #: Local time of the last reply.
     replied_ms: float = -inf
-    #: Local time at the middle of the first failed probe, or None if the last probe got a reply.
+    #: Local time at the middle of the first failed probe, or None if the last probe got a reply. A reply of another
+    #: peer after this time shows that this node's own network worked during that probe.
     failed_ms: float | None = None
     #: Set to end the pause before the next probe.
     is_urgent: asyncio.Event = field(default_factory=asyncio.Event)
@@ -66,9 +69,9 @@ class Availability:
         #: Local times at which this node was last ready, and at which it was last probed.
         self._ready_ms = self._probed_ms = -inf
         self._is_leaving = False
-        #: Released once for each probe that has learned that this node is leaving.
+        #: Counts the probes that this node has answered since it began to leave.
         self._informed = asyncio.Semaphore(0)
-        #: Set once every peer was probed. Before that, the order may lack its first node.
+        #: Cleared during the first round of probes, because the order may still lack its first node.
         self.is_complete = asyncio.Event()
         self.is_complete.set()
 
@@ -132,7 +135,7 @@ class Availability:
 
     def _is_majority(self, nodes: list[str]) -> bool:
         voters = self._node.core.configuration.voters
-        return 2 * sum(node in voters for node in nodes) > len(voters)
+        return sum(node in voters for node in nodes) >= quorum_size(len(voters))
 
     def _check_self(self) -> None:
         status, now_ms = self._node.status(), self._node.now_ms()

@@ -51,8 +51,8 @@ class Finisher:
         #: Completes after the last reply.
         self.done: asyncio.Future[None] = self._loop.create_future()
         self._held = b""
-        #: True if later commands get an error. That is never the case after a command was cut off, because the client
-        #: would take the error for the reply to that command, which may have run.
+        #: True if later commands get an error reply. Stays False if an earlier command has no reply: the client would
+        #: match the error to that command, which may have run.
         self._rejects = False
 
     def write(self, replies: bytes) -> None:

@@ -114,8 +114,8 @@ class RedisListener:
         if had_clients:
             await asyncio.sleep(READ_SECONDS)
             await self.sentinel.availability.leave()
-            # A client that hears a second announcement leaves its new master, too. Let that master reply first,
-            # because this node's stop may delay all writes for a second.
+            # Each Sentinel announces the switch, so ioredis may reconnect again, with commands running at the new
+            # master. Let them finish now, because the leadership transfer that follows delays writes for a second.
             await asyncio.sleep(READ_SECONDS)
 
     async def close(self) -> None:
@@ -135,7 +135,7 @@ class RedisListener:
 
     def _on_declining(self) -> None:
         self._reconnect_go_redis()
-        # A client may still be opening connections with this node's last answer.
+        # Repeat it for clients that got this node's address just before, and are still connecting.
         asyncio.get_running_loop().call_later(RECONNECT_AGAIN_SECONDS, self._reconnect_go_redis)
 
     def _reconnect_go_redis(self) -> None:

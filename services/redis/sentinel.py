@@ -50,7 +50,7 @@ class Sentinel:
         self._channels = channels
         self.availability = Availability(context, self.look)
         self._site = self.availability.addresses
-        #: The last master of each name. It stays here while there is none, because clients may still be at it.
+        #: The last master of each name. It is kept while no node is available, because clients may still use it.
         self._named: dict[str, str] = {}
         #: The result of `Availability.current` at the last check.
         self._serving: dict[str, float] = {}
@@ -75,9 +75,9 @@ class Sentinel:
         if list(before) != list(self._serving):
             for name in self.names:
                 self._announce(name, before)
-        # Do not decline if the other nodes have no majority without this one. Its failure would stop them anyway.
         was_declining = self._is_declining
         is_master = len(self._serving) > 1 and self._choose(AGREED_NAME, self._serving) == self.node_id
+        # Another Sentinel helps the client only if the group can survive the failure of this node.
         self._is_declining = is_master and self.availability.is_spare()
         if self._is_declining and not was_declining:
             self._on_declining()
@@ -94,7 +94,7 @@ class Sentinel:
     def _choose(self, name: str, serving: dict[str, float]) -> str | None:
         if name in self._site:
             return min(serving, key=lambda node: (node < name, node), default=None)
-        # Other Sentinels do not know a node that is missing in the site, so they could not agree on it.
+        # If this node has no address in `redis_site`, the other Sentinels cannot name it, so they would disagree.
         avoided = self.node_id if name != AGREED_NAME or self.node_id not in self._site else None
         return min(serving, key=lambda node: (serving[node] == UNKNOWN, node == avoided), default=None)
 
@@ -158,14 +158,16 @@ class Sentinel:
             return
         previous, self._named[name] = self._named.get(name, master), master
         master_text = "{} {}".format(*self._site[master])
-        changed = self._site.keys() & (before.keys() ^ self._serving.keys()) | ({previous} - self._serving.keys())
-        # With a node id, a client stays at the substitute after that node has returned. So it may be at any node.
-        left = changed - self._serving.keys() if name in self._site else {previous} - {master}
-        for node in sorted(left):
+        # Include the previous master, which may have failed while there was no other master to announce.
+        down = {previous, *(node for node in before if node in self._site)} - self._serving.keys()
+        up = {node for node in self._serving if node in self._site and node not in before}
+        # If the name is a node id, clients stay with a substitute after that node returns. Any node may be one.
+        replaced = down if name in self._site else {previous} - {master}
+        for node in sorted(replaced):
             self._channels.announce(SWITCHED, "{} {} {} {}".format(name, *self._site[node], master_text).encode())
-        for node in sorted(changed - {master}):
+        for node in sorted(down | (up - {master})):
             about = "slave {0}:{1} {0} {1} @ {2} {3}".format(*self._site[node], name, master_text)
-            self._channels.announce(UP if node in self._serving else DOWN, about.encode())
+            self._channels.announce(DOWN if node in down else UP, about.encode())
 
 
 def run_id(node: str) -> bytes:

@@ -157,6 +157,18 @@ def kill_process_of(cluster: Cluster, node_id: str) -> None:
 
 
 @contextmanager
+def frozen(cluster: Cluster, node_id: str) -> Iterator[None]:
+    """Freezes a node with SIGSTOP inside the `with` block, and then waits until it is ready again."""
+    pid = cluster.backend.processes()[node_id].pid
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+        cluster.start(node_id)
+
+
+@contextmanager
 def running_cluster(
     folder: Path, environ: Mapping[str, str] | None = None, topology: str = "combined", **options: Any
 ) -> Iterator[Cluster]:
@@ -233,11 +245,11 @@ def ask(
         time.sleep(ASK_AGAIN_SECONDS)
 
 
-def wait_raised(port: int) -> None:
+def wait_raised(port: int, headers: dict[str, str] | None = None) -> None:
     """Waits until the node uses its newest log version. Before that, a ready node omits newer response fields."""
 
     def is_raised() -> bool:
-        groups = call(port, "/status")[1]["groups"].values()
+        groups = call(port, "/status", headers=headers)[1]["groups"].values()
         return all(each["version"] == each["known"] for each in groups)
 
     wait_until(is_raised)

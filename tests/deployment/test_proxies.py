@@ -5,14 +5,11 @@
 
 import asyncio
 import json
-import os
 import re
-import signal
 import ssl
 import time
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from http.client import HTTPSConnection
 from typing import Any
 
@@ -29,7 +26,7 @@ from mufakat_server.services.operations.catalogue import OPERATIONS
 from tests.chaos.clients.campaign import PAUSE_SECONDS_MAX, stop
 from tests.chaos.clients.programs import documented_file
 from tests.chaos.clients.proxies import NGINX_FILE, PROXIES, Proxy, running_proxy
-from tests.cluster.tools import NODES, Cluster, call, running_cluster, wait_until
+from tests.cluster.tools import NODES, Cluster, call, frozen, running_cluster, wait_raised, wait_until
 
 TOKEN = "and-this-as-well"
 AUTHORIZED = {"Authorization": f"Bearer {TOKEN}"}
@@ -45,12 +42,8 @@ def with_nodes(test: Any) -> Any:
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     settings = {"MUFAKAT_AUTH_TOKENS": f"admin:change-this-too,client:{TOKEN}"}
     with running_cluster(tmp_path_factory.mktemp("home"), settings) as running:
-
-        def is_raised() -> bool:
-            answers = [call(port, "/status", headers=AUTHORIZED)[1] for port in running.ports()]
-            return all(each["version"] == each["known"] for told in answers for each in told["groups"].values())
-
-        wait_until(is_raised)
+        for port in running.ports():
+            wait_raised(port, AUTHORIZED)
         yield running
 
 
@@ -88,17 +81,6 @@ async def wait_for_waiters(cluster: Cluster, key: str, count: int) -> None:
         return call(cluster.ports()[0], f"/lock/status?key={key}", headers=AUTHORIZED)[1].get("queue_length") == count
 
     await asyncio.to_thread(wait_until, has_them)
-
-
-@contextmanager
-def frozen(cluster: Cluster, node: str) -> Iterator[None]:
-    pid = cluster.backend.processes()[node].pid
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
-        cluster.start(node)
 
 
 def redis_client(proxy: Proxy) -> redis.Redis:

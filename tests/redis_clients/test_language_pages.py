@@ -39,10 +39,10 @@ def test_a_page_installs_the_versions_that_are_tested(page, manifest):
     assert tested and all(version in (ROOT / "docs" / page).read_text() for version in tested)
 
 
-def master_of(cluster, token=None):
+def master_of(cluster):
     """Returns the node that the first Sentinel names, once it knows the other nodes."""
     ports = redis_ports(cluster)
-    first = Redis(port=ports["node1"], password=token)
+    first = Redis(port=ports["node1"])
     return wait_until(
         lambda: next(
             (node for node in ("node2", "node3") if first.sentinel_master("mufakat")["port"] == ports[node]), None
@@ -58,7 +58,7 @@ def test_redis_py_leaves_a_frozen_master_and_repeats_nothing_in_a_rolling_restar
         (frozen,) = measure(combined, clients, "frozen", [master])
         (restarted,) = measure(combined, clients, "rolling restart", [master_of(combined)])
 
-    # The node stays frozen for longer. The limit of 3 s is for an idle machine, and tests do not run on one.
+    # A client that stays with the frozen node waits for 15 s. The documented 3 s apply only to an idle machine.
     assert frozen.pause_s < 10 and not frozen.lost
     assert (restarted.errors, restarted.lost, restarted.repeated) == ([], 0, 0)
 

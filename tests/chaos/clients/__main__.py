@@ -8,7 +8,6 @@ acknowledged write is lost, and no orderly stop makes a client repeat a write.
 
 import argparse
 import shutil
-import signal
 import sys
 import tempfile
 from collections.abc import Sequence
@@ -17,6 +16,7 @@ from pathlib import Path
 
 import pytest
 
+from bench.program import interrupt_on_signals
 from tests.chaos.clients import redis_clients, sqs_clients
 from tests.chaos.clients.campaign import FAULTS, PAUSE_SECONDS_MAX, Result, measure
 from tests.cluster.tools import running_cluster, wait_raised
@@ -72,14 +72,13 @@ def main() -> int:
     known = [name for names, _ in BATCHES for name in names]
     if not any(options.only.lower() in name.lower() for name in known):
         parser.error(f"no client matches {options.only!r}; the clients are: {'; '.join(known)}")
-    # Handle SIGTERM like Ctrl-C, which stops all child processes. Enable SIGINT even if the shell ignores it.
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+    interrupt_on_signals()
     folder = Path(tempfile.mkdtemp(prefix="mufakat-clients-"))
     print(f"The logs are in {folder}.", flush=True)
     try:
         results = run(folder, options.only, [options.fault] if options.fault else list(FAULTS))
     except (KeyboardInterrupt, pytest.skip.Exception) as reason:
+        # The helpers are shared with the tests. They call `pytest.skip` if a compiler, package or proxy is missing.
         shutil.rmtree(folder)
         print(f"Not finished: {str(reason) or 'interrupted'}.", file=sys.stderr)
         return 130 if isinstance(reason, KeyboardInterrupt) else 2

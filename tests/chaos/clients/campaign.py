@@ -1,14 +1,12 @@
 """Injects faults into a cluster while client programs run, and measures what each program notices."""
 
-import os
-import signal
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
 from tests.chaos.clients.programs import Output
-from tests.cluster.tools import NODES, Cluster, kill_process_of, wait_until
+from tests.cluster.tools import NODES, Cluster, frozen, kill_process_of, wait_until
 
 #: The longest pause that the docs allow.
 PAUSE_SECONDS_MAX = 3.0
@@ -33,7 +31,7 @@ class Client:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What one client noticed of one kind of fault."""
+    """The effects of one kind of fault on one client."""
 
     client: str
     fault: str
@@ -59,13 +57,8 @@ def kill(cluster: Cluster, node: str, stay_down: Wait) -> None:
 
 
 def freeze(cluster: Cluster, node: str, stay_down: Wait) -> None:
-    pid = cluster.backend.processes()[node].pid
-    os.kill(pid, signal.SIGSTOP)
-    try:
+    with frozen(cluster, node):
         stay_down()
-    finally:
-        os.kill(pid, signal.SIGCONT)
-    cluster.start(node)
 
 
 def stop(cluster: Cluster, node: str, stay_down: Wait) -> None:
@@ -98,6 +91,7 @@ def measure(
     """Applies the fault to each of the nodes in turn. So it hits a client wherever that client is connected."""
 
     def stay_down() -> None:
+        # This is the duration of the fault, not a wait for a state.
         time.sleep(DOWN_SECONDS_MIN)
         # A client without answers gets a long pause in its result.
         with suppress(AssertionError):

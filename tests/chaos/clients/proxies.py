@@ -8,17 +8,18 @@ import re
 import shutil
 import socket
 import subprocess
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
 
-from mufakat_server.services.launcher.redis_ports import redis_port
 from tests.chaos.clients.programs import documented_file
 from tests.cluster.tools import Cluster, free_port, wait_until
 from tests.languages import kill_with_children
+from tests.redis_clients.work import redis_ports
+from tests.tls import Authority
 
 PROXIES = ("nginx", "HAProxy")
 NGINX_FILE, HAPROXY_FILE = "/etc/nginx/conf.d/mufakat.conf", "/etc/haproxy/haproxy.cfg"
@@ -49,7 +50,7 @@ class Proxy:
     port: int
     #: Only HAProxy listens on this port.
     redis_port: int
-    #: The proxy's self-signed certificate, which clients must trust.
+    #: The certificate of the proxy's authority, which clients must trust.
     certificate: Path
 
     @property
@@ -81,7 +82,7 @@ def running_proxy(name: str, cluster: Cluster, folder: Path) -> Iterator[Proxy]:
 def _configure_nginx(proxy: Proxy, cluster: Cluster, folder: Path) -> list[str]:
     """Writes the configuration, and returns the arguments of the command."""
     local = {"listen 443": f"listen 127.0.0.1:{proxy.port}", "/etc/ssl": str(folder)}
-    local |= {f"10.0.0.{number}:8000": f"127.0.0.1:{port}" for number, port in enumerate(cluster.ports(), 1)}
+    local |= _nodes_at(8000, cluster.ports())
     (folder / "mufakat.conf").write_text(_replaced(documented_file(NGINX_FILE), local))
     (folder / "nginx.conf").write_text(NGINX_MAIN)
     return ["-p", str(folder), "-c", "nginx.conf"]
@@ -91,11 +92,14 @@ def _configure_haproxy(proxy: Proxy, cluster: Cluster, folder: Path) -> list[str
     """Writes the configuration, and returns the arguments of the command."""
     local = {":443": f"127.0.0.1:{proxy.port}", ":6379": f"127.0.0.1:{proxy.redis_port}", "/etc/ssl": str(folder)}
     local[":7999"] = f":{free_port()}"
-    for number, node in enumerate(cluster.backend.topology.nodes, 1):
-        local[f"10.0.0.{number}:8000"] = f"127.0.0.1:{node.client_port}"
-        local[f"10.0.0.{number}:6380"] = f"127.0.0.1:{redis_port(cluster.backend.cluster, node)}"
+    local |= _nodes_at(8000, cluster.ports()) | _nodes_at(6380, redis_ports(cluster).values())
     (folder / "haproxy.cfg").write_text(_replaced(documented_file(HAPROXY_FILE), local))
     return ["-db", "-f", str(folder / "haproxy.cfg")]
+
+
+def _nodes_at(documented: int, ports: Iterable[int]) -> dict[str, str]:
+    """Maps the nodes' addresses in the docs to their addresses in the test."""
+    return {f"10.0.0.{number}:{documented}": f"127.0.0.1:{port}" for number, port in enumerate(ports, 1)}
 
 
 def _replaced(text: str, local: Mapping[str, str]) -> str:
@@ -107,17 +111,10 @@ def _replaced(text: str, local: Mapping[str, str]) -> str:
 
 
 def _make_certificate(folder: Path) -> Path:
-    """Writes a key and a certificate for 127.0.0.1, under the names in the docs. Returns the certificate."""
-    certificate, key = folder / "mufakat.pem", folder / "mufakat.key"
-    subprocess.run(
-        [
-            "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
-            "-subj", "/CN=proxy", "-addext", "subjectAltName=IP:127.0.0.1", "-keyout", key, "-out", certificate,
-        ],
-        check=True, capture_output=True,
-    )  # fmt: skip
-    (folder / "mufakat-with-key.pem").write_text(certificate.read_text() + key.read_text())
-    return certificate
+    """Writes a key and a certificate for 127.0.0.1, under the names in the docs. Returns the CA's certificate."""
+    files = Authority(folder).issue("127.0.0.1", file="mufakat")
+    (folder / "mufakat-with-key.pem").write_text(Path(files.cert).read_text() + Path(files.key).read_text())
+    return Path(files.ca)
 
 
 def _is_listening(port: int) -> bool:

@@ -11,7 +11,6 @@ import asyncio
 import os
 import random
 import shutil
-import signal
 import sys
 import tempfile
 import time
@@ -21,6 +20,7 @@ from functools import partial
 from pathlib import Path
 
 import mufakat
+from bench.program import interrupt_on_signals
 from mufakat_server.common.runtime import Background
 from mufakat_server.services.launcher.topology import Node
 from mufakat_server.services.launcher.waiting import wait_ready
@@ -130,9 +130,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=None)
     options = parser.parse_args()
     seed = random.randrange(1_000_000) if options.seed is None else options.seed
-    # Handle SIGTERM like Ctrl-C, which stops all child processes. Enable SIGINT even if the shell ignores it.
-    signal.signal(signal.SIGINT, signal.default_int_handler)
-    signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
+    interrupt_on_signals()
     folder = Path(tempfile.mkdtemp(prefix="mufakat-upgrade-"))
     print(f"Seed {seed}, {options.rounds} rounds, in {folder}.", flush=True)
     try:

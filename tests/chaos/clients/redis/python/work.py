@@ -19,7 +19,7 @@ def work(worker):
         except RedisError as error:
             line = f"error {worker} {error!r}"
         os.write(1, f"{line}\n".encode())
-        time.sleep(0.01)
+        time.sleep(0.01)  # Limits the load, because all clients share the processors with the nodes.
 
 
 for number in range(3):

@@ -38,7 +38,7 @@ def work(worker, step):
             step(worker, number)
         except (BotoCoreError, ClientError) as error:
             report("error", worker, repr(error))
-        time.sleep(0.08)
+        time.sleep(0.08)  # Limits the load, because all clients share the processors with the nodes.
 
 
 for worker, step in enumerate((receive, send, send)):
