@@ -53,7 +53,7 @@ async def test_cached_function_runs_directly_while_the_cache_is_unavailable(trou
 
     async with scripted(timeout=10, cache_get=get) as (client, node):
 
-        @client.cache().cached(key="{number}")
+        @client.cache().cached(key="number:{number}")
         async def load(number: int) -> Any:
             return number
 
@@ -61,7 +61,7 @@ async def test_cached_function_runs_directly_while_the_cache_is_unavailable(trou
         assert 0 == await load(0)
         assert monotonic() - begun_s < SOON_SECONDS
         assert [*range(1, 100)] == [await load(number) for number in range(1, 100)]
-        assert {"0", PROBE_KEY} >= {*node.values_of("cache.get", "key")}, "later calls skip the cache"
+        assert {"number:0", PROBE_KEY} >= {*node.values_of("cache.get", "key")}, "later calls skip the cache"
 
         serves = True
         await eventually(lambda: len(logged(caplog)) == 2)

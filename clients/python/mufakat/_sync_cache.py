@@ -8,9 +8,10 @@ from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from mufakat import caches
 from mufakat._arguments import several
+from mufakat._cached_keys import KeyTemplate
 from mufakat._threads import Portal
 from mufakat._values import computed, returned_by
-from mufakat.caches import LEASE_SECONDS, Change, check_kept, named_by
+from mufakat.caches import LEASE_SECONDS, Change, check_kept
 
 Value = TypeVar("Value")
 Arguments = ParamSpec("Arguments")
@@ -122,12 +123,14 @@ class Cache:
         how: dict[str, Any] = {"ttl": ttl, "tags": tags, "lease": lease, "required": required}
 
         def decorate(function: Callable[Arguments, Value]) -> Callable[Arguments, Value]:
-            name_of = named_by(function, key)
+            template = KeyTemplate(function, key, prefix=self._cache._prefix)
 
             @functools.wraps(function)
             def call(*args: Arguments.args, **options: Arguments.kwargs) -> Value:
                 kind = returned_by(function) if type is Any else type
-                name = name_of(*args, **options)
+                name = template.key_of(args, options)
+                if name is None:
+                    return cast(Value, computed(function(*args, **options), kind).value)
                 return self.get_or_set(name, lambda _: function(*args, **options), type=kind, **how)
 
             return call

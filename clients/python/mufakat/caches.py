@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import functools
-import inspect
-import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from string import Formatter
-from typing import Any, ParamSpec, TypeVar, overload
+from typing import Any, ParamSpec, TypeVar, cast, overload
 
 from mufakat._arguments import seconds, several, text
+from mufakat._cached_keys import KeyTemplate
 from mufakat._client_base import ClientBase
 from mufakat._filling import Filling
 from mufakat._subscription import Subscription
-from mufakat._values import as_type, batches, returned_by
+from mufakat._values import as_type, batches, computed, returned_by
 
 #: Default duration of a fill lease: the time to compute a missing value before the next caller may try.
 LEASE_SECONDS = 30.0
@@ -226,11 +224,14 @@ class Cache:
     ) -> Callable[[Callable[Arguments, Awaitable[Value]]], Callable[Arguments, Awaitable[Value]]]:
         """Returns a decorator that caches the results of an async function::
 
-            @cache.cached(key="{id}", ttl=60)
+            @cache.cached(key="user:{id}", ttl=60)
             async def load_user(id: int) -> dict[str, Any]: ...
 
         Args:
-            key: a `str.format` template for the cache key, filled with the function's arguments.
+            key: a `str.format` template for the cache key, filled with the function's arguments. If the cache
+                has a prefix or the template has literal text, the key is exactly that text, and other code can use
+                it. A call with the string "None" is then not cached, because None has that key. Otherwise the key
+                also contains the function's name and the types of the arguments.
             type: the type to convert the value to, such as a dataclass. The default is the function's return
                 annotation. Without an annotation, the value is returned as decoded JSON.
             lease: seconds that the function may take; see `get_or_set`.
@@ -243,12 +244,14 @@ class Cache:
         how: dict[str, Any] = {"ttl": ttl, "tags": tags, "lease": lease, "required": required}
 
         def decorate(function: Callable[Arguments, Awaitable[Value]]) -> Callable[Arguments, Awaitable[Value]]:
-            name_of = named_by(function, key)
+            template = KeyTemplate(function, key, prefix=self._prefix)
 
             @functools.wraps(function)
             async def call(*args: Arguments.args, **options: Arguments.kwargs) -> Value:
                 kind = returned_by(function) if type is Any else type
-                name = name_of(*args, **options)
+                name = template.key_of(args, options)
+                if name is None:
+                    return cast(Value, computed(await function(*args, **options), kind).value)
                 return await self.get_or_set(name, lambda _: function(*args, **options), type=kind, **how)
 
             return call
@@ -314,22 +317,6 @@ class _Watching:
     def _body(self) -> Mapping[str, Any]:
         self._taken = 0
         return self._what if self._position is None else {**self._what, "since": self._position}
-
-
-def named_by(function: Callable[Arguments, Any], key: str) -> Callable[Arguments, str]:
-    """Returns a function that formats `key` with a call's arguments. Raises `ValueError` for an unknown name."""
-    signature = inspect.signature(function)
-    for _, field, _, _ in Formatter().parse(key):
-        if field is not None and re.split(r"[.[]", field)[0] not in signature.parameters:
-            named = ", ".join(f"{{{name}}}" for name in signature.parameters) or "none"
-            raise ValueError(f"`key` names {{{field}}}, but the function has no such argument; available: {named}.")
-
-    def name_of(*args: Arguments.args, **options: Arguments.kwargs) -> str:
-        bound = signature.bind(*args, **options)
-        bound.apply_defaults()
-        return key.format(**bound.arguments)
-
-    return name_of
 
 
 def check_kept(ttl: float | None, tags: Sequence[str], lease: float) -> None:

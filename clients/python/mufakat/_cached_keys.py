@@ -1,0 +1,124 @@
+"""Builds the cache keys of `Cache.cached` from a template and the arguments of a call.
+
+A key with a prefix or with literal text is *chosen*: other code may read, write or delete it by name, so it is
+formatted exactly as written. A template that has only placeholders says nothing about the value. Its key is
+*generated* from the function's name and from the type and text of each placeholder.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import re
+import sys
+from collections.abc import Callable, Mapping
+from hashlib import sha256
+from pathlib import Path
+from string import Formatter
+from typing import Any, NamedTuple
+from weakref import WeakValueDictionary
+
+#: A longer generated key is replaced by its hash, so that the additions never exceed the cluster's limit for keys.
+GENERATED_CHARACTERS_MAX = 200
+
+logger: logging.Logger = logging.getLogger("mufakat")
+
+
+class _Placeholder(NamedTuple):
+    #: The argument, possibly with attributes or indexes, such as `user.id`.
+    field: str
+    #: `r`, `s`, `a` or None, as in `str.format`.
+    conversion: str | None
+    specification: str
+
+    def value(self, arguments: Mapping[str, Any]) -> Any:
+        return Formatter().get_field(self.field, (), arguments)[0]
+
+    def typed_text(self, arguments: Mapping[str, Any]) -> str:
+        value = self.value(arguments)
+        text = format(Formatter().convert_field(value, self.conversion), self.specification.format_map(arguments))
+        # The quotes keep a comma in one argument from looking like the start of the next argument.
+        return f"{type(value).__qualname__}:{text!r}"
+
+    def looks_like_none(self, arguments: Mapping[str, Any]) -> bool:
+        """Returns True if the value is the string "None", and the template does not put it in quotes."""
+        value = self.value(arguments)
+        return isinstance(value, str) and value == "None" and self.conversion in (None, "s")
+
+
+class KeyTemplate:
+    """The `key` of one cached function.
+
+    Raises:
+        ValueError: the template names an argument that the function does not have.
+    """
+
+    def __init__(self, function: Callable[..., Any], template: str, *, prefix: str) -> None:
+        parts = [*Formatter().parse(template)]
+        self._template = template
+        self._signature = inspect.signature(function)
+        self._function_name = _name_of(function)
+        self._placeholders = [
+            _Placeholder(field, conversion, specification or "")
+            for _, field, specification, conversion in parts
+            if field is not None
+        ]
+        self._check_placeholders()
+        literals = tuple(literal for literal, *_ in parts)
+        self._is_generated = bool(self._placeholders) and not prefix and not any(literals)
+        if not self._is_generated and not any(map(str.isalnum, "".join(literals))):
+            self._warn_if_shared(prefix, literals)
+
+    def key_of(self, args: tuple[Any, ...], options: Mapping[str, Any]) -> str | None:
+        """Returns the key for a call, without the prefix. Returns None if the result must not be cached."""
+        bound = self._signature.bind(*args, **options)
+        bound.apply_defaults()
+        if self._is_generated:
+            texts = ",".join(each.typed_text(bound.arguments) for each in self._placeholders)
+            key = f"{self._function_name}({texts})"
+            return key if len(key) <= GENERATED_CHARACTERS_MAX else f"cached:{_digest(key)}"
+        # This key belongs to the argument None. A second key for the string would survive a `delete` of this key.
+        if any(each.looks_like_none(bound.arguments) for each in self._placeholders):
+            return None
+        return self._template.format_map(bound.arguments)
+
+    def _check_placeholders(self) -> None:
+        for field, _, _ in self._placeholders:
+            if re.split(r"[.[]", field)[0] not in self._signature.parameters:
+                named = ", ".join(f"{{{name}}}" for name in self._signature.parameters) or "none"
+                raise ValueError(
+                    f"`key` names {{{field}}}, but the function has no such argument; available: {named}."
+                )
+
+    def _warn_if_shared(self, prefix: str, literals: tuple[str, ...]) -> None:
+        first = _without_words.setdefault((prefix, literals), self)
+        if first._function_name != self._function_name:
+            logger.warning(
+                "%s and %s share their cached values, because both use the key %r. Add a word to each `key`: "
+                "different words to separate the values, or the same word to share them.",
+                first._function_name, self._function_name, prefix + self._template,
+            )  # fmt: skip
+
+
+#: The first template for each prefix and literal text, among the chosen keys whose template contains no word.
+_without_words: WeakValueDictionary[tuple[str, tuple[str, ...]], KeyTemplate] = WeakValueDictionary()
+
+
+def _name_of(function: Callable[..., Any]) -> str:
+    """Returns a name that is the same in every process that runs this function."""
+    if not hasattr(function, "__qualname__"):
+        # A `partial` or a callable object has no name. Its `repr` at least differs from that of other objects.
+        return repr(function)
+    module = function.__module__
+    if module in ("__main__", "__mp_main__"):
+        # All scripts have these module names.
+        module = Path(getattr(sys.modules[module], "__file__", module)).stem
+    name = f"{module}.{function.__qualname__}"
+    if name.endswith("<lambda>"):
+        code = inspect.unwrap(function).__code__
+        name += _digest(repr((code.co_code, code.co_names, code.co_consts)))[:16]
+    return name
+
+
+def _digest(text: str) -> str:
+    return sha256(text.encode()).hexdigest()
