@@ -10,6 +10,8 @@
 
 A task is acknowledged only after it has finished, unless its `ack_type` requests otherwise. A task can therefore
 run twice, and must tolerate that.
+
+Any number of schedulers can run at the same time. The broker enqueues each occurrence of a schedule once.
 """
 
 from __future__ import annotations
@@ -25,6 +27,8 @@ from taskiq.depends.progress_tracker import TaskProgress
 
 from mufakat._adapters import acknowledge, as_bytes, as_value, pause_after
 from mufakat._encoding import NotFinite, check_finite
+from mufakat._send_once import send_once
+from mufakat._taskiq_occurrences import Occurrences
 from mufakat.client import connect
 from mufakat.errors import MufakatError
 from mufakat.messages import Consumer, Message
@@ -68,15 +72,21 @@ class MufakatBroker(AsyncBroker):
         self._prefetch = prefetch
         #: Messages that were passed to taskiq and may still be unacknowledged.
         self._taken: WeakSet[Message[Any]] = WeakSet()
+        self._occurrences = Occurrences()
 
     async def kick(self, message: BrokerMessage) -> None:
-        """Sends a task."""
+        """Sends a task. A scheduled task is skipped if another scheduler has sent the same occurrence."""
         labels = message.labels
         queue = self._client.queue(labels["queue_name"]) if "queue_name" in labels else self._queue
-        # The task id is not used as the idempotency key, because taskiq retries a failed task with the same id.
-        await queue.send(
-            as_value(message.message), delay=float(labels.get("delay", 0)), priority=int(labels.get("priority", 0))
-        )
+        payload = as_value(message.message)
+        delay, priority = float(labels.get("delay", 0)), int(labels.get("priority", 0))
+        occurrence = await self._occurrences.of(message)
+        if occurrence is None:
+            # The task id is not used as the idempotency key, because taskiq retries a failed task with the same id.
+            await queue.send(payload, delay=delay, priority=priority)
+        else:
+            draft = queue.draft(payload, delay=delay, priority=priority)
+            await send_once(self._client, draft, occurrence.id, occurrence.spread_seconds)
 
     async def listen(self) -> AsyncGenerator[AckableMessage, None]:
         """Yields tasks as the worker requests them. Keeps retrying while no node is reachable.
