@@ -58,12 +58,11 @@ def publish(site: sync.Client, name: str, message: Mapping[str, Any], ttl: float
 class TransientMessage:
     """A received transient message. It has the same acknowledgement methods as `mufakat.Message`."""
 
-    delivery = 1
-
     def __init__(self, mailbox: Mailbox, id: str, payload: Any) -> None:
         self.queue: str = mailbox.queue
         self.id = id
         self.payload = payload
+        self.delivery = 1
         self._mailbox = mailbox
 
     async def ack(self) -> bool:
@@ -74,11 +73,12 @@ class TransientMessage:
         return await self.ack()
 
     async def nack(self) -> bool:
-        self._mailbox.put_back(self)
-        return True
+        self.delivery += 1
+        return await self.give_back()
 
     async def give_back(self) -> bool:
-        return await self.nack()
+        self._mailbox.put_back(self)
+        return True
 
 
 class Mailbox:

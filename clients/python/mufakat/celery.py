@@ -5,8 +5,8 @@
     app = Celery("tasks", broker="mufakat://a:8000,b:8000//")
 
 Importing this module registers `mufakat://` with kombu, Celery's messaging library. Task queues are queues of the
-cluster (`_celery_prefetch`). An exchange exists only in the program that declares it. Transient messages (broadcasts,
-replies and results) are stored in the cache (`_celery_transient`).
+cluster (`_celery_prefetch`). All programs share the bindings of exchanges (`_celery_routing`). Transient messages
+(broadcasts, replies and results) are stored in the cache (`_celery_transient`).
 
 Tasks wait in the cluster, not in a worker. A task with an `eta` is delivered when it is due, and a worker never
 holds more messages than Celery's prefetch limit.
@@ -16,12 +16,12 @@ from __future__ import annotations
 
 import asyncio
 import os
-import re
 from collections.abc import Callable, Coroutine, Mapping
 from concurrent.futures import Future, wait
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cached_property
+from itertools import count
 from math import inf
 from queue import Empty, SimpleQueue
 from time import monotonic
@@ -34,6 +34,7 @@ from mufakat import sync
 from mufakat._adapters import acknowledge
 from mufakat._celery_address import client_of, with_token, without_token
 from mufakat._celery_prefetch import Prefetcher, Waker
+from mufakat._celery_routing import Declarations, RoutingChannel
 from mufakat._celery_transient import (
     CACHE_REPLY_SUFFIX,
     Mailbox,
@@ -43,7 +44,7 @@ from mufakat._celery_transient import (
     publish,
 )
 from mufakat._link import Unreachable
-from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
+from mufakat.errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 from mufakat.messages import END_SECONDS, Message
 
 TRANSPORT_ALIASES["mufakat"] = "mufakat.celery:Transport"
@@ -60,11 +61,8 @@ SKEW_SECONDS_MAX = 60.0
 
 #: AMQP's `delivery_mode` for non-persistent messages.
 TRANSIENT = 1
-#: TTL of a non-persistent message in a queue.
+#: TTL of a non-persistent message, and of a message that an exchange routes to an exclusive queue.
 TRANSIENT_SECONDS = 86_400.0
-
-#: Exchanges for the replies of workers to control commands; see `kombu.pidbox.Mailbox`.
-_REPLIES = re.compile(r"reply\..*\.pidbox")
 
 #: A received message. Both types have the same acknowledgement methods.
 Taken = Message[Any] | TransientMessage
@@ -75,17 +73,20 @@ End = Callable[[Taken], Coroutine[Any, Any, object]]
 class QoS(virtual.QoS):
     """Tracks the unacknowledged messages of a channel."""
 
+    def unacknowledged(self) -> list[str]:
+        """Returns the delivery tags, oldest first."""
+        return [tag for tag in self._delivered if tag not in self._dirty]
+
     def restore_unacked_once(self, stderr: Any = None) -> None:
         """kombu calls this when a channel is closed, or at process exit if the channel is still open."""
         self.channel.stop_fetching()
         super().restore_unacked_once(stderr)
 
 
-class Channel(virtual.Channel):
+class Channel(RoutingChannel):
     """The kombu channel of one consumer or producer."""
 
     QoS = QoS
-    supports_fanout = True
 
     def __init__(self, connection: Transport, **options: Any) -> None:
         super().__init__(connection, **options)
@@ -169,6 +170,13 @@ class Channel(virtual.Channel):
         # Remove it from kombu's unacknowledged messages, so that it is not requeued again on close.
         self.qos.ack(delivery_tag)
 
+    def basic_recover(self, requeue: bool = False) -> None:
+        """Requeues all unacknowledged messages. Their next delivery has the flag `redelivered`."""
+        if not requeue:
+            raise NotImplementedError("Does not support recover(requeue=False)")
+        for tag in self.qos.unacknowledged():
+            self.basic_reject(tag, requeue=True)
+
     def _restore(self, message: Any) -> None:
         """Requeues an unacknowledged message when the channel closes."""
         self._begin_end(message.delivery_tag, lambda taken: taken.give_back())
@@ -205,17 +213,6 @@ class Channel(virtual.Channel):
 
     # Queues
 
-    def queue_declare(
-        self, queue: str | None = None, passive: bool = False, exclusive: bool = False, **options: Any
-    ) -> Any:
-        declared = super().queue_declare(queue, passive, **options)
-        if exclusive:
-            self._transport.exclusive.add(declared.queue)
-        return declared
-
-    def after_reply_message_received(self, queue: str) -> None:
-        """Does nothing, because replies are not stored in a real queue."""
-
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:
         is_transient = self._transport.is_transient(queue)
         taken = self._transport.take_transient(queue) if is_transient else self._prefetcher.get(queue)
@@ -223,7 +220,7 @@ class Channel(virtual.Channel):
             raise Empty
         return self._transport.tagged(taken)
 
-    def _put(self, queue: str, message: Mapping[str, Any], **options: Any) -> None:
+    def _put(self, queue: str, message: Mapping[str, Any], *, is_exclusive: bool = False, **options: Any) -> None:
         properties = message["properties"]
         eta = _eta(message)
         delay = 0.0 if eta is None else max((eta - datetime.now(UTC)).total_seconds(), 0.0)
@@ -237,7 +234,8 @@ class Channel(virtual.Channel):
             return
         if is_result_queue(properties.get("reply_to") or ""):
             properties["reply_to"] += CACHE_REPLY_SUFFIX
-        if ttl is None and properties.get("delivery_mode") == TRANSIENT:
+        # Nobody deletes the exclusive queue of a crashed program, so its messages must expire.
+        if ttl is None and (is_exclusive or properties.get("delivery_mode") == TRANSIENT):
             ttl = delay + TRANSIENT_SECONDS
         # Send the `eta` as a date, because a delay does not count down while the cluster is down. But a node
         # rejects a date that, by its own clock, is beyond `ttl` or the maximum delay. So send a delay if the date
@@ -250,35 +248,6 @@ class Channel(virtual.Channel):
             priority=self._get_message_priority(message),
             ttl=ttl if ttl is not None and ttl <= TASK_SECONDS_MAX else None,
         )
-
-    def _size(self, queue: str) -> int:
-        # Return 0 for a transient queue. Celery requests the reply queue's size for each task, but ignores it.
-        return 0 if self._transport.is_transient(queue) else int(self._transport.site.queue(queue).stats()["ready"])
-
-    def _purge(self, queue: str) -> int:
-        """Deletes all ready and delayed messages, and returns their number."""
-        site = self._transport.site
-        return sum(
-            int(site.ask("queue.purge", {"queue": queue, "state": state})["purged"]) for state in ("ready", "delayed")
-        )
-
-    def _delete(self, queue: str, *_: Any, **options: Any) -> None:
-        self._transport.site.ask("queue.delete", {"queue": queue, "force": True})
-
-    # Exchanges
-
-    def _lookup(self, exchange: str, routing_key: str, default: str | None = None) -> list[str]:
-        if _REPLIES.fullmatch(exchange or ""):
-            # Build the reply queue's name here, because only the program that waits for the reply has the binding.
-            return [f"{routing_key}.{exchange}"]
-        return list(super()._lookup(exchange, routing_key, default))
-
-    def _queue_bind(self, exchange: str, routing_key: str, pattern: str | None, queue: str) -> None:
-        if self.typeof(exchange).type == "fanout":
-            self._transport.fanouts[queue] = exchange
-
-    def _put_fanout(self, exchange: str, message: Mapping[str, Any], routing_key: str, **options: Any) -> None:
-        publish(self._transport.site, exchange, message)
 
 
 class Transport(virtual.Transport):
@@ -311,11 +280,10 @@ class Transport(virtual.Transport):
         self.visibility: float = float(more.get("visibility_timeout", VISIBILITY_SECONDS))
         #: Unacknowledged messages by delivery tag.
         self.taken: dict[str, Taken] = {}
-        #: Queues that are deleted when this connection closes.
-        self.exclusive: set[str] = set()
-        #: Maps each broadcast queue to its fanout exchange.
-        self.fanouts: dict[str, str] = {}
-        self._mailboxes: dict[str, Mailbox] = {}
+        #: Makes delivery tags unique. A message can be delivered again, and a broadcast to several queues.
+        self._tag_numbers = count(1)
+        #: The mailboxes by queue and fanout exchange.
+        self._mailboxes: dict[tuple[str, str | None], Mailbox] = {}
         self._listening: dict[str, Future[None]] = {}
         self._transients: SimpleQueue[TransientMessage] = SimpleQueue()
         self._waker: Waker | None = None
@@ -331,6 +299,10 @@ class Transport(virtual.Transport):
     @cached_property
     def site(self) -> sync.Client:
         return client_of(self._address, self._token)
+
+    @cached_property
+    def declared(self) -> Declarations:
+        return Declarations(self.site, self._callbacks)
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
         """Returns the broker URL for display. The token is masked unless `include_password` is set."""
@@ -355,12 +327,9 @@ class Transport(virtual.Transport):
         super().close_connection(connection)
         for queue in tuple(self._listening):
             self.stop_listening(queue)
-        for queue in self.exclusive:
-            if not self.is_transient(queue):
-                # Ignore errors, such as a missing permission. The cluster removes an empty queue after a day.
-                with suppress(MufakatError):
-                    self.site.ask("queue.delete", {"queue": queue, "force": True})
-        self.exclusive.clear()
+        # Do not create the client only to close it. That can send a request to check the token.
+        if "declared" in vars(self):
+            self.declared.close()
         if self._waker is not None:
             if self._loop is not None and self._waker.fileno() in self._loop.readers:
                 self._loop.remove_reader(self._waker)
@@ -406,7 +375,7 @@ class Transport(virtual.Transport):
     def tagged(self, taken: Taken) -> dict[str, Any]:
         """Converts a received message to kombu's format, and registers its delivery tag."""
         raw: dict[str, Any] = taken.payload
-        tag = f"{taken.id}-{taken.delivery}"
+        tag = f"{taken.id}-{next(self._tag_numbers)}"
         raw["properties"]["delivery_tag"] = tag
         raw["properties"]["delivery_info"]["redelivered"] = taken.delivery > 1
         self.taken[tag] = taken
@@ -433,7 +402,7 @@ class Transport(virtual.Transport):
 
     def is_transient(self, queue: str) -> bool:
         """Returns True for a broadcast or reply queue, which gets its messages through the cache."""
-        return queue in self.fanouts or is_reply_queue(queue)
+        return self.declared.is_transient(queue)
 
     def listen(self, queue: str) -> None:
         if queue not in self._listening:
@@ -454,9 +423,10 @@ class Transport(virtual.Transport):
         return self.site.begin(lambda client: self._mailbox(queue, client).take()).result()
 
     def _mailbox(self, queue: str, client: mufakat.Client) -> Mailbox:
-        if queue not in self._mailboxes:
-            self._mailboxes[queue] = Mailbox(client, queue, self.fanouts.get(queue))
-        return self._mailboxes[queue]
+        source = queue, self.declared.fanouts.get(queue)
+        if source not in self._mailboxes:
+            self._mailboxes[source] = Mailbox(client, *source)
+        return self._mailboxes[source]
 
 
 async def _reach(client: mufakat.Client) -> None:
@@ -468,7 +438,10 @@ async def _reach(client: mufakat.Client) -> None:
 
 def _eta(message: Mapping[str, Any]) -> datetime | None:
     """Returns the due time of a Celery task, or None if the task has no `eta` with a time zone."""
-    text = message["headers"].get("eta")
-    due = datetime.fromisoformat(text) if text else None
+    try:
+        due = datetime.fromisoformat(message["headers"].get("eta"))
+    except (TypeError, ValueError):
+        # A kombu program may use a header with this name for something else.
+        return None
     # Only the worker knows the time zone of a naive `eta`, so the worker waits for that time itself.
-    return None if due is None or due.tzinfo is None else due
+    return None if due.tzinfo is None else due

@@ -1,0 +1,201 @@
+"""Stores kombu's bindings in the queue group, where all programs can read them.
+
+Each binding is a label of the empty queue `kombu.bindings.1.EXCHANGE`. Labels are as durable as messages, a `client`
+token may write them, and the cluster never deletes a queue that has labels. The labels of one queue have a size
+limit, so a large exchange continues on further pages: `kombu.bindings.2.EXCHANGE`, and so on.
+
+The name of a label is a hash of its value, which includes the end of the lease. A renewal therefore creates a new
+label, and a program that removes an expired label cannot remove the renewed one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from hashlib import blake2b
+from itertools import count
+from math import inf
+from time import time
+from typing import Any, NamedTuple
+
+import msgspec
+from kombu.exceptions import ChannelError
+
+import mufakat
+
+#: Maximum number of bindings of one exchange. Each message to the exchange reads all of them.
+BINDINGS_PER_EXCHANGE_MAX = 5_000
+#: A page of this size gets no further binding. A node allows 128 KiB, which leaves room for concurrent writers.
+PAGE_BYTES_MAX = 96 << 10
+#: Bytes that a node counts for each label, in addition to its name and value.
+LABEL_OVERHEAD_BYTES = 200
+#: A longer exchange name is replaced by its hash, so that the name of the page stays a valid queue name.
+EXCHANGE_BYTES_MAX = 200
+#: Maximum page size of `queue.list`.
+LIST_MAX = 1_000
+
+PAGE_PREFIX = "kombu.bindings."
+#: The label of a page that has a following page.
+CONTINUED = "continued"
+
+#: The labels of each page, by the name of its queue.
+Pages = dict[str, dict[str, str]]
+
+
+class Binding(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A rule that routes the messages of an exchange to a queue."""
+
+    #: The type of the exchange. A sender that has declared nothing needs it.
+    type: str
+    #: The routing key or topic pattern, and the queue. Both are empty for a fanout exchange, which uses the cache.
+    key: str = ""
+    queue: str = ""
+    #: The connection that owns the queue, if the queue is exclusive.
+    owner: str = ""
+    #: True if the direct exchange, the key and the queue have the same name. Celery and `SimpleQueue` create such
+    #: a binding for every queue name.
+    is_plain: bool = False
+    #: The Unix time at which the lease ends. None for a permanent binding.
+    until_s: float | None = None
+
+    @property
+    def end_s(self) -> float:
+        return inf if self.until_s is None else self.until_s
+
+    @property
+    def is_active(self) -> bool:
+        """A plain binding stays active after its lease, until `sweep` finds that it is unused."""
+        return self.is_plain or time() < self.end_s
+
+    def until(self, until_s: float | None) -> Binding:
+        return msgspec.structs.replace(self, until_s=until_s)
+
+
+class Entry(NamedTuple):
+    """A stored binding and its location."""
+
+    page: str
+    label: str
+    binding: Binding
+
+
+async def read(client: mufakat.Client, exchange: str) -> Pages:
+    """Returns the pages of an exchange, with a linearizable read. Returns no page if the node has no labels."""
+    pages: Pages = {}
+    for number in count(1):
+        page = _page_name(exchange, number)
+        labels = _labels_in(await client.ask("queue.stats", {"queue": page}, changes=False))
+        if labels is not None:
+            pages[page] = labels
+        if CONTINUED not in (labels or ()):
+            break
+    return pages
+
+
+async def read_all(client: mufakat.Client) -> Pages:
+    """Returns the pages of all exchanges."""
+    pages: Pages = {}
+    body = {"prefix": PAGE_PREFIX, "limit": LIST_MAX}
+    while True:
+        listed = await client.ask("queue.list", body, changes=False)
+        pages |= {row["queue"]: _labels_in(row) or {} for row in listed["queues"]}
+        if listed["next"] is None:
+            return pages
+        body["after"] = listed["next"]
+
+
+def entries_in(pages: Pages) -> list[Entry]:
+    entries = []
+    for page, labels in pages.items():
+        for label, text in labels.items():
+            # Skip `CONTINUED`, and any label that an operator has added.
+            with suppress(msgspec.DecodeError):
+                entries.append(Entry(page, label, msgspec.json.decode(text, type=Binding)))
+    return entries
+
+
+def copies_in(pages: Pages, binding: Binding) -> list[Entry]:
+    """Returns the entries that differ from `binding` only in their lease."""
+    return [entry for entry in entries_in(pages) if entry.binding.until(binding.until_s) == binding]
+
+
+async def write(client: mufakat.Client, exchange: str, pages: Pages, binding: Binding) -> None:
+    """Stores a binding in place of its copies, and removes the expired bindings of the exchange.
+
+    Raises:
+        ChannelError: the exchange has `BINDINGS_PER_EXCHANGE_MAX` bindings.
+    """
+    entries, copies = entries_in(pages), copies_in(pages, binding)
+    expired = [entry for entry in entries if not entry.binding.is_active]
+    if not copies and len(entries) - len(expired) >= BINDINGS_PER_EXCHANGE_MAX:
+        raise ChannelError(
+            f"RESOURCE_ERROR - exchange {exchange!r} has {BINDINGS_PER_EXCHANGE_MAX} bindings, which is the limit; "
+            "unbind or delete the queues that are not in use",
+            (50, 20), "Channel.queue_bind", "506",
+        )  # fmt: skip
+    # A renewed binding stays on its page. Otherwise a sender that reads page by page could miss it.
+    page = copies[0].page if copies else await _page_with_room(client, exchange, pages)
+    text = msgspec.json.encode(binding).decode()
+    obsolete = [*copies, *expired]
+    labels = dict.fromkeys(entry.label for entry in obsolete if entry.page == page) | {_hash(text): text}
+    await client.ask("queue.config", {"queue": page, "labels": labels})
+    await remove(client, (entry for entry in obsolete if entry.page != page))
+
+
+async def remove(client: mufakat.Client, entries: Iterable[Entry]) -> None:
+    """Removes bindings. The cluster deletes a page without labels like any other idle queue."""
+    by_page: dict[str, dict[str, None]] = {}
+    for entry in entries:
+        by_page.setdefault(entry.page, {})[entry.label] = None
+    for page, labels in by_page.items():
+        await client.ask("queue.config", {"queue": page, "labels": labels})
+
+
+async def clear(client: mufakat.Client, pages: Pages) -> None:
+    """Removes all labels of an exchange. The last page comes first, so that a retry finds the remaining pages."""
+    for page, labels in reversed(pages.items()):
+        if labels:
+            await client.ask("queue.config", {"queue": page, "labels": dict.fromkeys(labels)})
+
+
+async def sweep(client: mufakat.Client) -> None:
+    """Removes the expired bindings of all exchanges.
+
+    A plain binding is removed only if its exchange has no other binding and the cluster has deleted its idle queue.
+    """
+    pages = await read_all(client)
+    unused = []
+    for entry in entries_in(pages):
+        binding = entry.binding
+        is_candidate = binding.is_plain and binding.end_s <= time() and len(pages[entry.page]) == 1
+        if not binding.is_active or (is_candidate and not await _exists(client, binding.queue)):
+            unused.append(entry)
+    await remove(client, unused)
+
+
+async def _exists(client: mufakat.Client, queue: str) -> bool:
+    return bool((await client.ask("queue.stats", {"queue": queue}, changes=False))["exists"])
+
+
+async def _page_with_room(client: mufakat.Client, exchange: str, pages: Pages) -> str:
+    for page, labels in pages.items():
+        size = sum(LABEL_OVERHEAD_BYTES + len(label) + len(text.encode()) for label, text in labels.items())
+        if size < PAGE_BYTES_MAX:
+            return page
+    await client.ask("queue.config", {"queue": _page_name(exchange, len(pages)), "labels": {CONTINUED: "yes"}})
+    return _page_name(exchange, len(pages) + 1)
+
+
+def _labels_in(stats: Mapping[str, Any]) -> dict[str, str] | None:
+    labels: dict[str, str] | None = stats.get("settings", {}).get("labels")
+    return labels
+
+
+def _page_name(exchange: str, number: int) -> str:
+    is_short = len(exchange.encode()) <= EXCHANGE_BYTES_MAX
+    is_valid = is_short and exchange.isprintable() and exchange == exchange.strip()
+    return f"{PAGE_PREFIX}{number}.{exchange if is_valid else _hash(exchange)}"
+
+
+def _hash(text: str) -> str:
+    return blake2b(text.encode(), digest_size=10).hexdigest()

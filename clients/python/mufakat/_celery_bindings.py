@@ -1,0 +1,178 @@
+"""Creates, renews, finds and removes bindings for one kombu connection.
+
+The binding of an ordinary queue is permanent. The binding of an exclusive or auto-delete queue has a lease, which
+the connection renews, so that a crashed program leaves nothing behind. Senders cache nothing: each lookup reads the
+cluster.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Container
+from dataclasses import dataclass
+from math import inf
+from time import monotonic, time
+
+from kombu.exceptions import ChannelError
+
+import mufakat
+from mufakat import _celery_binding_store as store
+from mufakat._adapters import logger
+from mufakat._celery_binding_store import Binding, Pages
+from mufakat.errors import MufakatError, Overloaded, Refused, Unavailable
+
+#: Lease of the binding of an exclusive or auto-delete queue. It is long, because programs compare it with their
+#: own clocks, and because it should outlast an outage of the cluster.
+LEASE_SECONDS = 600.0
+#: Lease of a plain binding. Without it, a program that generates queue names would reach the limit of queues.
+PLAIN_LEASE_SECONDS = 7 * 86_400.0
+#: A lease is renewed when less than this share of it is left.
+RENEWED_SHARE = 2 / 3
+#: Interval at which a connection checks its leases.
+CHECK_SECONDS = 30.0
+#: Minimum interval between two sweeps of one connection.
+SWEEP_SECONDS = 3_600.0
+
+
+@dataclass(slots=True)
+class Lease:
+    """The state of a binding that this connection has declared, unless the cluster has stored it permanently."""
+
+    #: The duration of the lease. It is infinite for a permanent binding.
+    seconds: float
+    #: The Unix time until which the cluster keeps the binding. 0 if the binding was never stored.
+    until_s: float = 0.0
+
+    @property
+    def is_over(self) -> bool:
+        return self.until_s <= time()
+
+    def is_fresh(self, until_s: float) -> bool:
+        """Returns True if a lease that ends at `until_s` needs no renewal yet."""
+        return until_s - time() >= self.seconds * RENEWED_SHARE
+
+
+class Bindings:
+    """The bindings of the cluster, as one connection uses them. All methods run in the client's event loop.
+
+    Args:
+        consumed: the queues that the connection currently consumes from.
+    """
+
+    def __init__(self, consumed: Container[str]) -> None:
+        self._consumed = consumed
+        #: The leases by exchange and binding. These bindings have no `until_s`.
+        self._leases: dict[str, dict[Binding, Lease]] = {}
+        #: Prevents a renewal from restoring a binding that this connection is removing.
+        self._lock = asyncio.Lock()
+        self._swept_s = -inf
+
+    async def of(self, client: mufakat.Client, exchange: str) -> list[Binding]:
+        """Returns the active bindings of an exchange."""
+        entries = store.entries_in(await store.read(client, exchange))
+        # The cluster may not have these bindings, but the program relies on its own declarations.
+        own = [binding for binding, lease in self._leases.get(exchange, {}).items() if lease.is_over]
+        return [*(entry.binding for entry in entries if entry.binding.is_active), *own]
+
+    async def has_queue(self, client: mufakat.Client, queue: str) -> bool:
+        """Returns True if any program has bound the queue to an exchange."""
+        entries = store.entries_in(await store.read_all(client))
+        return any(entry.binding.queue == queue and entry.binding.is_active for entry in entries)
+
+    async def add(self, client: mufakat.Client, exchange: str, binding: Binding, seconds: float) -> None:
+        """Stores a binding with a lease of `seconds`, which may be infinite."""
+        async with self._lock:
+            pages = await store.read(client, exchange)
+            # Unused pages can only accumulate if programs create pages, so these programs remove them.
+            is_new = bool(pages) and not any(pages.values())
+            try:
+                if is_new and monotonic() - self._swept_s >= SWEEP_SECONDS:
+                    self._swept_s = monotonic()
+                    await store.sweep(client)
+                await self._store(client, exchange, pages, binding, Lease(seconds))
+            except Refused as error:
+                # A program with the role `reader` declares a queue to count its messages, or to receive broadcasts.
+                if error.reason != "forbidden":
+                    raise
+
+    async def unbind(self, client: mufakat.Client, exchange: str, key: str, queue: str) -> None:
+        def matches(binding: Binding) -> bool:
+            return (binding.key, binding.queue) == (key, queue)
+
+        async with self._lock:
+            await self._remove(client, await store.read(client, exchange), [exchange], matches)
+
+    async def remove_queue(self, client: mufakat.Client, queue: str) -> None:
+        """Removes all bindings of a queue, including those that other programs have made."""
+        async with self._lock:
+            await self._remove(client, await store.read_all(client), [*self._leases], lambda it: it.queue == queue)
+
+    async def remove_exchange(self, client: mufakat.Client, exchange: str) -> None:
+        async with self._lock:
+            await store.clear(client, await store.read(client, exchange))
+            self._leases.pop(exchange, None)
+
+    async def release(self, client: mufakat.Client) -> None:
+        """Forgets all leases, and removes the bindings of this connection's exclusive queues.
+
+        The binding of an auto-delete queue stays until its lease ends, because other programs may use it.
+        """
+        async with self._lock:
+            leases, self._leases = self._leases, {}
+            for exchange, held in leases.items():
+                if owned := [binding for binding in held if binding.owner]:
+                    pages = await store.read(client, exchange)
+                    await store.remove(client, (copy for each in owned for copy in store.copies_in(pages, each)))
+
+    async def keep(self, client: mufakat.Client) -> None:
+        """Renews the leases until the task is cancelled or the client is closed."""
+        while not client.calls.nodes.is_closed:
+            await asyncio.sleep(CHECK_SECONDS)
+            for exchange in tuple(self._leases):
+                try:
+                    async with self._lock:
+                        await self._renew(client, exchange)
+                except (MufakatError, ChannelError) as error:
+                    logger.warning("cannot renew the bindings of exchange %r, will retry: %s", exchange, error)
+
+    async def _renew(self, client: mufakat.Client, exchange: str) -> None:
+        for binding, lease in tuple(self._leases.get(exchange, {}).items()):
+            if lease.is_fresh(lease.until_s) or (binding.is_plain and binding.queue not in self._consumed):
+                continue
+            pages = await store.read(client, exchange)
+            if lease.is_over or store.copies_in(pages, binding):
+                await self._store(client, exchange, pages, binding, lease)
+            else:
+                # The binding has not expired, so another program has removed it on purpose.
+                del self._leases[exchange][binding]
+
+    async def _store(
+        self, client: mufakat.Client, exchange: str, pages: Pages, binding: Binding, lease: Lease
+    ) -> None:
+        lease.until_s = max((copy.binding.end_s for copy in store.copies_in(pages, binding)), default=0.0)
+        # Without pages, the node belongs to a release without labels. Only this connection knows the binding then.
+        if pages and not lease.is_fresh(lease.until_s):
+            until_s = time() + lease.seconds
+            try:
+                await store.write(client, exchange, pages, binding.until(until_s if until_s < inf else None))
+                lease.until_s = until_s
+            except (Unavailable, Overloaded) as error:
+                # `not_ready` means that such a node is still a member. A full cluster must not stop the programs
+                # that merely use a plain queue or a broadcast.
+                is_optional = binding.is_plain or not binding.queue
+                if error.reason != "not_ready" and not (error.reason == "quota" and is_optional):
+                    raise
+                logger.warning("other programs cannot see a binding of exchange %r yet: %s", exchange, error)
+        if lease.until_s < inf:
+            self._leases.setdefault(exchange, {})[binding] = lease
+        else:
+            self._leases.get(exchange, {}).pop(binding, None)
+
+    async def _remove(
+        self, client: mufakat.Client, pages: Pages, exchanges: list[str], matches: Callable[[Binding], bool]
+    ) -> None:
+        await store.remove(client, (entry for entry in store.entries_in(pages) if matches(entry.binding)))
+        for exchange in exchanges:
+            held = self._leases.pop(exchange, {})
+            if left := {binding: lease for binding, lease in held.items() if not matches(binding)}:
+                self._leases[exchange] = left
