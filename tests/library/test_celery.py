@@ -15,6 +15,7 @@ import mufakat.celery  # noqa: F401 makes mufakat:// known
 from mufakat import sync
 from tests.cluster.tools import is_ready, wait_until
 from tests.library.adapters import BIN, Process, program, run
+from tests.library.brokers import url_of
 
 pytestmark = pytest.mark.cluster
 
@@ -58,10 +59,6 @@ def app(nodes: str, tmp_path: Path) -> Iterator[Celery]:
 def shared_app(nodes: str, shared: Path) -> Iterator[Celery]:
     with app_of(shared, nodes) as made:
         yield made
-
-
-def url_of(nodes: str) -> str:
-    return f"mufakat://{nodes.replace('http://', '')}//"
 
 
 def write_tasks(folder: Path, nodes: str, visibility: float) -> None:
