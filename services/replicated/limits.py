@@ -80,6 +80,10 @@ class Limits:
             self.in_force[limit.name] = limit.default if value is None else value
         return {limit.name: self.in_force[limit.name] for limit, _ in known}
 
+    def is_set(self, name: str) -> bool:
+        """Returns True if the limit was set explicitly, even if to its default value."""
+        return name in self._set
+
     def raise_to_fit(self, used: Mapping[str, int]) -> None:
         """Sets each exceeded limit to twice its current usage, so that no existing data is evicted."""
         self.set((name, 2 * value) for name, value in used.items() if value > self.in_force[name])

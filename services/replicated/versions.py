@@ -36,8 +36,8 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:         lock: `AcquireMany`; `period`, `slots` and `take` of `Acquire`; `Release.done`
 #:     8   bounded work per entry
 #:         cache: `Barrier`, `SetSubscriptions`; the fields of `Commit` from `sender` on; `PINNED_FOREVER_SINCE`
-#:         queue: `ReachDate`, `ChangeDelay`, dates of new messages; the rules for redriven and moved messages
-#:         (`REQUEUE_SINCE`), delays in FIFO queues (`FIFO_SINCE`) and suspect deliveries (`UNANSWERED_SINCE`)
+#:         queue: `ReachDate`, `ChangeDelay`, `Receive`, dates of new messages; the rules for redriven and moved
+#:         messages (`REQUEUE_SINCE`), delays in FIFO queues (`FIFO_SINCE`), suspect deliveries (`UNANSWERED_SINCE`)
 #:         lock: the rules `REORDERING_SINCE` and `CANCELLED_TOGETHER_SINCE`
 KNOWN = 8
 #: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.

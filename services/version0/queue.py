@@ -86,15 +86,11 @@ class Version0Capacity(Capacity):
 
 
 class Version0QueueMachine(QueueMachine):
-    store: QueueStore
+    CAPACITY = Version0Capacity
 
     def __init__(self) -> None:
         super().__init__()
         self._use(Version0Store())
-
-    def _use(self, store: QueueStore) -> None:
-        self.store = store
-        self._capacity = Version0Capacity(store, self._limit)
 
     def apply(self, context: ApplyContext, command: Any) -> Answer:
         self.advance(context)

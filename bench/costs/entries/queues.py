@@ -26,6 +26,7 @@ from mufakat_server.services.queue.replicated.commands import (
     Pop,
     Purge,
     ReachDate,
+    Receive,
     Redrive,
     Reject,
 )
@@ -155,6 +156,11 @@ def take_many() -> Ready:
 def take_many_of_one_group() -> Ready:
     command = Dequeue("q", BATCH_MAX, 0, False, "consumer", "n1", True, 1)
     return Ready(filled(one_group), (command,), key="key")
+
+
+def receive_in_one_entry() -> Ready:
+    """An SQS client receives at most ten messages."""
+    return Ready(filled(own_group), (Receive("q", 10, 0, False, "consumer", "n1", True, 1),) * SHARING_MAX, key="key")
 
 
 def take_in_one_entry() -> Ready:
@@ -376,6 +382,7 @@ CASES = (
     Case("take 1,000 messages of 1,000 groups", (Dequeue,), take_many),
     Case("take 1,000 messages of one group", (Dequeue,), take_many_of_one_group),
     Case("take as many messages as commands that share an entry may", (Dequeue,), take_in_one_entry),
+    Case("receive as SQS clients that share an entry", (Receive,), receive_in_one_entry),
     Case("take a message where 5,000 are too old", (Dequeue,), take_where_all_are_too_old),
     Case("take a message after a purge of 2,500 that came back", (Dequeue,), take_after_a_purge),
     Case("pop a message where 5,000 are too old", (Pop,), pop_where_all_are_too_old),

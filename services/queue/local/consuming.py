@@ -89,7 +89,7 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     for _ in range(ATTEMPTS_MAX):
         # Set `waits`, so that an empty result is not stored under the idempotency key and the loop can try again.
         result = await ask(call, replace(command, waits=True), command)
-        if "waiting" not in result:
+        if "waiting" not in result or "reason" in result:
             return result
         store = store_of(call.node())
         if not queries.may_have_ready(store, command.queue, store.time_ms):

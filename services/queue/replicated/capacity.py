@@ -14,16 +14,19 @@ from mufakat_server.services.queue.replicated.limits import (
     LABEL_BYTES_PER_QUEUE_MAX,
     LABEL_OVERHEAD_BYTES,
     MESSAGE_OVERHEAD_BYTES,
+    SQS_IN_FLIGHT_DEFAULT,
 )
 from mufakat_server.services.queue.replicated.state import Labels, Queue, labels_bytes
 from mufakat_server.services.queue.replicated.store import QueueStore
+from mufakat_server.services.replicated.limits import Limits
 
 
 class Capacity:
-    def __init__(self, store: QueueStore, limit: Mapping[str, int]) -> None:
+    def __init__(self, store: QueueStore, limits: Limits) -> None:
         self._store = store
+        self._limits = limits
         #: The current limits of the Raft group.
-        self._limit = limit
+        self._limit = limits.in_force
 
     @property
     def dead_bytes_max(self) -> int:
@@ -111,8 +114,10 @@ class Capacity:
             "/queue/delete, or raise `queues_max` with /admin/limits"
         )
 
-    def free_in_flight(self, queue: Queue) -> int:
+    def free_in_flight(self, queue: Queue, is_sqs: bool) -> int:
         """Returns how many more messages of the queue may be in flight."""
+        if is_sqs and not self._limits.is_set("in_flight_per_queue_max"):
+            return SQS_IN_FLIGHT_DEFAULT - len(queue.in_flight)
         return self._limit["in_flight_per_queue_max"] - len(queue.in_flight)
 
 

@@ -92,6 +92,13 @@ class Dequeue(Struct, frozen=True):
     wall_ms: int = 0
 
 
+class Receive(Dequeue, frozen=True):
+    """A `Dequeue` with the rules of Amazon SQS; see the module `dequeuing`."""
+
+    OP: ClassVar[str] = "receive"
+    SINCE: ClassVar[int] = 8
+
+
 class Pop(Struct, frozen=True):
     """Delivers one message and acknowledges it in the same step."""
 

@@ -36,9 +36,14 @@ LIMITS = (
     ),
     Limit(
         "in_flight_per_queue_max", 100_000, 1, 10_000_000,
-        "Messages in flight per queue.",
+        "Messages in flight per queue. Until this limit is set, SQS clients can receive 120,000.",
     ),
 )  # fmt: skip
+
+#: Replaces the default of `in_flight_per_queue_max` for a `Receive`. This is Amazon's limit.
+SQS_IN_FLIGHT_DEFAULT = 120_000
+#: The time during which a `Receive` can be retried. This is Amazon's limit for a `ReceiveRequestAttemptId`.
+RECEIVE_RETRY_MS = 300_000
 
 #: Default `max_messages` and `max_bytes` of a queue. Never change them, or old log entries would apply differently.
 MESSAGES_DEFAULT = 10_000_000

@@ -8,7 +8,6 @@ Waiting consumers are not replicated. Their dequeue returns `{"waiting": True}`.
 state machine emits their number as an event on the topic `queue:<name>`, and each node wakes its own consumers.
 """
 
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from operator import itemgetter
@@ -20,10 +19,10 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.moves import apply as move_handlers
 from mufakat_server.services.queue.replicated import aging, commands, delays, snapshots, sweeps
 from mufakat_server.services.queue.replicated.arrivals import PLAIN, NewMessages
-from mufakat_server.services.queue.replicated.capacity import Capacity, too_many_in_flight
-from mufakat_server.services.queue.replicated.delivery_results import nothing_for, with_content, without_content
+from mufakat_server.services.queue.replicated.capacity import Capacity
+from mufakat_server.services.queue.replicated.delivery_results import with_content, without_content
+from mufakat_server.services.queue.replicated.dequeuing import Dequeuer
 from mufakat_server.services.queue.replicated.limits import (
-    DELIVERY_BYTES_MAX,
     DUE_ALONE_MAX,
     DUE_BEFORE_COMMAND_MAX,
     DUE_PER_ENTRY_MAX,
@@ -33,16 +32,8 @@ from mufakat_server.services.queue.replicated.limits import (
     LIMITS,
     SHARED_DELIVERIES_MAX,
 )
-from mufakat_server.services.queue.replicated.messages import (
-    CANCELLED_MS,
-    DEAD,
-    IN_FLIGHT,
-    READY,
-    Consumer,
-    Message,
-    new_message,
-)
-from mufakat_server.services.queue.replicated.state import Queue, merged
+from mufakat_server.services.queue.replicated.messages import CANCELLED_MS, DEAD, IN_FLIGHT, Message, new_message
+from mufakat_server.services.queue.replicated.state import merged
 from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.queue.schedules import apply as schedule_handlers
 from mufakat_server.services.replicated.limits import Limits
@@ -64,18 +55,24 @@ class QueueMachine:
     COMMANDS: tuple[type, ...] = (
         commands.Enqueue, commands.EnqueueBatch, commands.Dequeue, commands.Pop, commands.Ack, commands.AckBatch,
         commands.AckThen, commands.Nack, commands.GiveBack, commands.Extend, commands.Reject, commands.Cancel,
-        commands.Configure, commands.Redrive, commands.Purge, commands.Delete, *HANDLERS,
+        commands.Configure, commands.Redrive, commands.Purge, commands.Delete, commands.Receive, *HANDLERS,
     )  # fmt: skip
+    CAPACITY = Capacity
 
     def __init__(self) -> None:
         self.limits = Limits(LIMITS)
-        self._limit = self.limits.in_force
         self._use(QueueStore())
+
+    def _use(self, store: QueueStore) -> None:
+        self.store = store
+        self._capacity = self.CAPACITY(store, self.limits)
+        self._dequeuer = Dequeuer(store, self._capacity)
         self._handlers: dict[type, Callable[[ApplyContext, Any], Answer]] = {
             commands.Enqueue: self._enqueue,
             commands.EnqueueBatch: self._enqueue_batch,
-            commands.Dequeue: self._dequeue,
-            commands.Pop: self._pop,
+            commands.Dequeue: self._dequeuer.dequeue,
+            commands.Receive: self._dequeuer.dequeue,
+            commands.Pop: self._dequeuer.pop,
             commands.Ack: self._ack,
             commands.AckBatch: self._ack_batch,
             commands.AckThen: self._ack_then,
@@ -109,7 +106,7 @@ class QueueMachine:
 
     def can_batch(self, command: Any) -> bool:
         """Returns True if the command is cheap enough to share a log entry with other commands."""
-        if type(command) is commands.Dequeue:
+        if isinstance(command, commands.Dequeue):
             return command.max <= SHARED_DELIVERIES_MAX
         return type(command) in SHORT
 
@@ -117,13 +114,18 @@ class QueueMachine:
         """Returns the result to store under an idempotency key. Payloads are left out; `repeat` adds them again."""
         if "messages" not in answer:
             return answer
-        return {"messages": [without_content(result) for result in answer["messages"]]}
+        return {**answer, "messages": [without_content(result) for result in answer["messages"]]}
 
-    def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer:
+    def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer | None:
         """Returns the stored result `kept` for a retry, without deliveries that have since ended or were cancelled.
         """
         if "messages" not in kept:
             return kept
+        if type(command) is commands.Receive:
+            answer = self._dequeuer.repeat_receive(context, command, kept)
+            self.store.activate_groups(context)
+            aging.update_due_times(self.store)
+            return answer
         current = []
         for delivery in kept["messages"]:
             message = self._current(int(delivery["msg_id"]), delivery["receipt"])
@@ -191,10 +193,6 @@ class QueueMachine:
         aging.update_due_times(store)
         self._use(store)
 
-    def _use(self, store: QueueStore) -> None:
-        self.store = store
-        self._capacity = Capacity(store, self._limit)
-
     def skip_numbers(self, count: int, floor: int = 0) -> None:
         """Advances `next_id` and `next_receipt` by `count`, and at least to `floor`. After a restore from a backup,
         this avoids reusing numbers that clients saw after the backup was made."""
@@ -251,90 +249,6 @@ class QueueMachine:
         ids = [str(each) for name, run in runs for each in self.store.add(context, self.store.queue(name), run)]
         context.spend(len(ids))
         return {"ok": True, "msg_ids": ids}
-
-    # Dequeuing
-
-    def _dequeue(self, context: ApplyContext, command: commands.Dequeue) -> Answer:
-        queue = self.store.queues.get(command.queue)
-        if queue is None or queue.ready == queue.held_up or queue.settings.paused:
-            return nothing_for(command)
-        free_slots = self._capacity.free_in_flight(queue)
-        if free_slots <= 0:
-            return too_many_in_flight(queue)
-        due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
-        consumer = self.store.consumers.named(command.consumer, command.node) if command.consumer else None
-        messages: list[Answer] = []
-        #: With `several`: the message groups in this batch. Their next messages fill up the batch.
-        groups: deque[str] = deque()
-        size = 0
-        for _ in range(min(command.max, free_slots)):
-            taken = self.store.take(queue) or self._next_in(groups, queue)
-            if taken is None:
-                break
-            message_id, message = taken
-            if command.several and message.group:
-                groups.append(message.group)
-            messages.append(self._deliver(queue, message_id, message, due_ms, consumer, command.wall_ms))
-            size += message.content_bytes
-            if size >= DELIVERY_BYTES_MAX:
-                break
-        context.spend(len(messages))
-        return {"messages": messages} if messages else nothing_for(command)
-
-    def _next_in(self, groups: deque[str], queue: Queue) -> tuple[int, Message] | None:
-        """Returns the next message of one of these message groups, in round-robin order, or None."""
-        while groups and queue.groups is not None:
-            ready = queue.groups.ready_of(groups.popleft())
-            position = None if ready is None else ready.first_waiting()
-            if position is None:
-                continue
-            message_id = queue.groups.id_at(position)
-            message = self.store.messages.get(message_id)
-            if message is not None and message.state == READY and not self.store.is_expired(queue, message):
-                return message_id, message
-        return None
-
-    def _deliver(
-        self, queue: Queue, message_id: int, message: Message, due_ms: int, consumer: Consumer | None, wall_ms: int
-    ) -> Answer:
-        receipt = self.store.next_receipt
-        self.store.next_receipt = receipt + 1
-        delivered = message.moved(IN_FLIGHT, due_ms, receipt, message.deliveries + 1, consumer)
-        if wall_ms:
-            delivered = delivered.first_delivered(wall_ms)
-        self.store.move(queue, message_id, message, delivered)
-        queue.counters.delivered += 1
-        if delivered.deliveries > 1:
-            queue.counters.redelivered += 1
-        result = {
-            "msg_id": str(message_id),
-            "payload": b"",
-            "receipt": str(receipt),
-            "delivery": delivered.deliveries,
-            "queue": queue.name,
-        }
-        return with_content(result, message)
-
-    def _pop(self, context: ApplyContext, command: commands.Pop) -> Answer:
-        queue = self.store.queues.get(command.queue)
-        taken = None
-        if queue is not None and not queue.settings.paused:
-            taken = self.store.take(queue)
-        if queue is None or taken is None:
-            return nothing_for(command)
-        message_id, message = taken
-        self.store.drop(queue, message_id, message)
-        queue.counters.delivered += 1
-        queue.counters.acknowledged += 1
-        if message.deliveries:
-            queue.counters.redelivered += 1
-        return {
-            "ok": True,
-            "item": message.payload,
-            "msg_id": str(message_id),
-            "delivery": message.deliveries + 1,
-            "queue": queue.name,
-        }
 
     # Ending a delivery
 

@@ -168,7 +168,9 @@ class ReferenceQueues:
         out = []
         groups = []
         while len(out) < command.max:
-            message = self._next_ready(now_ms, command.queue) or self._next_in(now_ms, groups, command.queue)
+            message = self._next_in(now_ms, groups, command.queue) if command.OP == "receive" else None
+            message = message or self._next_ready(now_ms, command.queue)
+            message = message or self._next_in(now_ms, groups, command.queue)
             if message is None:
                 break
             if command.several and message["group"]:
@@ -197,6 +199,13 @@ class ReferenceQueues:
                 }
             )
         return {"messages": out}
+
+    def on_receive(self, now_ms: int, command: commands.Receive) -> dict[str, Any]:
+        answer = self.on_deq(now_ms, command)
+        if not answer["messages"]:
+            return answer
+        visibility_ms = command.visibility_ms or self.settings[command.queue]["visibility_ms"]
+        return {**answer, "received_ms": now_ms, "due_ms": now_ms + visibility_ms}
 
     def on_pop(self, now_ms: int, command: commands.Pop) -> dict[str, Any]:
         message = self._next_ready(now_ms, command.queue)

@@ -123,7 +123,7 @@ class TestWorkPerEntry:
 
     def test_delivered_bytes_are_bounded(self, queue, monkeypatch):
         """The remaining messages stay ready. At least one message is always delivered."""
-        monkeypatch.setattr("mufakat_server.services.queue.replicated.machine.DELIVERY_BYTES_MAX", 10)
+        monkeypatch.setattr("mufakat_server.services.queue.replicated.dequeuing.DELIVERY_BYTES_MAX", 10)
         for payload in (b"x" * 50, b"y" * 6, b"z" * 6, b"!" * 6):
             queue(Enqueue("q", payload))
 

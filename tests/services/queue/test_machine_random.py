@@ -47,7 +47,8 @@ def random_command(rng: random.Random, delivered: list[tuple[int, str]], next_id
         consumer, node = rng.choice(CONSUMERS)
         count, visibility_ms = rng.choice((1, 1, 3)), rng.choice((0, 500, 1500, 4000))
         several, wall_ms = rng.random() < 0.5, rng.choice((0, 0, rng.randint(1, 10**13)))
-        return commands.Dequeue(any_queue, count, visibility_ms, False, consumer, node, several, wall_ms)
+        dequeue = rng.choice((commands.Dequeue, commands.Dequeue, commands.Receive))
+        return dequeue(any_queue, count, visibility_ms, False, consumer, node, several, wall_ms)
     if kind < 0.68:
         return commands.Pop(any_queue)
     if kind < 0.78:

@@ -1,0 +1,148 @@
+"""Applies the commands that deliver messages: `Dequeue`, `Receive` and `Pop`.
+
+`Receive` is a `Dequeue` with the rules of Amazon SQS. These are its differences:
+
+- With `several`, it empties one message group before it starts the next, so a consumer blocks few message groups.
+  For the messages a1, b1, a2, b2, a `Dequeue` of two returns a1 and b1, and a `Receive` returns a1 and a2.
+- The default limit of messages in flight is higher. A long poll keeps waiting at that limit.
+- A retry with the same idempotency key restarts the visibility timeout (`repeat_receive`).
+- The result has `received_ms` and `due_ms`, the start and the end of the visibility timeout in cluster time.
+"""
+
+from collections import deque
+from typing import Any
+
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.replicated.capacity import Capacity, too_many_in_flight
+from mufakat_server.services.queue.replicated.commands import Dequeue, Pop, Receive
+from mufakat_server.services.queue.replicated.delivery_results import nothing_for, with_content
+from mufakat_server.services.queue.replicated.limits import DELIVERY_BYTES_MAX, RECEIVE_RETRY_MS
+from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, READY, Consumer, Message
+from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.queue.replicated.store import QueueStore
+
+Answer = dict[str, Any]
+
+
+class Dequeuer:
+    def __init__(self, store: QueueStore, capacity: Capacity) -> None:
+        self._store = store
+        self._capacity = capacity
+
+    def dequeue(self, context: ApplyContext, command: Dequeue) -> Answer:
+        """Applies a `Dequeue` or a `Receive`."""
+        store, is_sqs = self._store, type(command) is Receive
+        queue = store.queues.get(command.queue)
+        if queue is None or queue.ready == queue.held_up or queue.settings.paused:
+            return nothing_for(command)
+        free_slots = self._capacity.free_in_flight(queue, is_sqs)
+        if free_slots <= 0:
+            error = too_many_in_flight(queue)
+            return {**error, "waiting": True} if is_sqs and command.waits else error
+        due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
+        consumer = store.consumers.named(command.consumer, command.node) if command.consumer else None
+        messages: list[Answer] = []
+        #: With `several`: the message groups in this batch. Their next messages fill up the batch.
+        groups: deque[str] = deque()
+        size = 0
+        for _ in range(min(command.max, free_slots)):
+            if is_sqs:
+                taken = self._next_in(groups, queue) or store.take(queue)
+            else:
+                taken = store.take(queue) or self._next_in(groups, queue)
+            if taken is None:
+                break
+            message_id, message = taken
+            if command.several and message.group:
+                groups.append(message.group)
+            messages.append(self._deliver(queue, message_id, message, due_ms, consumer, command.wall_ms))
+            size += message.content_bytes
+            if size >= DELIVERY_BYTES_MAX:
+                break
+        context.spend(len(messages))
+        if not messages:
+            return nothing_for(command)
+        if is_sqs:
+            return {"messages": messages, "received_ms": context.time_ms, "due_ms": due_ms}
+        return {"messages": messages}
+
+    def repeat_receive(self, context: ApplyContext, command: Receive, kept: Answer) -> Answer | None:
+        """Returns the stored result `kept` for a retry, and restarts the visibility timeout of its messages.
+
+        Returns None if the retry counts as a new `Receive`: the result is empty or too old, or one of its deliveries
+        has ended. A part of a batch is never repeated, because it could skip a message of a message group.
+        """
+        if not kept["messages"] or context.time_ms - kept["received_ms"] >= RECEIVE_RETRY_MS:
+            return None
+        current: list[tuple[Answer, Message]] = []
+        for delivery in kept["messages"]:
+            message = self._store.messages.get(int(delivery["msg_id"]))
+            if message is None or message.state != IN_FLIGHT or message.is_cancelled:
+                return None
+            if str(message.receipt) != delivery["receipt"]:
+                return None
+            current.append((delivery, message))
+        queue = self._store.queues[command.queue]
+        due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
+        for delivery, message in current:
+            # Keep a later deadline. The consumer has extended the delivery and relies on it.
+            if due_ms > message.due_ms:
+                renewed = message.moved(IN_FLIGHT, due_ms, message.receipt, message.deliveries, message.consumer)
+                self._store.move(queue, int(delivery["msg_id"]), message, renewed)
+        context.spend(len(current))
+        return {**kept, "messages": [with_content(delivery, message) for delivery, message in current]}
+
+    def _next_in(self, groups: deque[str], queue: Queue) -> tuple[int, Message] | None:
+        """Returns the next message of one of these message groups, in round-robin order, or None."""
+        while groups and queue.groups is not None:
+            ready = queue.groups.ready_of(groups.popleft())
+            position = None if ready is None else ready.first_waiting()
+            if position is None:
+                continue
+            message_id = queue.groups.id_at(position)
+            message = self._store.messages.get(message_id)
+            if message is not None and message.state == READY and not self._store.is_expired(queue, message):
+                return message_id, message
+        return None
+
+    def _deliver(
+        self, queue: Queue, message_id: int, message: Message, due_ms: int, consumer: Consumer | None, wall_ms: int
+    ) -> Answer:
+        receipt = self._store.next_receipt
+        self._store.next_receipt = receipt + 1
+        delivered = message.moved(IN_FLIGHT, due_ms, receipt, message.deliveries + 1, consumer)
+        if wall_ms:
+            delivered = delivered.first_delivered(wall_ms)
+        self._store.move(queue, message_id, message, delivered)
+        queue.counters.delivered += 1
+        if delivered.deliveries > 1:
+            queue.counters.redelivered += 1
+        result = {
+            "msg_id": str(message_id),
+            "payload": b"",
+            "receipt": str(receipt),
+            "delivery": delivered.deliveries,
+            "queue": queue.name,
+        }
+        return with_content(result, message)
+
+    def pop(self, context: ApplyContext, command: Pop) -> Answer:
+        queue = self._store.queues.get(command.queue)
+        taken = None
+        if queue is not None and not queue.settings.paused:
+            taken = self._store.take(queue)
+        if queue is None or taken is None:
+            return nothing_for(command)
+        message_id, message = taken
+        self._store.drop(queue, message_id, message)
+        queue.counters.delivered += 1
+        queue.counters.acknowledged += 1
+        if message.deliveries:
+            queue.counters.redelivered += 1
+        return {
+            "ok": True,
+            "item": message.payload,
+            "msg_id": str(message_id),
+            "delivery": message.deliveries + 1,
+            "queue": queue.name,
+        }
