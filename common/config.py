@@ -168,7 +168,9 @@ class Settings:
     )
     request_timeout_ms: int = _setting(1_800, "Maximum time to respond to a request.", bounds=(50, 600_000))
     leader_wait_ms: int = _setting(1_500, "Maximum time that a request waits for a leader.", bounds=(0, 600_000))
-    body_bytes_max: int = _setting(1_310_720, "Maximum size of a request body.", bounds=(1_024, 4 << 20))
+    body_bytes_max: int = _setting(
+        1_310_720, "Maximum size of a request body, except for SQS sends.", bounds=(1_024, 4 << 20)
+    )
     value_bytes_max: int = _setting(1_048_576, "Maximum size of a value or payload, as JSON.", bounds=(1, 4 << 20))
     connections_max: int = _setting(
         10_000,

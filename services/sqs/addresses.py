@@ -9,7 +9,7 @@ because every node, proxy and port leads to the same queue.
 import re
 from urllib.parse import quote, unquote, urlsplit
 
-from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.errors import SHOWN_MAX, SqsError
 
 #: Tools parse ARNs and URLs and expect a region and an account. Both are constant here.
 REGION = "us-east-1"
@@ -30,7 +30,7 @@ def queue_of_url(url: str) -> str:
     except ValueError:
         name = ""
     if not name:
-        raise SqsError("InvalidAddress", f"`{url[:200]}` is not a queue URL; GetQueueUrl returns the right one.")
+        raise SqsError("InvalidAddress", f"The address {url[:SHOWN_MAX]} is not valid for this endpoint.")
     return name
 
 
@@ -38,9 +38,7 @@ def arn_of(name: str) -> str:
     return f"arn:aws:sqs:{REGION}:{ACCOUNT}:{name}"
 
 
-def queue_of_arn(arn: str) -> str:
-    """Returns the queue name in an ARN. Raises `SqsError` if the ARN is invalid."""
-    found = _ARN.fullmatch(arn)
-    if found is None:
-        raise SqsError("InvalidParameterValue", f"`{arn[:200]}` is not a queue ARN; use the attribute QueueArn.")
-    return found[1]
+def queue_of_arn(arn: object) -> str | None:
+    """Returns the queue name in an ARN, or None if the value is not a queue ARN."""
+    found = _ARN.fullmatch(arn) if isinstance(arn, str) else None
+    return None if found is None else found[1]

@@ -2,7 +2,6 @@
 
 An attribute that the queue itself enforces, such as VisibilityTimeout, becomes a setting, so it also applies to
 non-SQS clients. Other attributes are stored as labels such as `sqs/DelaySeconds`, which only the SQS code reads.
-SQS tags are stored as labels without the `sqs/` prefix.
 """
 
 import json
@@ -14,11 +13,11 @@ from msgspec.structs import replace
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import Configure
 from mufakat_server.services.queue.replicated.state import Queue
-from mufakat_server.services.sqs.addresses import arn_of, queue_of_arn
-from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.addresses import arn_of
+from mufakat_server.services.sqs.errors import SHOWN_MAX, SqsError
+from mufakat_server.services.sqs.labels import LABEL_PREFIX, label_of
+from mufakat_server.services.sqs.redrive import check_allow_policy, policy_of, redrive_settings
 
-#: Prefix of the labels that store attributes.
-LABEL_PREFIX = "sqs/"
 CREATED, MODIFIED = "CreatedTimestamp", "LastModifiedTimestamp"
 
 #: Numeric attributes: minimum, maximum and default.
@@ -36,7 +35,7 @@ CHOICES = {
     "DeduplicationScope": ("queue", "messageGroup"),
     "FifoThroughputLimit": ("perQueue", "perMessageGroupId"),
 }
-#: Attributes that are stored but have no effect. Auth tokens control access, and messages are stored unencrypted.
+#: `Policy` and `KmsMasterKeyId` have no effect. Auth tokens control access, and messages are stored unencrypted.
 TEXTS = ("Policy", "RedriveAllowPolicy", "KmsMasterKeyId")
 #: Size limit of each text attribute. They are stored as labels, which every snapshot includes.
 TEXT_BYTES_MAX = 8_192
@@ -50,14 +49,8 @@ READ_ONLY: dict[str, Callable[[Queue], object]] = {
     CREATED: lambda queue: label_of(queue, CREATED) or 0,
     MODIFIED: lambda queue: label_of(queue, MODIFIED) or 0,
 }
-
-#: Maximum `maxReceiveCount`.
-RECEIVES_MAX = 1_000
-
-
-def label_of(queue: Queue, name: str) -> str | None:
-    """Returns an attribute that is stored as a label, or None if it is not set."""
-    return dict(queue.settings.labels).get(LABEL_PREFIX + name)
+WRITABLE = frozenset((*NUMBERS, *CHOICES, *TEXTS, "RedrivePolicy", "FifoQueue"))
+_BOOLEANS = ("FifoQueue", "ContentBasedDeduplication", "SqsManagedSseEnabled")
 
 
 def number_of(queue: Queue, name: str) -> int:
@@ -66,13 +59,10 @@ def number_of(queue: Queue, name: str) -> int:
     return NUMBERS[name][2] if text is None else int(text)
 
 
-def tags_of(queue: Queue) -> dict[str, str]:
-    return {name: text for name, text in queue.settings.labels if not name.startswith(LABEL_PREFIX)}
-
-
 def attributes_of(queue: Queue) -> dict[str, str]:
     settings = queue.settings
-    found = {name: str(number_of(queue, name)) for name in NUMBERS if not name.startswith("Kms")}
+    has_key = label_of(queue, "KmsMasterKeyId") is not None
+    found = {name: str(number_of(queue, name)) for name in NUMBERS if has_key or not name.startswith("Kms")}
     found["VisibilityTimeout"] = str(settings.visibility_ms // 1_000)
     # A queue that was not created through SQS may have no TTL. Report the maximum in that case.
     longest_s = NUMBERS["MessageRetentionPeriod"][1]
@@ -90,49 +80,45 @@ def attributes_of(queue: Queue) -> dict[str, str]:
 def select_attributes(names: list[str], attributes: Mapping[str, str]) -> dict[str, str]:
     """Returns the attributes that `names` selects. Raises `SqsError` for an unknown name."""
     for name in names:
-        if name not in (*NUMBERS, *CHOICES, *TEXTS, *READ_ONLY, "RedrivePolicy", "FifoQueue", "All"):
-            raise SqsError("InvalidAttributeName", f"There is no attribute `{name[:60]}`.")
-    return {name: text for name, text in attributes.items() if name in names or "All" in names}
+        if name not in WRITABLE and name not in READ_ONLY and name != "All":
+            raise _unknown(name)
+    wanted = set(names)
+    return {name: text for name, text in attributes.items() if name in wanted or "All" in wanted}
+
+
+def read_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
+    """Returns the attributes of a request, with booleans in lower case. Raises `SqsError` for an unknown name."""
+    for name in attributes:
+        if name not in WRITABLE:
+            raise _unknown(name)
+    # Amazon's own Python examples send `str(True)`.
+    return {name: text.lower() if name in _BOOLEANS else text for name, text in attributes.items()}
 
 
 def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, Queue], now_s: int) -> Configure:
-    """Returns the command that sets these attributes on an existing queue. An empty string removes a policy. Raises
-    `SqsError` for an invalid name or value."""
+    """Returns the command that sets attributes from `read_attributes` on an existing queue. An empty string removes
+    a policy. Raises `SqsError` for an invalid value."""
     changes: dict[str, Any] = {}
     labels: dict[str, str | None] = {MODIFIED: str(now_s)}
     for attribute, text in attributes.items():
         if attribute == "FifoQueue":
-            # Do not store FifoQueue, because the `.fifo` suffix decides it. Accept it if it matches: tools resend
-            # it.
-            if text != str(name.endswith(FIFO)).lower():
-                wanted = f"A FIFO queue has a name that ends with {FIFO}, and the attribute FifoQueue=true."
-                raise SqsError("InvalidParameterValue", wanted)
+            # The `.fifo` suffix decides the type, so do not store it. Accept a matching value: tools resend it.
+            _check_queue_type(name, text)
         elif attribute == "RedrivePolicy":
-            changes |= _redrive_policy(name, text, queues)
+            changes |= redrive_settings(name, text, queues)
+        elif attribute == "VisibilityTimeout":
+            # SQS allows 0 (redeliver immediately). Store it as 1 ms, because the queue needs a positive timeout.
+            changes["visibility_ms"] = _number(attribute, text) * 1_000 or 1
+        elif attribute == "MessageRetentionPeriod":
+            changes["message_ttl_ms"] = _number(attribute, text) * 1_000
         elif attribute in NUMBERS:
-            value = _number(attribute, text)
-            if attribute == "VisibilityTimeout":
-                # SQS allows 0 (redeliver immediately). Store it as 1 ms, because the queue needs a positive
-                # timeout.
-                changes["visibility_ms"] = value * 1_000 or 1
-            elif attribute == "MessageRetentionPeriod":
-                changes["message_ttl_ms"] = value * 1_000
-            else:
-                labels[attribute] = str(value)
+            labels[attribute] = str(_number(attribute, text))
         elif attribute in CHOICES:
-            if text not in CHOICES[attribute]:
-                raise _wrong_value(attribute, text, " or ".join(CHOICES[attribute]))
-            if attribute in FIFO_ONLY and not name.endswith(FIFO):
-                raise SqsError("InvalidAttributeName", f"Only a FIFO queue has the attribute {attribute}.")
-            labels[attribute] = text
-        elif attribute in TEXTS:
-            if len(text.encode()) > TEXT_BYTES_MAX:
-                raise _wrong_value(attribute, text, f"of {TEXT_BYTES_MAX} bytes at most")
-            if text and attribute != "KmsMasterKeyId":
-                _read_policy(attribute, text)
-            labels[attribute] = text or None
+            labels[attribute] = _choice(name, attribute, text)
         else:
-            raise SqsError("InvalidAttributeName", f"There is no attribute `{attribute[:60]}` that can be set.")
+            labels[attribute] = _text(attribute, text)
+    _check_throughput_limit(attributes, queues.get(name))
+    labels |= _other_encryption(attributes)
     marked = tuple((LABEL_PREFIX + label, text) for label, text in labels.items())
     return Configure(name, **changes, labels=marked, begins=False)
 
@@ -144,49 +130,78 @@ def new_queue(name: str, attributes: Mapping[str, str], tags: Mapping[str, str],
     Without a `RedrivePolicy`, the number of deliveries is unlimited, so no message becomes a dead letter.
     """
     usual = {each: str(NUMBERS[each][2]) for each in ("VisibilityTimeout", "MessageRetentionPeriod")}
-    command = configure_of(name, {"FifoQueue": "false", **usual, **attributes}, queues, now_s)
+    command = configure_of(name, usual | dict(attributes), queues, now_s)
     labels = (*(command.labels or ()), (LABEL_PREFIX + CREATED, str(now_s)), *tags.items())
     deliveries = 0 if command.max_deliveries is None else command.max_deliveries
     return replace(command, labels=labels, max_deliveries=deliveries, begins=True)
 
 
-def _number(name: str, text: str) -> int:
-    lowest, highest, _ = NUMBERS[name]
+def _number(attribute: str, text: str) -> int:
+    lowest, highest, _ = NUMBERS[attribute]
     if not (text.isascii() and text.isdigit() and len(text) < 12 and lowest <= int(text) <= highest):
-        raise _wrong_value(name, text, f"a whole number from {lowest} to {highest}")
+        raise _wrong_value(attribute)
     return int(text)
 
 
-def _redrive_policy(name: str, text: str, queues: Mapping[str, Queue]) -> dict[str, Any]:
-    if not text:
-        return {"dead_letter_queue": "", "max_deliveries": 0}
-    policy = _read_policy("RedrivePolicy", text)
-    receives, arn = str(policy.get("maxReceiveCount", "")), policy.get("deadLetterTargetArn")
-    if not (receives.isascii() and receives.isdigit() and len(receives) < 5 and 1 <= int(receives) <= RECEIVES_MAX):
-        raise _wrong_value("RedrivePolicy", text, f"with a maxReceiveCount from 1 to {RECEIVES_MAX}")
-    to = queues.get(queue_of_arn(arn)) if isinstance(arn, str) else None
-    if to is None or to.name == name:
-        raise _wrong_value("RedrivePolicy", text, "with the deadLetterTargetArn of another existing queue")
-    if to.name.endswith(FIFO) != name.endswith(FIFO):
-        raise _wrong_value("RedrivePolicy", text, "with the deadLetterTargetArn of a queue of the same type")
-    return {"dead_letter_queue": to.name, "max_deliveries": int(receives)}
+def _choice(name: str, attribute: str, text: str) -> str:
+    if attribute in FIFO_ONLY and not name.endswith(FIFO):
+        if attribute == "ContentBasedDeduplication":
+            raise _unknown(attribute)
+        raise SqsError("InvalidAttributeName", f"You can specify the {attribute} only when FifoQueue is set to true.")
+    if text not in CHOICES[attribute]:
+        raise _wrong_value(attribute)
+    return text
 
 
-def _read_policy(name: str, text: str) -> dict[str, Any]:
-    policy = policy_of(text)
-    if policy is None:
-        raise _wrong_value(name, text, "a JSON object")
-    return policy
+def _text(attribute: str, text: str) -> str | None:
+    """Returns the label of a text attribute, or None if the request removes it."""
+    if len(text.encode()) > TEXT_BYTES_MAX:
+        raise _wrong_value(attribute, f"The value must not be longer than {TEXT_BYTES_MAX} bytes.")
+    if text and attribute == "Policy" and policy_of(text) is None:
+        raise _wrong_value(attribute)
+    if text and attribute == "RedriveAllowPolicy":
+        check_allow_policy(text)
+    return text or None
 
 
-def policy_of(text: str) -> dict[str, Any] | None:
-    """Parses a policy. Returns None if the text is not a JSON object."""
-    try:
-        policy = json.loads(text)
-    except (ValueError, RecursionError):
-        return None
-    return policy if isinstance(policy, dict) else None
+def _check_queue_type(name: str, text: str) -> None:
+    if text not in ("false", "true"):
+        raise _wrong_value("FifoQueue")
+    if text == "true" and not name.endswith(FIFO):
+        raise _unknown("FifoQueue")
+    if text == "false" and name.endswith(FIFO):
+        raise _wrong_value("FifoQueue", "Modifying queue type is not supported.")
 
 
-def _wrong_value(name: str, text: str, wanted: str) -> SqsError:
-    return SqsError("InvalidAttributeValue", f"The attribute {name} must be {wanted}, not `{text[:100]}`.")
+def _check_throughput_limit(attributes: Mapping[str, str], queue: Queue | None) -> None:
+    """Checks the combination of two attributes if the request changes one of them."""
+    pair = ("FifoThroughputLimit", "DeduplicationScope")
+    if not any(each in attributes for each in pair):
+        return
+    limit, scope = (attributes.get(each) or (None if queue is None else label_of(queue, each)) for each in pair)
+    if limit == "perMessageGroupId" and scope != "messageGroup":
+        reason = "To set FifoThroughputLimit to perMessageGroupId, the DeduplicationScope must be messageGroup."
+        raise _wrong_value("FifoThroughputLimit", reason)
+
+
+def _other_encryption(attributes: Mapping[str, str]) -> dict[str, None]:
+    """Returns the labels to remove, because enabling one kind of encryption disables the other."""
+    has_key, is_managed = bool(attributes.get("KmsMasterKeyId")), attributes.get("SqsManagedSseEnabled") == "true"
+    if has_key and is_managed:
+        raise SqsError(
+            "InvalidAttributeName",
+            "You can use one type of server-side encryption (SSE) at one time. You can either enable KMS SSE or SQS "
+            "SSE.",
+        )
+    if is_managed:
+        return {"KmsMasterKeyId": None}
+    return {"SqsManagedSseEnabled": None} if has_key else {}
+
+
+def _unknown(attribute: str) -> SqsError:
+    return SqsError("InvalidAttributeName", f"Unknown Attribute {attribute[:SHOWN_MAX]}.")
+
+
+def _wrong_value(attribute: str, reason: str = "") -> SqsError:
+    message = f"Invalid value for the parameter {attribute}."
+    return SqsError("InvalidAttributeValue", f"{message} Reason: {reason}" if reason else message)

@@ -5,7 +5,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
 from mufakat_server.services.sqs.attributes import NUMBERS
-from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.errors import SqsError, invalid_value
 from mufakat_server.services.sqs.shapes import BatchResultErrorEntry
 
 #: Maximum number of entries in a batch, and of messages in one ReceiveMessage.
@@ -16,24 +16,30 @@ Entry = TypeVar("Entry", bound=Any)
 Read = TypeVar("Read")
 
 
+def check_batch(entries: Sequence[Any], entry_type: type) -> None:
+    """Raises `SqsError` if the batch is empty or too large, or if an id is invalid or duplicated."""
+    if not entries:
+        raise SqsError("EmptyBatchRequest", f"There should be at least one {entry_type.__name__} in the request.")
+    if len(entries) > BATCH_MAX:
+        message = f"Maximum number of entries per request are {BATCH_MAX}. You have sent {len(entries)}."
+        raise SqsError("TooManyEntriesInBatchRequest", message)
+    seen = set()
+    for entry in entries:
+        if not _ENTRY_ID.fullmatch(entry.id):
+            raise SqsError(
+                "InvalidBatchEntryId",
+                "A batch entry id can only contain alphanumeric characters, hyphens and underscores. It can be at "
+                "most 80 letters long.",
+            )
+        if entry.id in seen:
+            raise SqsError("BatchEntryIdsNotDistinct", f"Id {entry.id} repeated.")
+        seen.add(entry.id)
+
+
 def read_entries(
     entries: Sequence[Entry], read: Callable[[Entry], Read]
 ) -> tuple[list[tuple[Entry, Read]], list[BatchResultErrorEntry]]:
-    """Calls `read` for each entry. Returns the valid entries with their results, and the errors of the others.
-
-    Raises:
-        SqsError: the batch is empty or too large, or an id is invalid or duplicated.
-    """
-    if not entries:
-        raise SqsError("EmptyBatchRequest", "A batch must have an entry.")
-    if len(entries) > BATCH_MAX:
-        message = f"The batch has {len(entries)} entries; at most {BATCH_MAX} are allowed."
-        raise SqsError("TooManyEntriesInBatchRequest", message)
-    for entry in entries:
-        if not _ENTRY_ID.fullmatch(entry.id):
-            raise SqsError("InvalidBatchEntryId", "An Id has 1 to 80 letters, digits, hyphens and underscores.")
-    if len({entry.id for entry in entries}) < len(entries):
-        raise SqsError("BatchEntryIdsNotDistinct", "Two entries of the batch have the same Id.")
+    """Calls `read` for each entry. Returns the valid entries with their results, and the errors of the others."""
     good, failed = [], []
     for entry in entries:
         try:
@@ -49,10 +55,16 @@ def failed_entry(entry_id: str, error: SqsError) -> BatchResultErrorEntry:
     )
 
 
-def check_range(name: str, value: int | None, highest: int, lowest: int = 0) -> None:
-    """Raises `SqsError` if the value is given and out of range."""
-    if value is not None and not lowest <= value <= highest:
-        raise SqsError("InvalidParameterValue", f"{name} must be from {lowest} to {highest}, not {value}.")
+def check_count(name: str, value: int | None, highest: int) -> None:
+    """Raises `SqsError` if the value is given and not between 1 and `highest`."""
+    if value is not None and not 1 <= value <= highest:
+        raise invalid_value(name, value, f"Must be between 1 and {highest}, if provided.")
+
+
+def check_seconds(name: str, value: int | None, highest: int) -> None:
+    """Raises `SqsError` if the value is given and not between 0 and `highest`."""
+    if value is not None and not 0 <= value <= highest:
+        raise invalid_value(name, value, f"Must be >= 0 and <= {highest}, if provided.")
 
 
 def visibility_ms_of(asked_s: int | None) -> int:
@@ -60,5 +72,8 @@ def visibility_ms_of(asked_s: int | None) -> int:
     """
     if asked_s is None:
         return 0
-    check_range("VisibilityTimeout", asked_s, NUMBERS["VisibilityTimeout"][1])
+    highest = NUMBERS["VisibilityTimeout"][1]
+    if not 0 <= asked_s <= highest:
+        reason = f"VisibilityTimeout must be an integer between 0 and {highest}."
+        raise invalid_value("VisibilityTimeout", asked_s, reason)
     return asked_s * 1_000 or 1

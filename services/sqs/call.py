@@ -17,6 +17,9 @@ _KEY_OF_PROXY = istr("Idempotency-Key")
 #: The seconds since a request reached nginx. With this header, nginx asks for a long poll in slices.
 _WAITED = istr("Mufakat-Waited")
 _SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]{1,9})?")
+#: X-Ray and OpenTelemetry send the trace context in this header.
+_TRACE = istr("X-Amzn-Trace-Id")
+_TRACE_TEXT = re.compile(r"[ -~]+")
 #: The scheme with which the client reached a proxy. With several proxies, the first value counts.
 _SCHEME = istr("X-Forwarded-Proto")
 
@@ -45,6 +48,17 @@ class SqsCall(HttpCall):
     @property
     def given_key(self) -> str | None:
         return self.key
+
+    @property
+    def now_s(self) -> int:
+        """The Unix time in whole seconds."""
+        return self.context.environment.wall_us() // 1_000_000
+
+    @property
+    def trace_header(self) -> str | None:
+        """The trace context of the request. None if the header is missing or is not printable ASCII."""
+        text = self._headers.get(_TRACE)
+        return text if text is not None and _TRACE_TEXT.fullmatch(text) else None
 
     def waited_s(self) -> float | None:
         """Returns how long the request has waited at nginx, or None if the request does not ask for slices."""

@@ -1,60 +1,94 @@
 """The SQS operations on received messages: DeleteMessage, ChangeMessageVisibility and their batch forms.
 
-A receipt handle such as `17-42` is a message id and a receipt, the number that identifies one delivery.
+A receipt handle such as `17-42` is a message id and a receipt, the number that identifies one delivery. In a FIFO
+queue, a third number is the end of the first visibility timeout, in cluster time: `17-42-930000`. It shows that a
+handle has expired even if another consumer has deleted the message since.
 """
 
 import asyncio
 import re
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from mufakat_server.services.api.answers import check
 from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import AckBatch, Cancel, Extend, Nack
 from mufakat_server.services.queue.replicated.state import Queue
 from mufakat_server.services.sqs import shapes
-from mufakat_server.services.sqs.batches import failed_entry, read_entries, visibility_ms_of
+from mufakat_server.services.sqs.batches import check_batch, failed_entry, read_entries, visibility_ms_of
 from mufakat_server.services.sqs.call import SqsCall
-from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.errors import SHOWN_MAX, SqsError, invalid_value
 from mufakat_server.services.sqs.queues import find_queue
 
-_HANDLE = re.compile(r"([1-9][0-9]{0,17})-([1-9][0-9]{0,17})")
+_HANDLE = re.compile(r"([1-9][0-9]{0,17})-([1-9][0-9]{0,17})(?:-([0-9]{1,18}))?")
+_EXPIRED = "The receipt handle has expired"
+_NOT_IN_FLIGHT = "Message does not exist or is not available for visibility timeout change"
 
 
-def handle_of(delivery: dict[str, Any]) -> str:
-    return f"{delivery['msg_id']}-{delivery['receipt']}"
+class Handle(NamedTuple):
+    message_id: int
+    receipt: str
+    #: The end of the first visibility timeout, or None if the handle does not have it.
+    due_ms: int | None
+
+    def is_overdue(self, now_ms: int) -> bool:
+        return self.due_ms is not None and self.due_ms <= now_ms
+
+
+def handle_of(delivery: dict[str, Any], due_ms: int | None) -> str:
+    handle = f"{delivery['msg_id']}-{delivery['receipt']}"
+    return handle if due_ms is None else f"{handle}-{due_ms}"
 
 
 async def delete_message(call: SqsCall, params: shapes.DeleteMessage) -> None:
-    """Deletes a message. If it was redelivered to another consumer, it is kept without an error, as in Amazon SQS."""
     queue = await find_queue(call, params.queue_url)
-    await _delete(call, queue, [_delivery(call, queue, params.receipt_handle)])
+    (has_expired,) = await _delete(call, queue, [_read_handle(call, queue, params.receipt_handle)])
+    if has_expired:
+        raise invalid_value("ReceiptHandle", params.receipt_handle, f"{_EXPIRED}.")
 
 
 async def delete_message_batch(call: SqsCall, params: shapes.DeleteMessageBatch) -> shapes.DeleteMessageBatchResult:
     queue = await find_queue(call, params.queue_url)
-    good, failed = read_entries(params.entries, lambda entry: _delivery(call, queue, entry.receipt_handle))
-    if good:
-        await _delete(call, queue, [delivery for _, delivery in good])
-    successful = [shapes.DeleteMessageBatchResultEntry(id=entry.id) for entry, _ in good]
+    check_batch(params.entries, shapes.DeleteMessageBatchRequestEntry)
+    good, failed = read_entries(params.entries, lambda entry: _read_handle(call, queue, entry.receipt_handle))
+    expired = await _delete(call, queue, [handle for _, handle in good]) if good else []
+    successful = []
+    for (entry, _), has_expired in zip(good, expired, strict=True):
+        if has_expired:
+            failed.append(failed_entry(entry.id, SqsError("ReceiptHandleIsInvalid", _EXPIRED)))
+        else:
+            successful.append(shapes.DeleteMessageBatchResultEntry(id=entry.id))
     return shapes.DeleteMessageBatchResult(successful=successful, failed=failed)
 
 
-async def _delete(call: SqsCall, queue: Queue, deliveries: Sequence[tuple[int, str]]) -> None:
-    """Deletes messages. Uses no idempotency key, because a retry is harmless and stored responses take memory."""
-    check(await call.replicate_without_key(AckBatch(tuple(deliveries))))
+async def _delete(call: SqsCall, queue: Queue, handles: Sequence[Handle]) -> list[bool]:
+    """Deletes messages. Returns for each handle whether it has expired, which happens only in a FIFO queue."""
+    command = AckBatch(tuple((each.message_id, each.receipt) for each in handles))
+    now_ms = call.node().cluster_time_ms()
+    # A retry is harmless and stored responses take memory, so a delete usually has no idempotency key. But an
+    # extended delivery is overdue. Without the key, a retry of its successful delete would count as expired.
+    is_overdue = [each.is_overdue(now_ms) for each in handles]
+    answer = await (call.replicate(command) if any(is_overdue) else call.replicate_without_key(command))
+    check(answer)
     held = store_of(call.node()).messages
-    # The ack fails if the visibility timeout has expired. SQS still lets the consumer delete the message, unless it
-    # was delivered again (then it has a new receipt). `Cancel` removes such a message without an ack.
+    if queue.name.endswith(FIFO):
+        return [
+            not result["ok"] and (overdue or result["reason"] == "stale_receipt" or handle.message_id in held)
+            for handle, overdue, result in zip(handles, is_overdue, answer["results"], strict=True)
+        ]
+    # The ack fails if the visibility timeout has expired. A standard queue still lets the consumer delete the
+    # message, unless it was delivered again (then it has a new receipt). `Cancel` removes it without an ack.
     late = tuple(
-        message_id
-        for message_id, receipt in deliveries
-        if (message := held.get(message_id)) is not None
+        each.message_id
+        for each in handles
+        if (message := held.get(each.message_id)) is not None
         and message.queue == queue.name
-        and message.receipt == int(receipt)
+        and message.receipt == int(each.receipt)
     )
     if late:
         check(await call.replicate_without_key(Cancel(late)))
+    return [False] * len(handles)
 
 
 async def change_message_visibility(call: SqsCall, params: shapes.ChangeMessageVisibility) -> None:
@@ -66,7 +100,7 @@ async def change_message_visibility_batch(
     call: SqsCall, params: shapes.ChangeMessageVisibilityBatch
 ) -> shapes.ChangeMessageVisibilityBatchResult:
     queue = await find_queue(call, params.queue_url)
-    entries, failed = read_entries(params.entries, lambda entry: entry)
+    check_batch(params.entries, shapes.ChangeMessageVisibilityBatchRequestEntry)
 
     async def change(entry: shapes.ChangeMessageVisibilityBatchRequestEntry) -> SqsError | None:
         try:
@@ -75,9 +109,9 @@ async def change_message_visibility_batch(
             return error
         return None
 
-    errors = await asyncio.gather(*(change(entry) for entry, _ in entries))
-    successful = []
-    for (entry, _), error in zip(entries, errors, strict=True):
+    errors = await asyncio.gather(*map(change, params.entries))
+    successful, failed = [], []
+    for entry, error in zip(params.entries, errors, strict=True):
         if error is None:
             successful.append(shapes.ChangeMessageVisibilityBatchResultEntry(id=entry.id))
         else:
@@ -85,23 +119,28 @@ async def change_message_visibility_batch(
     return shapes.ChangeMessageVisibilityBatchResult(successful=successful, failed=failed)
 
 
-async def _change_visibility(call: SqsCall, queue: Queue, handle: str, seconds: int | None) -> None:
+async def _change_visibility(call: SqsCall, queue: Queue, text: str, seconds: int | None) -> None:
     """Changes the visibility timeout of a delivery. Raises `SqsError` if the delivery has ended."""
-    message_id, receipt = _delivery(call, queue, handle)
+    message_id, receipt, _ = _read_handle(call, queue, text)
     visibility_ms = visibility_ms_of(seconds)
     command = Extend(message_id, receipt, visibility_ms) if seconds != 0 else Nack(message_id, receipt)
     result = await call.replicate_without_key(command)
     check(result)
     if not result["ok"]:
-        message = "The message is not in flight: its visibility ended, or it was deleted. Receive it again."
-        raise SqsError("MessageNotInflight", message)
+        has_expired = queue.name.endswith(FIFO) and result["reason"] == "stale_receipt"
+        reason = _EXPIRED if has_expired else _NOT_IN_FLIGHT
+        raise invalid_value("ReceiptHandle", text, f"{reason}.", "MessageNotInflight")
 
 
-def _delivery(call: SqsCall, queue: Queue, handle: str) -> tuple[int, str]:
-    """Parses a handle into message id and receipt. Raises `SqsError` if it is invalid or belongs to another queue."""
-    found = _HANDLE.fullmatch(handle)
-    held = None if found is None else store_of(call.node()).messages.get(int(found[1]))
-    if found is None or (held is not None and held.queue != queue.name and held.receipt):
-        message = f"`{handle[:100]}` is not a receipt handle of this queue; use the one that came with the message."
+def _read_handle(call: SqsCall, queue: Queue, text: str) -> Handle:
+    """Parses a receipt handle. Raises `SqsError` if it is invalid or belongs to another queue."""
+    found = _HANDLE.fullmatch(text)
+    if found is None:
+        message = f'The input receipt handle "{text[:SHOWN_MAX]}" is not a valid receipt handle.'
         raise SqsError("ReceiptHandleIsInvalid", message)
-    return int(found[1]), found[2]
+    handle = Handle(int(found[1]), found[2], None if found[3] is None else int(found[3]))
+    held = store_of(call.node()).messages.get(handle.message_id)
+    # Compare the queue only for the same delivery. This node may lag, and not know yet that the message has moved.
+    if held is not None and held.receipt == int(handle.receipt) and held.queue != queue.name:
+        raise SqsError("ReceiptHandleIsInvalid", f'The receipt handle "{text}" is not valid for this queue.')
+    return handle

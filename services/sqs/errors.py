@@ -1,8 +1,10 @@
 """SQS errors, with their HTTP status and their codes in the JSON protocol and in the query protocol.
 
-To reject a request, raise `SqsError` with a code from `ERRORS` and a message that says what to do.
+To reject a request, raise `SqsError` with a code from `ERRORS`. Programs compare the messages, too. So use Amazon's
+text where it is known, without an added hint, even if its grammar is odd.
 """
 
+import re
 from dataclasses import dataclass
 
 from msgspec import ValidationError
@@ -67,6 +69,7 @@ ERRORS: dict[str, Kind] = {
     "InvalidClientTokenId": Kind(403, json="UnrecognizedClientException"),
     "InvalidParameterValue": Kind(400, json="InvalidParameterValueException"),
     "MalformedInput": Kind(400, json="SerializationException"),
+    "MissingAction": Kind(),
     "MissingAuthenticationToken": Kind(403, json="MissingAuthenticationTokenException"),
     "MissingParameter": Kind(400, json="MissingRequiredParameterException"),
     "ServiceUnavailable": Kind(503),
@@ -82,14 +85,21 @@ _CODES = {
     "too_slow": "ServiceUnavailable",
 }
 
+#: An error message repeats at most this many characters of a value.
+SHOWN_MAX = 1_024
+
+_MISSING_FIELD = re.compile(r"Object missing required field `(\w+)`")
+
 
 class SqsError(Exception):
-    """An error response. `code` is a key of `ERRORS`, and `message` explains the fix."""
+    """An error response. `code` is a key of `ERRORS`. `query_message` replaces `message` in the query protocol."""
 
-    def __init__(self, code: str, message: str) -> None:
+    def __init__(self, code: str, message: str, query_message: str = "") -> None:
         super().__init__(f"{code}: {message}")
         self.code = code
-        self.message = message
+        # The message may repeat a header or a part of a policy, which can have lone surrogates.
+        self.message = message.encode(errors="replace").decode()
+        self.query_message = query_message or self.message
         self.kind = ERRORS[code]
 
     @property
@@ -107,11 +117,24 @@ class SqsError(Exception):
         return "Sender" if self.kind.is_sender_fault else "Receiver"
 
 
+def invalid_value(parameter: str, value: object, reason: str, code: str = "InvalidParameterValue") -> SqsError:
+    return SqsError(code, f"Value {str(value)[:SHOWN_MAX]} for parameter {parameter} is invalid. Reason: {reason}")
+
+
+def missing_parameter(parameter: str, code: str = "MissingParameter") -> SqsError:
+    return SqsError(code, f"The request must contain the parameter {parameter}.")
+
+
+def no_such_queue() -> SqsError:
+    message = "The specified queue does not exist"
+    return SqsError("QueueDoesNotExist", f"{message}.", f"{message} for this wsdl version.")
+
+
 def from_decode_error(error: BaseException | None, message: str) -> SqsError:
     if not isinstance(error, ValidationError):
         return SqsError("MalformedInput", message)
-    is_missing = str(error).startswith("Object missing required field")
-    return SqsError("MissingParameter" if is_missing else "InvalidParameterValue", message)
+    missing = _MISSING_FIELD.match(str(error))
+    return SqsError("InvalidParameterValue", message) if missing is None else missing_parameter(missing[1])
 
 
 def as_sqs(error: Exception) -> SqsError | None:

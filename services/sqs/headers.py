@@ -15,8 +15,9 @@ import msgspec
 from msgspec import Raw
 
 from mufakat_server.common.json import encode
-from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.errors import SHOWN_MAX, SqsError
 from mufakat_server.services.sqs.shapes import MessageAttributes, MessageAttributeValue
+from mufakat_server.services.sqs.texts import check_text, is_valid_text
 
 #: Maximum number of attributes in a message.
 ATTRIBUTES_MAX = 10
@@ -37,27 +38,41 @@ TYPE_MAX = 256
 _decode = msgspec.json.Decoder(dict[str, Raw]).decode
 
 
-def check_attributes(attributes: MessageAttributes) -> int:
-    """Returns the bytes that the attributes add to the message size. Raises `SqsError` if they are invalid."""
-    if len(attributes) > ATTRIBUTES_MAX:
-        raise _wrong(f"A message has at most {ATTRIBUTES_MAX} attributes, not {len(attributes)}.")
-    size = 0
+def attribute_bytes(attributes: MessageAttributes) -> int:
+    """Returns the bytes that the attributes add to the message size."""
+    return sum(
+        len(f"{name}{value.data_type}{value.string_value or ''}".encode()) + len(value.binary_value or b"")
+        for name, value in attributes.items()
+    )
+
+
+def check_attributes(attributes: MessageAttributes) -> None:
+    """Raises `SqsError` if the name, the type or the value of an attribute is invalid."""
+    if (count := len(attributes)) > ATTRIBUTES_MAX:
+        raise _wrong(f"Number of message attributes [{count}] exceeds the allowed maximum [{ATTRIBUTES_MAX}].")
     for name, value in attributes.items():
         if not _NAME.fullmatch(name):
-            raise _wrong(f"`{name[:60]}` cannot be the name of an attribute.")
+            raise _wrong(
+                f"The message attribute name '{name[:SHOWN_MAX]}' is invalid. Attribute name can contain A-Z, a-z, "
+                "0-9, underscore (_), hyphen (-), and period (.) characters. It has at most 256 characters, does not "
+                "begin with AWS. or Amazon., and has periods only between other characters."
+            )
         kind = _TYPE.fullmatch(value.data_type)
-        if kind is None or len(value.data_type) > TYPE_MAX:
-            raise _wrong(f"The type of the attribute `{name}` must be String, Number or Binary, or `String.label`.")
+        if kind is None or len(value.data_type) > TYPE_MAX or not is_valid_text(value.data_type):
+            raise _wrong(
+                f"The message attribute '{name}' has an invalid message attribute type, the set of supported type "
+                "prefixes is Binary, Number, and String."
+            )
         values = {"StringValue": value.string_value, "BinaryValue": value.binary_value}
         wanted = "BinaryValue" if kind[1] == "Binary" else "StringValue"
-        content = values.pop(wanted)
-        if not content or any(values.values()):
-            raise _wrong(f"The attribute `{name}` must have a {wanted} that is not empty, and no other value.")
-        if kind[1] == "Number" and not _NUMBER.fullmatch(str(content)):
-            raise _wrong(f"The attribute `{name}` must be a number.")
-        size += len(name.encode()) + len(value.data_type.encode())
-        size += len(content) if isinstance(content, bytes) else len(content.encode())
-    return size
+        subject = f"Message (user) attribute '{name}'"
+        if not values.pop(wanted):
+            raise _wrong(f"{subject} must contain a non-empty value of type '{kind[1]}'.")
+        if any(values.values()):
+            raise _wrong(f"{subject} must have a {wanted} and no other value.")
+        if kind[1] == "Number" and not _NUMBER.fullmatch(value.string_value or ""):
+            raise _wrong(f"Can't cast the value of message (user) attribute '{name}' to a number.")
+        check_text(value.string_value or "", "InvalidParameterValue")
 
 
 def _wrong(message: str) -> SqsError:

@@ -11,7 +11,7 @@ from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.state import Queue
 from mufakat_server.services.sqs import shapes
 from mufakat_server.services.sqs.addresses import arn_of, queue_of_arn
-from mufakat_server.services.sqs.batches import check_range
+from mufakat_server.services.sqs.batches import check_count
 from mufakat_server.services.sqs.errors import SqsError
 
 PER_SECOND_MAX = 500
@@ -30,13 +30,12 @@ async def start_message_move_task(
 ) -> shapes.StartMessageMoveTaskResult:
     """Starts a move. Without a destination, each message returns to the queue in which it became a dead letter."""
     per_second = params.max_number_of_messages_per_second
-    check_range("MaxNumberOfMessagesPerSecond", per_second, PER_SECOND_MAX, 1)
+    check_count("MaxNumberOfMessagesPerSecond", per_second, PER_SECOND_MAX)
     queues = (await call.linearizable()).store.queues
     source = _named(queues, "SourceArn", params.source_arn)
-    to = "" if params.destination_arn is None else _named(queues, "DestinationArn", params.destination_arn)
+    to = _named(queues, "DestinationArn", params.destination_arn) if params.destination_arn else ""
     if all(each.settings.dead_letter_queue != source for each in queues.values()):
-        message = "SourceArn must name the dead letter queue of another queue: one that a RedrivePolicy names."
-        raise SqsError("InvalidParameterValue", message)
+        raise SqsError("InvalidParameterValue", "Source queue must be configured as a Dead Letter Queue.")
     if to == source:
         raise SqsError("InvalidParameterValue", "DestinationArn must name another queue than SourceArn.")
     if to and to.endswith(FIFO) != source.endswith(FIFO):
@@ -44,8 +43,11 @@ async def start_message_move_task(
     result = await call.replicate(Move(source, to, per_second or 0, call.context.environment.wall_ms()))
     check(result)
     if not result["ok"]:
-        message = "A task moves messages from this queue already; wait for its end, or cancel it."
-        raise SqsError("UnsupportedOperation", message)
+        raise SqsError(
+            "UnsupportedOperation",
+            "There is already a task running. Only one active task is allowed for a source queue arn at a given "
+            "time.",
+        )
     return shapes.StartMessageMoveTaskResult(task_handle=result["move_id"])
 
 
@@ -57,15 +59,15 @@ async def cancel_message_move_task(
     if result["ok"]:
         return shapes.CancelMessageMoveTaskResult(approximate_number_of_messages_moved=result["moved"])
     if result["reason"] == "ended":
-        raise SqsError("UnsupportedOperation", "The task has ended; only one that runs can be cancelled.")
-    raise SqsError("ResourceNotFoundException", "No task has this TaskHandle; ListMessageMoveTasks has it.")
+        raise SqsError("UnsupportedOperation", "Only active tasks can be cancelled.")
+    raise SqsError("ResourceNotFoundException", "Task does not exist.")
 
 
 async def list_message_move_tasks(
     call: Call, params: shapes.ListMessageMoveTasks
 ) -> shapes.ListMessageMoveTasksResult:
     """Lists tasks, newest first. Returns only one task unless MaxResults is higher."""
-    check_range("MaxResults", params.max_results, RESULTS_MAX, 1)
+    check_count("MaxResults", params.max_results, RESULTS_MAX)
     store = (await call.linearizable()).store
     moves = store.moves.of(_named(store.queues, "SourceArn", params.source_arn))
     return shapes.ListMessageMoveTasksResult(results=[_task_entry(each) for each in moves[: params.max_results or 1]])
@@ -73,8 +75,12 @@ async def list_message_move_tasks(
 
 def _named(queues: Mapping[str, Queue], field: str, arn: str) -> str:
     name = queue_of_arn(arn)
+    if name is None:
+        form = "arn:<partition>:<service>:<region>:<account-id>:<resource-id>"
+        raise SqsError("InvalidParameterValue", f"You must use this format to specify the {field}: {form}")
     if name not in queues:
-        raise SqsError("ResourceNotFoundException", f"There is no queue `{name[:100]}`, which {field} names.")
+        message = f"The resource that you specified for the {field} parameter doesn't exist."
+        raise SqsError("ResourceNotFoundException", message)
     return name
 
 

@@ -72,7 +72,7 @@ class QueryRequest:
     @staticmethod
     def refuse(error: SqsError, request_id: str) -> bytes:
         fault = _element("Type", error.fault)
-        what = _element("Code", error.query_code) + _element("Message", as_xml(error.message)) + "<Detail/>"
+        what = _element("Code", error.query_code) + _element("Message", as_xml(error.query_message)) + "<Detail/>"
         return _document("ErrorResponse", _element("Error", fault + what) + _element("RequestId", request_id))
 
 

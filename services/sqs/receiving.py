@@ -1,7 +1,7 @@
 """The SQS operation ReceiveMessage."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from hashlib import sha256
 from typing import Any
 
@@ -10,16 +10,17 @@ from mufakat_server.services.api.answers import check
 from mufakat_server.services.queue.local.consuming import consume, consumer_args, store_of
 from mufakat_server.services.queue.local.metrics import count_deliveries
 from mufakat_server.services.queue.replicated.arrivals import FIFO
-from mufakat_server.services.queue.replicated.commands import Dequeue
+from mufakat_server.services.queue.replicated.commands import Dequeue, Receive
 from mufakat_server.services.queue.replicated.delivery_results import nothing_for
-from mufakat_server.services.queue.replicated.messages import Message
+from mufakat_server.services.replicated.machine import machine_of
 from mufakat_server.services.sqs import headers, shapes
 from mufakat_server.services.sqs.addresses import ACCOUNT, arn_of
 from mufakat_server.services.sqs.attributes import NUMBERS, number_of
-from mufakat_server.services.sqs.batches import BATCH_MAX, check_range, visibility_ms_of
+from mufakat_server.services.sqs.batches import BATCH_MAX, check_count, check_seconds, visibility_ms_of
 from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.checksums import md5_of_attributes, md5_of_text
 from mufakat_server.services.sqs.deliveries import handle_of
+from mufakat_server.services.sqs.errors import SqsError, invalid_value
 from mufakat_server.services.sqs.queues import find_queue
 from mufakat_server.services.sqs.sending import check_id, sequence_number, uuid_of
 
@@ -27,34 +28,46 @@ from mufakat_server.services.sqs.sending import check_id, sequence_number, uuid_
 RETRY_SECONDS = 0.5
 #: The longest part of a long poll behind nginx. nginx repeats a request at most ten times, and a poll may last 20 s.
 SLICE_SECONDS = 2.0
+#: Maximum length of MessageAttributeNames. Each name may be compared with each attribute of each message.
+NAMES_MAX = 1_000
 
 
 async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shapes.ReceiveMessageResult:
     queue = await find_queue(call, params.queue_url)
     count = 1 if params.max_number_of_messages is None else params.max_number_of_messages
-    check_range("MaxNumberOfMessages", count, BATCH_MAX, lowest=1)
+    check_count("MaxNumberOfMessages", count, BATCH_MAX)
     wait_s = params.wait_time_seconds
     if wait_s is None:
         wait_s = number_of(queue, "ReceiveMessageWaitTimeSeconds")
-    check_range("WaitTimeSeconds", wait_s, NUMBERS["ReceiveMessageWaitTimeSeconds"][1])
-    keeps_order = queue.name.endswith(FIFO)
-    attempt = params.receive_request_attempt_id if keeps_order else None
+    check_seconds("WaitTimeSeconds", wait_s, NUMBERS["ReceiveMessageWaitTimeSeconds"][1])
+    is_fifo = queue.name.endswith(FIFO)
+    attempt = params.receive_request_attempt_id if is_fifo else None
     check_id("ReceiveRequestAttemptId", attempt)
+    is_chosen = _selector(params.message_attribute_names or ())
     # Use ReceiveRequestAttemptId as the idempotency key, so that a retry gets the same messages. Without it, a
     # retry is a new request, and the messages of a lost response are redelivered after their visibility timeout.
     call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()
-    command = Dequeue(
-        queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=keeps_order,
+    kind = Receive if machine_of(call.node()).version >= Receive.SINCE else Dequeue
+    command = kind(
+        queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=is_fifo,
         wall_ms=call.context.environment.wall_ms(), **consumer_args(call, None),
     )  # fmt: skip
     result = await _consume_slice(call, command, wait_s)
+    if result.get("reason") == "quota":
+        # Too many messages are in flight. Amazon reports that only for a short poll of a standard queue.
+        if is_fifo or wait_s:
+            return shapes.ReceiveMessageResult()
+        raise SqsError("OverLimit", "The maximum number of in flight messages is reached.")
+    if result.get("reason") == "idempotency_key_reused":
+        raise invalid_value("ReceiveRequestAttemptId", attempt, "A retry must have the same parameters.")
     check(result)
     deliveries = result.get("messages", [])
-    count_deliveries(call, queue.name, [each["delivery"] for each in deliveries])
-    held = store_of(call.node()).messages
-    return shapes.ReceiveMessageResult(
-        messages=[_received(call, params, each, held.get(int(each["msg_id"]))) for each in deliveries] or None
-    )
+    if "replayed" not in result:
+        count_deliveries(call, queue.name, [each["delivery"] for each in deliveries])
+    due_ms = result.get("due_ms") if is_fifo else None
+    names = {*(params.attribute_names or ()), *(params.message_system_attribute_names or ())}
+    messages = [_received(call, each, due_ms, is_chosen, names) for each in deliveries]
+    return shapes.ReceiveMessageResult(messages=messages or None)
 
 
 async def _consume_slice(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, Any]:
@@ -92,17 +105,16 @@ async def _consume_with_retries(call: SqsCall, command: Dequeue, wait_s: float) 
 
 
 def _received(
-    call: SqsCall, params: shapes.ReceiveMessage, delivery: dict[str, Any], held: Message | None
+    call: SqsCall, delivery: dict[str, Any], due_ms: int | None, is_chosen: Callable[[str], bool], names: set[str]
 ) -> shapes.Message:
+    """Converts a delivery. `is_chosen` selects its message attributes, and `names` its system attributes."""
     body = headers.text_of(delivery["payload"])
     attributes, noted = headers.read_headers(delivery.get("headers", b""))
-    wanted = params.message_attribute_names or ()
-    chosen = {name: value for name, value in attributes.items() if _is_chosen(name, wanted)}
-    names = {*(params.attribute_names or ()), *(params.message_system_attribute_names or ())}
-    system = _system_attributes(call, delivery, held, noted) if names else {}
+    chosen = {name: value for name, value in attributes.items() if is_chosen(name)}
+    system = _system_attributes(call, delivery, noted) if names else {}
     return shapes.Message(
         message_id=uuid_of(call, delivery["msg_id"]),
-        receipt_handle=handle_of(delivery),
+        receipt_handle=handle_of(delivery, due_ms),
         md5_of_body=md5_of_text(body),
         body=body,
         attributes={name: text for name, text in system.items() if name in names or "All" in names} or None,
@@ -111,18 +123,19 @@ def _received(
     )
 
 
-def _is_chosen(name: str, wanted: Sequence[str]) -> bool:
-    """Returns True if `wanted` selects the attribute: by name, by a prefix such as `trace.*`, or by `All`."""
-    return any(
-        each in (name, "All", ".*") or (each.endswith(".*") and name.startswith(each.removesuffix("*")))
-        for each in wanted
-    )
+def _selector(wanted: Sequence[str]) -> Callable[[str], bool]:
+    """Returns a test for the names of message attributes. `trace.*` selects all names that begin with `trace`."""
+    if len(wanted) > NAMES_MAX:
+        raise SqsError("InvalidParameterValue", f"MessageAttributeNames can have at most {NAMES_MAX} names.")
+    if "All" in wanted or "*" in wanted:
+        return lambda name: True
+    names, prefixes = set(wanted), tuple(each.removesuffix(".*") for each in wanted if each.endswith(".*"))
+    return lambda name: name in names or name.startswith(prefixes)
 
 
-def _system_attributes(
-    call: SqsCall, delivery: dict[str, Any], held: Message | None, noted: Mapping[str, str]
-) -> dict[str, str]:
+def _system_attributes(call: SqsCall, delivery: dict[str, Any], noted: Mapping[str, str]) -> dict[str, str]:
     """Returns the system attributes of a message. A missing SentTimestamp is computed from the message's age."""
+    held = store_of(call.node()).messages.get(int(delivery["msg_id"]))
     now_ms = call.context.environment.wall_ms()
     age_ms = 0 if held is None else call.node().cluster_time_ms() - held.enqueued_ms
     details = None if held is None else held.details

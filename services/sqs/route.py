@@ -8,6 +8,7 @@ import asyncio
 import re
 from contextlib import suppress
 from functools import partial
+from math import inf
 
 from aiohttp import hdrs, web
 from multidict import istr
@@ -20,9 +21,10 @@ from mufakat_server.services.http.routes import deliver, write
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue import GROUP
 from mufakat_server.services.sqs.call import SqsCall
-from mufakat_server.services.sqs.errors import SqsError, as_sqs, from_api
+from mufakat_server.services.sqs.errors import SHOWN_MAX, SqsError, as_sqs, from_api
 from mufakat_server.services.sqs.json_protocol import TARGET, JsonRequest
 from mufakat_server.services.sqs.query_protocol import QueryRequest
+from mufakat_server.services.sqs.sending import CONTENT_BYTES_MAX
 from mufakat_server.services.sqs.shapes import Shape
 from mufakat_server.services.sqs.signatures import Signed, signer
 from mufakat_server.services.sqs.table import OPERATIONS, Row
@@ -32,6 +34,16 @@ ANY_OPERATION = "/{account}/{queue}"
 #: The `route` labels for all other requests, by operation.
 OF_OPERATION = {name: f"/{TARGET}{name}" for name in OPERATIONS}
 ROUTES = (ANY_OPERATION, *OF_OPERATION.values())
+
+#: Size limit of a request that may contain messages. It replaces `body_bytes_max`, so that every valid message fits.
+#: JSON can escape one byte as six, such as `\u003c`. The rest is for ids and names.
+SEND_REQUEST_BYTES_MAX = 6 * CONTENT_BYTES_MAX + (256 << 10)
+#: The error for a larger request, by `X-Amz-Target`. The query protocol has no such header.
+_TOO_LARGE = {
+    "": "InvalidParameterValue",
+    f"{TARGET}SendMessage": "InvalidParameterValue",
+    f"{TARGET}SendMessageBatch": "BatchRequestTooLong",
+}
 
 _PATH = re.compile(r"/|/\d+/[^/]+")
 _FORM = "application/x-www-form-urlencoded"
@@ -129,11 +141,14 @@ class SqsResource(web.DynamicResource):
             raise
 
     async def _read(self, request: web.Request) -> bytes:
+        target = request.headers.get(_TARGET, "")
+        if target in _TOO_LARGE and (request.content_length or inf) >= request.client_max_size:
+            request = request.clone(client_max_size=SEND_REQUEST_BYTES_MAX)
         try:
             body = await request.read()
         except web.HTTPRequestEntityTooLarge as error:
-            limit = request.client_max_size
-            raise SqsError("InvalidParameterValue", f"The request is over the limit of {limit} bytes.") from error
+            message = f"The request is over the limit of {request.client_max_size} bytes."
+            raise SqsError(_TOO_LARGE.get(target, "InvalidParameterValue"), message) from error
         except web.RequestPayloadError as error:
             raise SqsError("MalformedInput", "The body ended early; send it again whole.") from error
         if len(body) > SHORT_BODY_BYTES_MAX:
@@ -151,8 +166,10 @@ class SqsResource(web.DynamicResource):
     def _find(self, operation: str) -> Row:
         settings = self._context.settings
         row = OPERATIONS.get(operation)
+        if not operation:
+            raise SqsError("MissingAction", "The request is missing an action or a required parameter.")
         if row is None:
-            raise SqsError("InvalidAction", f"SQS has no operation `{operation[:60]}`; check its name.")
+            raise SqsError("InvalidAction", f"The action {operation[:SHOWN_MAX]} is not valid for this endpoint.")
         if GROUP not in settings.groups:
             where = ", ".join(settings.site.get(GROUP, ())) or f"a node of the group `{GROUP}`"
             raise SqsError("InvalidAddress", f"This node does not carry the queues; ask {where}.")

@@ -2,7 +2,7 @@
 
 A batch is one Raft log entry. An invalid message in it gets its own error, and the others are still enqueued. A
 request with a repeated idempotency key must have the same content as the first request. The compared content is
-called the fingerprint. It omits the send time, which differs between retries.
+called the fingerprint. It omits the send time and the HTTP trace header, which differ between retries.
 """
 
 import re
@@ -16,19 +16,25 @@ import msgspec
 from mufakat_server.services.queue.local.metrics import count_enqueued
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import EnqueueBatch, More, NewFields
+from mufakat_server.services.queue.replicated.limits import HEADERS_BYTES_MAX
 from mufakat_server.services.queue.replicated.state import Queue
 from mufakat_server.services.sqs import headers, shapes
-from mufakat_server.services.sqs.attributes import NUMBERS, label_of, number_of
-from mufakat_server.services.sqs.batches import check_range, read_entries
+from mufakat_server.services.sqs.attributes import NUMBERS, number_of
+from mufakat_server.services.sqs.batches import check_batch, check_seconds, read_entries
 from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.checksums import md5_of_attributes, md5_of_text
-from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.errors import SqsError, invalid_value, missing_parameter
+from mufakat_server.services.sqs.labels import label_of
 from mufakat_server.services.sqs.queues import check_queue_result, find_queue
-from mufakat_server.services.sqs.texts import check_text
+from mufakat_server.services.sqs.texts import check_text, is_valid_text
 
 #: Maximum length of a message group id, a deduplication id or a receive attempt id.
 ID_MAX = 128
 _ID = re.compile(rf"[!-~]{{1,{ID_MAX}}}")
+#: Maximum size of a message, and of all messages of a batch. It counts the bodies and the attributes.
+CONTENT_BYTES_MAX = NUMBERS["MaximumMessageSize"][1]
+
+_NOT_FOR_QUEUE_TYPE = "The request include parameter that is not valid for this queue type."
 
 
 class PreparedMessage(NamedTuple):
@@ -36,12 +42,12 @@ class PreparedMessage(NamedTuple):
     more: More
     #: The message group, deduplication id and headers, as in `more`, but without the send time.
     fingerprint: More
-    size: int
     result: dict[str, Any]
 
 
 async def send_message(call: SqsCall, params: shapes.SendMessage) -> shapes.SendMessageResult:
     queue = await find_queue(call, params.queue_url)
+    _check_fifo_ids(queue, params, "MissingParameter")
     prepared = _prepare(call, queue, params)
     (result,) = await _enqueue(call, queue.name, [prepared])
     return shapes.SendMessageResult(**result)
@@ -49,9 +55,15 @@ async def send_message(call: SqsCall, params: shapes.SendMessage) -> shapes.Send
 
 async def send_message_batch(call: SqsCall, params: shapes.SendMessageBatch) -> shapes.SendMessageBatchResult:
     queue = await find_queue(call, params.queue_url)
+    check_batch(params.entries, shapes.SendMessageBatchRequestEntry)
+    # Reject the whole batch for these errors, as Amazon does. Otherwise a message could overtake a rejected one.
+    for entry in params.entries:
+        _check_fifo_ids(queue, entry, "InvalidParameterValue")
+    size = sum(map(_content_bytes, params.entries))
+    if size > CONTENT_BYTES_MAX:
+        message = f"Batch requests cannot be longer than {CONTENT_BYTES_MAX} bytes. You have sent {size} bytes."
+        raise SqsError("BatchRequestTooLong", message)
     good, failed = read_entries(params.entries, partial(_prepare, call, queue))
-    if sum(prepared.size for _, prepared in good) > NUMBERS["MaximumMessageSize"][1]:
-        raise SqsError("BatchRequestTooLong", f"A batch has at most {NUMBERS['MaximumMessageSize'][1]} bytes.")
     results = await _enqueue(call, queue.name, [prepared for _, prepared in good]) if good else []
     successful = [
         shapes.SendMessageBatchResultEntry(id=entry.id, **result)
@@ -65,7 +77,7 @@ async def _enqueue(call: SqsCall, name: str, prepared: Sequence[PreparedMessage]
     command = EnqueueBatch(messages, tuple(each.more for each in prepared), begins=False)
     fingerprint = EnqueueBatch(messages, tuple(each.fingerprint for each in prepared))
     answer = await call.replicate_at(call.node(), command, fingerprint)
-    check_queue_result(name, answer)
+    check_queue_result(answer)
     count_enqueued(call, len(prepared))
     results = []
     for each, message_id in zip(prepared, answer["msg_ids"], strict=True):
@@ -79,7 +91,8 @@ async def _enqueue(call: SqsCall, name: str, prepared: Sequence[PreparedMessage]
 def check_id(name: str, text: str | None) -> None:
     """Raises `SqsError` if the id is given and invalid."""
     if text is not None and not _ID.fullmatch(text):
-        raise SqsError("InvalidParameterValue", f"{name} must have 1 to {ID_MAX} letters, digits or signs.")
+        reason = f"{name} can only include alphanumeric and punctuation characters. 1 to {ID_MAX} in length."
+        raise invalid_value(name, text, reason)
 
 
 def uuid_of(call: SqsCall, message_id: str) -> str:
@@ -108,27 +121,23 @@ def _prepare(call: SqsCall, queue: Queue, params: shapes.MessageToSend) -> Prepa
     body, attributes = params.message_body, params.message_attributes or {}
     system = params.message_system_attributes or {}
     if not body:
-        raise SqsError("MissingParameter", "A message must have a MessageBody that is not empty.")
-    for value in (*attributes.values(), *system.values()):
-        check_text(value.data_type)
-        check_text(value.string_value or "")
-    check_text(body)
-    size = len(body.encode()) + headers.check_attributes(attributes)
+        raise missing_parameter("MessageBody")
     size_max = number_of(queue, "MaximumMessageSize")
-    if size > size_max:
-        message = f"The message has {size} bytes with its attributes, and the queue takes {size_max} at most."
-        raise SqsError("InvalidParameterValue", message)
-    trace = system.get("AWSTraceHeader")
-    if system and (len(system) > 1 or trace is None or trace.data_type != "String" or not trace.string_value):
-        message = "The only system attribute that can be sent is AWSTraceHeader, a String that is not empty."
-        raise SqsError("InvalidParameterValue", message)
+    if _content_bytes(params) > size_max:
+        raise message_too_long(size_max)
+    check_text(body)
+    headers.check_attributes(attributes)
+    trace = _trace_of(system)
     group, dedup_id = _order_of(queue, params)
     noted: dict[str, str | int | None] = {
         headers.GROUP: params.message_group_id,
         headers.DEDUP_ID: dedup_id or None,
-        headers.TRACE: None if trace is None else trace.string_value,
+        headers.TRACE: trace,
     }
-    sent: dict[str, str | int | None] = {headers.SENT: call.context.environment.wall_ms()}
+    sent: dict[str, str | int | None] = {
+        headers.TRACE: trace or call.trace_header,
+        headers.SENT: call.context.environment.wall_ms(),
+    }
     if dedup_id and label_of(queue, "DeduplicationScope") == "messageGroup":
         dedup_id = f"{group} {dedup_id}"
     result: dict[str, Any] = {"md5_of_message_body": md5_of_text(body)}
@@ -140,41 +149,69 @@ def _prepare(call: SqsCall, queue: Queue, params: shapes.MessageToSend) -> Prepa
         (queue.name, msgspec.json.encode(body), 0, _delay_ms(queue, params.delay_seconds), 0),
         (group, dedup_id, False, headers.headers_of(attributes, noted | sent)),
         (group, dedup_id, False, headers.headers_of(attributes, noted)),
-        size,
         result,
     )
 
 
+def message_too_long(size_max: int) -> SqsError:
+    message = f"One or more parameters are invalid. Reason: Message must be shorter than {size_max} bytes."
+    return SqsError("InvalidParameterValue", message)
+
+
+def _content_bytes(params: shapes.MessageToSend) -> int:
+    return len(params.message_body.encode()) + headers.attribute_bytes(params.message_attributes or {})
+
+
+def _trace_of(system: shapes.MessageAttributes) -> str | None:
+    """Returns the value of AWSTraceHeader, if it is given. Raises `SqsError` for invalid system attributes."""
+    if not system:
+        return None
+    trace = system.get("AWSTraceHeader")
+    if len(system) == 1 and trace is not None and trace.data_type == "String":
+        text = trace.string_value or ""
+        # The trace header does not count towards the message size, so it needs its own limit.
+        if 0 < len(text.encode()) <= HEADERS_BYTES_MAX and is_valid_text(text):
+            return text
+    raise SqsError(
+        "InvalidParameterValue",
+        f"The only system attribute that can be sent is AWSTraceHeader, a String of 1 to {HEADERS_BYTES_MAX} bytes.",
+    )
+
+
 def _delay_ms(queue: Queue, asked_s: int | None) -> int:
-    check_range("DelaySeconds", asked_s, NUMBERS["DelaySeconds"][1])
+    check_seconds("DelaySeconds", asked_s, NUMBERS["DelaySeconds"][1])
     if queue.name.endswith(FIFO):
         if asked_s:
-            raise SqsError("InvalidParameterValue", "In a FIFO queue, DelaySeconds is an attribute of the queue.")
+            raise invalid_value("DelaySeconds", asked_s, _NOT_FOR_QUEUE_TYPE)
         # Treat 0 as not set, because some SDKs always send 0. The delay of the queue then applies.
         asked_s = None
     return 1_000 * (number_of(queue, "DelaySeconds") if asked_s is None else asked_s)
 
 
+def _check_fifo_ids(queue: Queue, params: shapes.MessageToSend, missing_code: str) -> None:
+    """Raises `SqsError` if a message for a FIFO queue has no message group or no deduplication id."""
+    if not queue.name.endswith(FIFO):
+        return
+    if params.message_group_id is None:
+        raise missing_parameter("MessageGroupId", missing_code)
+    if params.message_deduplication_id is None and label_of(queue, "ContentBasedDeduplication") != "true":
+        raise SqsError(
+            "InvalidParameterValue",
+            "The queue should either have ContentBasedDeduplication enabled or MessageDeduplicationId provided "
+            "explicitly",
+        )
+
+
 def _order_of(queue: Queue, params: shapes.MessageToSend) -> tuple[str, str]:
-    """Returns the message group and the deduplication id of a message.
+    """Returns the message group and the deduplication id of a message that has passed `_check_fifo_ids`.
 
     Both are empty for a standard queue, which only passes the message group id on to the receiver.
     """
     group, dedup_id = params.message_group_id, params.message_deduplication_id
     for name, text in (("MessageGroupId", group), ("MessageDeduplicationId", dedup_id)):
         check_id(name, text)
-    if not queue.name.endswith(FIFO):
-        if dedup_id is not None:
-            raise SqsError("InvalidParameterValue", "Only a FIFO queue takes a MessageDeduplicationId.")
-        return "", ""
-    if group is None:
-        raise SqsError("MissingParameter", "A message for a FIFO queue must have a MessageGroupId.")
-    if dedup_id is None:
-        if label_of(queue, "ContentBasedDeduplication") != "true":
-            raise SqsError(
-                "InvalidParameterValue",
-                "A message for this FIFO queue must have a MessageDeduplicationId, or the queue the attribute "
-                "ContentBasedDeduplication=true.",
-            )
-        dedup_id = sha256(params.message_body.encode()).hexdigest()
-    return group, dedup_id
+    if queue.name.endswith(FIFO):
+        return group or "", dedup_id or sha256(params.message_body.encode()).hexdigest()
+    if dedup_id is not None:
+        raise invalid_value("MessageDeduplicationId", dedup_id, _NOT_FOR_QUEUE_TYPE)
+    return "", ""

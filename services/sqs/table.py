@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any, NamedTuple, get_type_hints
 
 from mufakat_server.services.api.operation import Right
-from mufakat_server.services.sqs import deliveries, moving, queues, receiving, sending
+from mufakat_server.services.sqs import deliveries, moving, permissions, queues, receiving, sending
 from mufakat_server.services.sqs.shapes import Shape
 
 CarryOut = Callable[[Any, Any], Awaitable[Shape | None]]
@@ -46,8 +46,8 @@ OPERATIONS: dict[str, Row] = {
         queues.set_queue_attributes,
         queues.tag_queue,
         queues.untag_queue,
-        queues.add_permission,
-        queues.remove_permission,
+        permissions.add_permission,
+        permissions.remove_permission,
     ),
     **_rows(
         "admin",

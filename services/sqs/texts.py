@@ -7,14 +7,18 @@ from mufakat_server.services.sqs.errors import SqsError
 _NOT_IN_XML = re.compile("[^\t\n\r\x20-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
 
-def check_text(text: str) -> None:
+def is_valid_text(text: str) -> bool:
+    return _NOT_IN_XML.search(text) is None
+
+
+def check_text(text: str, code: str = "InvalidMessageContents") -> None:
     """Raises `SqsError` for a forbidden character. Call it per message, so that the rest of a batch is still sent."""
     found = _NOT_IN_XML.search(text)
     if found is not None:
         raise SqsError(
-            "InvalidMessageContents",
-            f"The character #x{ord(found[0]):X} at position {found.start()} cannot be in a message, because XML "
-            "forbids it; encode the message, for example as base64.",
+            code,
+            f"Invalid binary character '#x{ord(found[0]):X}' was found in the message body, the set of allowed "
+            "characters is #x9 | #xA | #xD | #x20 to #xD7FF | #xE000 to #xFFFD | #x10000 to #x10FFFF",
         )
 
 

@@ -30,5 +30,5 @@ def test_characters_allowed_in_xml_are_accepted(text):
 
 @pytest.mark.parametrize("character", ["\0", "\x0b", "\x1f", "\ufffe", "\uffff"])
 def test_character_not_allowed_in_xml_is_named_in_the_error(character):
-    with pytest.raises(SqsError, match=f"InvalidMessageContents: The character #x{ord(character):X} at position 2"):
+    with pytest.raises(SqsError, match=f"InvalidMessageContents: Invalid binary character '#x{ord(character):X}'"):
         check_text(f"ab{character}")

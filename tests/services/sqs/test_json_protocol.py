@@ -17,8 +17,8 @@ def test_unknown_members_from_a_newer_sdk_are_ignored():
 @pytest.mark.parametrize(
     ("body", "code", "named"),
     [
-        (b"", "MissingParameter", "`MessageBody`"),
-        (b'{"MessageBody": "b"}', "MissingParameter", "`QueueUrl`"),
+        (b"", "MissingParameter", "parameter MessageBody."),
+        (b'{"MessageBody": "b"}', "MissingParameter", "parameter QueueUrl."),
         (b'{"MessageBody": "b", "QueueUrl": 5}', "InvalidParameterValue", "`QueueUrl`"),
         (b'{"MessageBody": "b", "QueueUrl": null}', "InvalidParameterValue", "`QueueUrl`"),
         (b'{"MessageBody": "b", "DelaySeconds": 3000000000}', "InvalidParameterValue", "`DelaySeconds`"),

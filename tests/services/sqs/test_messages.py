@@ -7,7 +7,7 @@ import pytest
 
 from mufakat_server.services.queue.replicated import delays
 from mufakat_server.services.sqs.addresses import arn_of
-from tests.services.sqs.server import Sqs, code_of
+from tests.services.sqs.server import Sqs
 
 
 async def test_message_is_received_as_it_was_sent(sqs: Sqs) -> None:
@@ -51,23 +51,6 @@ async def test_the_id_of_a_message_is_a_uuid(sqs: Sqs) -> None:
     assert len({each[:13] for each in ids}) == 3
 
 
-async def test_only_requested_attributes_are_returned(sqs: Sqs) -> None:
-    url = await sqs.queue()
-    attributes = {name: {"DataType": "String", "StringValue": name} for name in ("a.b", "a.c", "d")}
-    await sqs.send_message(QueueUrl=url, MessageBody="1", MessageAttributes=attributes)
-
-    async def told(**asked: list[str]) -> dict[str, object]:
-        (message,) = (await sqs.receive_message(QueueUrl=url, **asked))["Messages"]
-        await sqs.give_back(url, message)
-        return message
-
-    plain = await told()
-    assert plain.keys() == {"MessageId", "ReceiptHandle", "MD5OfBody", "Body"}
-    assert (await told(MessageAttributeNames=["a.*"]))["MessageAttributes"].keys() == {"a.b", "a.c"}
-    assert (await told(MessageAttributeNames=["d", "e"]))["MessageAttributes"].keys() == {"d"}
-    assert (await told(AttributeNames=["SenderId"]))["Attributes"].keys() == {"SenderId"}
-
-
 async def test_deleted_message_is_removed_and_released_message_is_redelivered(sqs: Sqs) -> None:
     url = await sqs.queue()
     entries = [{"Id": str(number), "MessageBody": str(number)} for number in range(3)]
@@ -89,32 +72,6 @@ async def test_deleted_message_is_removed_and_released_message_is_redelivered(sq
     await sqs.delete_message(QueueUrl=url, ReceiptHandle=second["ReceiptHandle"])
     with pytest.raises(sqs.exceptions.MessageNotInflight):
         await sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=second["ReceiptHandle"], VisibilityTimeout=5)
-
-
-async def test_batch_reports_each_invalid_entry(sqs: Sqs) -> None:
-    url = await sqs.queue()
-    entries = [
-        {"Id": "good", "MessageBody": "1"},
-        {"Id": "late", "MessageBody": "1", "DelaySeconds": 901},
-        {"Id": "odd", "MessageBody": "\x01"},
-    ]
-
-    answer = await sqs.send_message_batch(QueueUrl=url, Entries=entries)
-
-    assert [each["Id"] for each in answer["Successful"]] == ["good"]
-    assert [(each["Id"], each["Code"]) for each in answer["Failed"]] == [
-        ("late", "InvalidParameterValue"),
-        ("odd", "InvalidMessageContents"),
-    ]
-    for wrong, error in (
-        ([], "EmptyBatchRequest"),
-        ([{"Id": str(number), "MessageBody": "1"} for number in range(11)], "TooManyEntriesInBatchRequest"),
-        ([{"Id": "a", "MessageBody": "1"}] * 2, "BatchEntryIdsNotDistinct"),
-        ([{"Id": "å", "MessageBody": "1"}], "InvalidBatchEntryId"),
-        ([{"Id": str(number), "MessageBody": "1" * 600_000} for number in range(2)], "BatchRequestTooLong"),
-    ):
-        with pytest.raises(getattr(sqs.exceptions, error)):
-            await sqs.send_message_batch(QueueUrl=url, Entries=wrong)
 
 
 async def test_an_attribute_has_one_value(sqs: Sqs) -> None:
@@ -145,6 +102,17 @@ async def test_trace_header_must_be_a_valid_string(sqs: Sqs) -> None:
             await sqs.send_message(QueueUrl=url, MessageBody="1", MessageSystemAttributes={"AWSTraceHeader": trace})
 
 
+async def test_trace_context_of_the_request_is_the_default_trace_header(sqs: Sqs) -> None:
+    """OpenTelemetry and X-Ray send only the HTTP header. A retry may have another span, and is still a retry."""
+    url = await sqs.queue()
+    own = {"MessageSystemAttributes": {"AWSTraceHeader": {"DataType": "String", "StringValue": "Root=own"}}}
+    for call, trace, members in (("one", "Root=1", {}), ("one", "Root=2", {}), ("two", "Root=3", own)):
+        sqs.add_headers({"X-Amzn-Trace-Id": trace, "amz-sdk-invocation-id": call})
+        await sqs.send_message(QueueUrl=url, MessageBody="1", **members)
+
+    assert [each["Attributes"]["AWSTraceHeader"] for each in await sqs.received(url)] == ["Root=1", "Root=own"]
+
+
 async def test_fifo_queue_keeps_the_order_of_each_message_group(sqs: Sqs) -> None:
     url = await sqs.queue("jobs.fifo", FifoQueue="true", ContentBasedDeduplication="true")
     sent = [
@@ -161,22 +129,6 @@ async def test_fifo_queue_keeps_the_order_of_each_message_group(sqs: Sqs) -> Non
     assert len(first["Attributes"]["MessageDeduplicationId"]) == 64
     await sqs.delete_message(QueueUrl=url, ReceiptHandle=first["ReceiptHandle"])
     assert [each["Body"] for each in await sqs.received(url)] == ["a2"]
-
-
-async def test_receive_with_the_same_attempt_id_gets_the_same_messages(sqs: Sqs) -> None:
-    url = await sqs.queue("jobs.fifo", FifoQueue="true")
-    for body in "12":
-        await sqs.send_message(QueueUrl=url, MessageBody=body, MessageGroupId=body, MessageDeduplicationId=body)
-
-    attempt = "x" * 128
-    first = await sqs.received(url, MaxNumberOfMessages=1, ReceiveRequestAttemptId=attempt)
-    again = await sqs.received(url, MaxNumberOfMessages=1, ReceiveRequestAttemptId=attempt)
-
-    assert [each["ReceiptHandle"] for each in again] == [each["ReceiptHandle"] for each in first]
-    # Some programs send an empty string for "no id". All their receives would count as retries of one request.
-    for invalid in ("", "a b", "x" * 129):
-        with pytest.raises(sqs.exceptions.ClientError, match="ReceiveRequestAttemptId"):
-            await sqs.received(url, ReceiveRequestAttemptId=invalid)
 
 
 async def test_zero_delay_does_not_overtake_the_message_group(sqs: Sqs) -> None:
@@ -217,17 +169,6 @@ async def test_a_new_delay_does_not_apply_to_the_messages_in_a_standard_queue(sq
     await sqs.send_message(QueueUrl=url, MessageBody="2")
 
     assert [each["Body"] for each in await sqs.received(url)] == ["2"]
-
-
-async def test_fifo_parameters_are_validated_by_queue_type(sqs: Sqs) -> None:
-    fifo, plain = await sqs.queue("jobs.fifo", FifoQueue="true"), await sqs.queue()
-    for url, members, code in (
-        (fifo, {}, "MissingParameter"),
-        (fifo, {"MessageGroupId": "a"}, "InvalidParameterValue"),
-        (fifo, {"MessageGroupId": "a", "MessageDeduplicationId": "1", "DelaySeconds": 5}, "InvalidParameterValue"),
-        (plain, {"MessageDeduplicationId": "1"}, "InvalidParameterValue"),
-    ):
-        assert await code_of(sqs.send_message(QueueUrl=url, MessageBody="1", **members)) == code
 
 
 async def test_dead_letters_follow_the_redrive_policy(sqs: Sqs) -> None:

@@ -58,7 +58,7 @@ async def test_one_task_runs_and_can_be_cancelled(sqs: Sqs) -> None:
     with pytest.raises(sqs.exceptions.UnsupportedOperation, match="already"):
         await sqs.start_message_move_task(**DEAD)
     assert await sqs.cancel_message_move_task(**started) == {"ApproximateNumberOfMessagesMoved": 1}
-    with pytest.raises(sqs.exceptions.UnsupportedOperation, match="has ended"):
+    with pytest.raises(sqs.exceptions.UnsupportedOperation, match="Only active tasks can be cancelled"):
         await sqs.cancel_message_move_task(**started)
 
 

@@ -89,7 +89,7 @@ def test_a_queue_may_be_named_by_the_path_alone():
 @pytest.mark.parametrize(
     ("body", "code", "named"),
     [
-        ("", "MissingParameter", "`MessageBody`"),
+        ("", "MissingParameter", "parameter MessageBody."),
         ("QueueUrl=u&MessageBody=b&DelaySeconds=soon", "InvalidParameterValue", "`DelaySeconds`"),
         ("QueueUrl.1.a=u&MessageBody=b", "InvalidParameterValue", "`QueueUrl`"),
         ("QueueUrl=u&MessageBody=b&MessageAttribute=n", "InvalidParameterValue", "`MessageAttributes`"),

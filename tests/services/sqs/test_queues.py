@@ -9,7 +9,6 @@ import pytest
 
 from mufakat_server.services.queue.replicated.commands import Delete, EnqueueBatch
 from mufakat_server.services.replicated.envelope import encode_command
-from mufakat_server.services.sqs.attributes import CHOICES, NUMBERS, TEXTS
 from tests.helpers import eventually
 from tests.services.sqs.server import Sqs, ask, client_of, code_of
 
@@ -17,20 +16,6 @@ from tests.services.sqs.server import Sqs, ask, client_of, code_of
 async def attributes_of(sqs: Sqs, url: str, *names: str) -> dict[str, str]:
     answer = await sqs.get_queue_attributes(QueueUrl=url, AttributeNames=list(names) or ["All"])
     return dict(answer.get("Attributes", {}))
-
-
-async def test_a_deleted_queue_does_not_exist(sqs: Sqs) -> None:
-    url = await sqs.queue()
-    await sqs.delete_queue(QueueUrl=url)
-
-    assert await sqs.list_queues() == {}
-    for asking in (
-        sqs.get_queue_url(QueueName="jobs"),
-        sqs.delete_queue(QueueUrl=url),
-        sqs.send_message(QueueUrl=url, MessageBody="1"),
-        sqs.receive_message(QueueUrl=url),
-    ):
-        assert await code_of(asking) == "AWS.SimpleQueueService.NonExistentQueue"
 
 
 async def test_queue_url_uses_the_scheme_of_the_proxy(sqs: Sqs) -> None:
@@ -124,56 +109,26 @@ async def test_malformed_policy_counts_as_a_different_policy(sqs: Sqs) -> None:
         assert await code_of(sqs.queue(Policy=policy)) == "QueueAlreadyExists"
 
 
-async def test_a_new_queue_has_the_attributes_that_sqs_documents(sqs: Sqs) -> None:
-    has = await attributes_of(sqs, await sqs.queue())
-
-    for name in ("DelaySeconds", "MaximumMessageSize", "MessageRetentionPeriod", "VisibilityTimeout"):
-        assert has[name] == str(NUMBERS[name][2])
-    assert has["QueueArn"] == "arn:aws:sqs:us-east-1:000000000000:jobs"
-    assert int(has["CreatedTimestamp"]) > 0
-    assert not has.keys() & {"RedrivePolicy", "Policy", "FifoQueue"}
-
-
-async def test_attributes_are_set_and_returned(sqs: Sqs) -> None:
-    dead, url = await sqs.queue("dead.fifo", FifoQueue="true"), await sqs.queue("jobs.fifo", FifoQueue="true")
-    arn = (await attributes_of(sqs, dead))["QueueArn"]
-    wanted = {
-        **{name: str(lowest) for name, (lowest, _, _) in NUMBERS.items()},
-        **{name: choices[1] for name, choices in CHOICES.items()},
-        **dict.fromkeys(TEXTS, '{"a": 1}'),
-        "RedrivePolicy": json.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": 3}),
-    }
-    await sqs.set_queue_attributes(QueueUrl=url, Attributes={"FifoQueue": "true", **wanted})
-
-    has = await attributes_of(sqs, url)
-    assert {name: has[name] for name in wanted} == wanted
-    assert await attributes_of(sqs, url, "DelaySeconds", "FifoQueue") == {"DelaySeconds": "0", "FifoQueue": "true"}
-    await sqs.set_queue_attributes(QueueUrl=url, Attributes={"RedrivePolicy": "", "Policy": ""})
-    assert not (await attributes_of(sqs, url)).keys() & {"RedrivePolicy", "Policy"}
-
-
 def redrive(count: int, queue: str) -> dict[str, str]:
     policy = {"maxReceiveCount": count, "deadLetterTargetArn": f"arn:aws:sqs:a:1:{queue}"}
     return {"RedrivePolicy": json.dumps(policy)}
 
 
-async def test_invalid_attributes_are_rejected(sqs: Sqs) -> None:
-    for attributes, code in (
-        ({"VisibilityTimeout": "43201"}, "InvalidAttributeValue"),
-        ({"VisibilityTimeout": "a"}, "InvalidAttributeValue"),
-        ({"DelaySeconds": "-1"}, "InvalidAttributeValue"),
-        ({"Colour": "red"}, "InvalidAttributeName"),
-        ({"QueueArn": "x"}, "InvalidAttributeName"),
-        ({"ContentBasedDeduplication": "true"}, "InvalidAttributeName"),
-        ({"Policy": "{"}, "InvalidAttributeValue"),
-        ({"Policy": json.dumps({"a": "å" * 5_000})}, "InvalidAttributeValue"),
-        ({"RedrivePolicy": "[]"}, "InvalidAttributeValue"),
-        ({"RedrivePolicy": '{"maxReceiveCount": 5}'}, "InvalidAttributeValue"),
-        (redrive(5, "no"), "InvalidAttributeValue"),
-        (redrive(0, "jobs"), "InvalidAttributeValue"),
-        ({"FifoQueue": "true"}, "InvalidParameterValue"),
+async def test_unusual_policy_is_rejected_and_creates_no_queue(sqs: Sqs) -> None:
+    deep = "[" * 900 + "]" * 900
+    for attributes in (
+        {"Policy": json.dumps({"a": "å" * 5_000})},
+        {"RedrivePolicy": "[]"},
+        {"RedrivePolicy": '{"maxReceiveCount": 5}'},
+        {"RedrivePolicy": '{"deadLetterTargetArn": 5}'},
+        {"RedrivePolicy": '{"deadLetterTargetArn": "a", "maxReceiveCount": "\\ud800"}'},
+        {"RedrivePolicy": f'{{"deadLetterTargetArn": "a", "maxReceiveCount": {deep}}}'},
+        redrive(1, "jobs"),
+        {"RedriveAllowPolicy": "[]"},
+        {"RedriveAllowPolicy": '{"redrivePermission": []}'},
+        {"RedriveAllowPolicy": '{"redrivePermission": "byQueue", "sourceQueueArns": [5]}'},
     ):
-        assert (await code_of(sqs.queue(**attributes))).startswith(code), attributes
+        assert await code_of(sqs.queue(**attributes)) in ("InvalidAttributeValue", "InvalidParameterValue")
     assert await sqs.list_queues() == {}
 
 
@@ -193,18 +148,6 @@ async def test_tags_are_added_listed_and_removed(sqs: Sqs) -> None:
     await sqs.untag_queue(QueueUrl=url, TagKeys=["team", "sqs/CreatedTimestamp"])
     assert await sqs.list_queue_tags(QueueUrl=url) == {"Tags": {"stage": "test"}}
     assert (await attributes_of(sqs, url))["CreatedTimestamp"] != "0"
-
-
-async def test_permissions_are_stored_in_the_policy(sqs: Sqs) -> None:
-    url = await sqs.queue()
-    permission = {"AWSAccountIds": ["123456789012"], "Actions": ["SendMessage"]}
-    await sqs.add_permission(QueueUrl=url, Label="shop", **permission)
-    (statement,) = json.loads((await attributes_of(sqs, url, "Policy"))["Policy"])["Statement"]
-    assert (statement["Sid"], statement["Action"]) == ("shop", ["SQS:SendMessage"])
-    assert "InvalidParameterValue" in await code_of(sqs.add_permission(QueueUrl=url, Label="shop", **permission))
-    await sqs.remove_permission(QueueUrl=url, Label="shop")
-    assert "InvalidParameterValue" in await code_of(sqs.remove_permission(QueueUrl=url, Label="shop"))
-    assert await attributes_of(sqs, url, "Policy") == {}
 
 
 async def test_purge_also_removes_in_flight_messages(sqs: Sqs) -> None:

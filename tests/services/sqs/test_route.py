@@ -16,7 +16,7 @@ from mufakat_server.services.http.routes import FAST_PATH
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.catalogue import OPERATIONS as ALL_OPERATIONS
 from mufakat_server.services.sqs import shapes
-from mufakat_server.services.sqs.errors import SqsError
+from mufakat_server.services.sqs.errors import SqsError, no_such_queue
 from mufakat_server.services.sqs.table import OPERATIONS, Row
 from mufakat_server.services.web_app import application
 from tests.helpers import NodeServer, eventually
@@ -172,6 +172,15 @@ async def test_query_protocol_gets_xml_responses(serving):
     assert "<Code>MissingParameter</Code>" in refusal[1]
 
 
+async def test_query_protocol_has_its_own_text_for_a_missing_queue(serving):
+    node = await serving()
+    node.does = lambda call, asked: no_such_queue()
+
+    _, text = await node.post_form("/000000000000/a", Action="SendMessage", MessageBody="hello")
+
+    assert "<Message>The specified queue does not exist for this wsdl version.</Message>" in text
+
+
 async def test_request_must_be_signed_if_tokens_are_configured(serving):
     """A bearer token is accepted instead of a signature."""
     node = await serving(auth_tokens=TOKENS)
@@ -213,15 +222,14 @@ async def test_non_sqs_requests_get_the_usual_responses(serving):
         assert response.status == 404
 
 
-async def test_unknown_operation_and_too_large_body_are_rejected(serving):
-    node = await serving(body_bytes_max=70_000, value_bytes_max=60_000)
+async def test_unknown_operation_is_rejected(serving):
+    node = await serving()
 
     async with node.client.post("/", headers={"X-Amz-Target": "AmazonSQS.Fly"}) as response:
         assert response.status == 400
         assert (await response.json(content_type=None))["__type"] == "com.amazonaws.sqs#UnknownOperationException"
     assert "InvalidAction" in (await node.post_form(Action="Fly"))[1]
-    assert error_of(await node.send(MessageBody="a" * 70_000)) == (400, "InvalidParameterValue")
-    assert "MessageId" in await node.send(MessageBody="a" * 69_000)
+    assert "<Code>MissingAction</Code>" in (await node.post_form("/000000000000/jobs", MessageBody="1"))[1]
 
 
 async def test_node_without_the_queue_group_returns_its_addresses(serving):

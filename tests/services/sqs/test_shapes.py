@@ -7,7 +7,8 @@ import msgspec
 import pytest
 
 from mufakat_server.services.sqs import shapes
-from mufakat_server.services.sqs.errors import ERRORS
+from mufakat_server.services.sqs.errors import ERRORS, SqsError
+from mufakat_server.services.sqs.permissions import ACTIONS
 from mufakat_server.services.sqs.table import OPERATIONS
 from tests.services.sqs.requests import MODEL
 
@@ -66,5 +67,28 @@ def test_struct_names_match_the_model():
 
 
 def test_all_operations_and_errors_of_the_model_are_implemented():
-    assert OPERATIONS.keys() == {*MODEL.operation_names}
+    assert OPERATIONS.keys() == ACTIONS - {"*"} == {*MODEL.operation_names}
     assert {shape.name for shape in MODEL.error_shapes} <= ERRORS.keys()
+
+
+def test_each_error_has_the_status_and_query_code_of_the_smithy_model():
+    """botocore's model omits both. These values are from the model in `@aws-sdk/client-sqs` 3.1193.0."""
+    statuses = dict.fromkeys(("InvalidAddress", "ReceiptHandleIsInvalid", "ResourceNotFoundException"), 404)
+    statuses |= dict.fromkeys(
+        ("InvalidSecurity", "KmsOptInRequired", "OverLimit", "PurgeQueueInProgress", "RequestThrottled"), 403
+    )
+    prefixed = (
+        "BatchEntryIdsNotDistinct", "BatchRequestTooLong", "EmptyBatchRequest", "InvalidBatchEntryId",
+        "MessageNotInflight", "PurgeQueueInProgress", "QueueDeletedRecently", "TooManyEntriesInBatchRequest",
+        "UnsupportedOperation",
+    )  # fmt: skip
+    codes = {name: f"AWS.SimpleQueueService.{name}" for name in prefixed} | {
+        "QueueDoesNotExist": "AWS.SimpleQueueService.NonExistentQueue",
+        "QueueNameExists": "QueueAlreadyExists",
+        "KmsOptInRequired": "KMS.OptInRequired",
+        "KmsThrottled": "KMS.ThrottlingException",
+    }
+    for name in (shape.name for shape in MODEL.error_shapes):
+        usual = f"KMS.{name[3:]}Exception" if name.startswith("Kms") else name
+        error = SqsError(name, "")
+        assert (error.kind.status, error.query_code) == (statuses.get(name, 400), codes.get(name, usual))

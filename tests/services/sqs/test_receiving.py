@@ -1,0 +1,184 @@
+"""Tests retries, limits and receipt handles in situations that Amazon does not document."""
+
+import asyncio
+
+import pytest
+
+from mufakat_server.services.queue.local import consuming
+from mufakat_server.services.queue.replicated.commands import Dequeue, EnqueueBatch, Receive
+from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.limits import SetLimits
+from mufakat_server.services.replicated.versions import RaiseVersion
+from mufakat_server.services.sqs import deliveries
+from mufakat_server.services.sqs.receiving import NAMES_MAX
+from tests.helpers import eventually
+from tests.services.queue.driver import Driver
+from tests.services.queue.server import queues
+from tests.services.sqs.documented.queues import redrive
+from tests.services.sqs.server import Sqs, code_of
+
+RETRY = {"ReceiveRequestAttemptId": "attempt"}
+
+
+async def fifo_with(sqs, *bodies, **attributes):
+    """Creates a FIFO queue with these messages. The first letter of a body is its message group."""
+    url = await sqs.queue("jobs.fifo", FifoQueue="true", ContentBasedDeduplication="true", **attributes)
+    for body in bodies:
+        await sqs.send_message(QueueUrl=url, MessageBody=body, MessageGroupId=body[0])
+    return url
+
+
+async def bodies(sqs, url, **members):
+    return [each["Body"] for each in await sqs.received(url, **members)]
+
+
+def limit_in_flight(sqs, count):
+    sqs.node.log.apply(SetLimits((("in_flight_per_queue_max", count),)))
+
+
+async def test_attempt_that_found_nothing_or_timed_out_is_a_new_receive(sqs):
+    url = await fifo_with(sqs)
+    assert await bodies(sqs, url, **RETRY) == []
+    await fifo_with(sqs, "a1")
+    (first,) = await sqs.received(url, **RETRY)
+    sqs.node.log.advance(30_000)
+
+    (second,) = await sqs.received(url, **RETRY)
+
+    assert (second["Body"], second["Attributes"]["ApproximateReceiveCount"]) == ("a1", "2")
+    assert second["ReceiptHandle"] != first["ReceiptHandle"]
+
+
+async def test_retry_never_returns_a_part_of_its_batch(sqs):
+    """Otherwise the consumer would get a2 while a1 waits in the queue."""
+    url = await fifo_with(sqs, "a1", "a2")
+    first, _ = await sqs.received(url, **RETRY)
+    await sqs.give_back(url, first)
+
+    assert await bodies(sqs, url, **RETRY) == []
+
+
+async def test_retry_does_not_shorten_an_extended_timeout(sqs):
+    url = await fifo_with(sqs, "a1")
+    (message,) = await sqs.received(url, **RETRY)
+    await sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"], VisibilityTimeout=100)
+
+    assert await bodies(sqs, url, **RETRY) == ["a1"]
+    sqs.node.log.advance(99_000)
+    assert await bodies(sqs, url) == []
+
+
+async def test_retry_leaves_no_pending_work_outside_the_snapshot(sqs):
+    """A replica that loads a snapshot would lack this work, and could serve message groups in another order."""
+    url = await fifo_with(sqs, "a1")
+    for _ in range(2):
+        sqs.node.log.advance(1_000)
+        await sqs.received(url, **RETRY)
+
+    store = sqs.node.machine.inner.store
+    assert (store.changed_groups, store.changed_queues) == ({}, {})
+
+
+async def test_invalid_receive_parameters_are_named(sqs):
+    """Some programs send an empty string for "no id". All their receives would count as retries of one request."""
+    url = await fifo_with(sqs, "a1")
+    await sqs.received(url, **RETRY)
+    for members in (
+        {"ReceiveRequestAttemptId": ""},
+        {**RETRY, "VisibilityTimeout": 1},
+        {"MessageAttributeNames": ["a"] * (NAMES_MAX + 1)},
+    ):
+        with pytest.raises(sqs.exceptions.ClientError, match=f"InvalidParameterValue.*{next(iter(members))}"):
+            await sqs.received(url, **members)
+
+
+async def test_late_fifo_delete_keeps_the_message(sqs):
+    url = await fifo_with(sqs, "a1")
+    (message,) = await sqs.received(url)
+    await sqs.give_back(url, message)
+
+    assert await code_of(sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])) == (
+        "InvalidParameterValue"
+    )
+    assert await bodies(sqs, url) == ["a1"]
+
+
+async def test_fifo_delete_of_a_dead_letter_fails(sqs):
+    await sqs.queue("dead.fifo", FifoQueue="true")
+    url = await fifo_with(sqs, "a1", RedrivePolicy=redrive("dead.fifo", maxReceiveCount=1))
+    (message,) = await sqs.received(url)
+    await sqs.give_back(url, message)
+
+    with pytest.raises(sqs.exceptions.ClientError, match="has expired"):
+        await sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
+
+
+async def test_retried_delete_of_an_extended_fifo_delivery_succeeds(sqs):
+    url = await fifo_with(sqs, "a1")
+    (message,) = await sqs.received(url)
+    handle = {"QueueUrl": url, "ReceiptHandle": message["ReceiptHandle"]}
+    await sqs.change_message_visibility(**handle, VisibilityTimeout=100)
+    sqs.node.log.advance(60_000)
+    sqs.add_headers({"amz-sdk-invocation-id": "one"})
+
+    assert [await sqs.delete_message(**handle) for _ in range(2)] == [{}, {}]
+
+
+async def test_lagging_node_accepts_the_handle_of_a_moved_message(sqs, monkeypatch):
+    dead = await sqs.queue("dead")
+    url = await sqs.queue(RedrivePolicy=redrive(maxReceiveCount=1))
+    await sqs.send_message(QueueUrl=url, MessageBody="1")
+    (message,) = await sqs.received(url)
+    lagging = Driver(sqs.node.machine.inner).restored().machine.store
+    await sqs.give_back(url, message)
+    (moved,) = await sqs.received(dead)
+    monkeypatch.setattr(deliveries, "store_of", lambda node: lagging)
+
+    await sqs.delete_message(QueueUrl=dead, ReceiptHandle=moved["ReceiptHandle"])
+
+    assert len(sqs.node.machine.inner.store.messages) == 0
+
+
+def test_sqs_clients_have_120000_messages_in_flight_until_the_limit_is_set():
+    queue = Driver()
+    for _ in range(121):
+        queue(EnqueueBatch((("jobs", b"1", 0, 0, 0),) * 1_000))
+
+    def count(command):
+        return sum(len(queue(command).get("messages", ())) for _ in range(121))
+
+    assert count(Dequeue("jobs", 1_000)) == 100_000
+    queue.machine.limits.set([("in_flight_per_queue_max", 100_000)])
+    assert count(Receive("jobs", 1_000)) == 0
+    queue.machine.limits.set([("in_flight_per_queue_max", None)])
+    assert count(Receive("jobs", 1_000)) == 20_000
+
+
+async def test_long_poll_waits_at_the_limit_until_a_message_is_deleted(sqs, monkeypatch):
+    monkeypatch.setattr(consuming, "RECHECK_S", 0.1)
+    limit_in_flight(sqs, 1)
+    url = await fifo_with(sqs, "a1", "b1")
+    (first,) = await sqs.received(url)
+    proposed = sqs.node.proposed
+    polling = asyncio.create_task(bodies(sqs, url, WaitTimeSeconds=20))
+    await eventually(lambda: sqs.node.proposed > proposed + 1)
+
+    await sqs.delete_message(QueueUrl=url, ReceiptHandle=first["ReceiptHandle"])
+
+    assert await polling == ["b1"]
+    assert sqs.node.proposed - proposed < 250, "one proposal per check, not a busy loop"
+
+
+async def test_sqs_works_during_an_upgrade():
+    """Until all nodes are upgraded, a handle keeps the form that the older nodes can read."""
+    async with queues() as served:
+        served.node.apply(encode_command(RaiseVersion(7)))
+        sqs = Sqs(served.client.port, served.node, served.host)
+        url = await fifo_with(sqs, "a1", "b1")
+        limit_in_flight(sqs, 1)
+
+        (message,) = await sqs.received(url)
+        assert (message["ReceiptHandle"], await bodies(sqs, url)) == ("1-1", [])
+        served.upgrade()
+        await sqs.delete_message(QueueUrl=url, ReceiptHandle="1-1")
+        assert await bodies(sqs, url) == ["b1"]
