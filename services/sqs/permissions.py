@@ -86,7 +86,7 @@ def _is_labelled(statement: Any, label: str) -> bool:
 
 def _stored_policy(queue: Queue) -> dict[str, Any]:
     """Returns the policy of a queue, or a new policy. `Statement` is always a list."""
-    new = {"Version": "2012-10-17", "Id": f"{arn_of(queue.name)}/SQSDefaultPolicy"}
+    new: dict[str, Any] = {"Version": "2012-10-17", "Id": f"{arn_of(queue.name)}/SQSDefaultPolicy"}
     policy = policy_of(label_of(queue, "Policy") or "") or new
     statements = policy.get("Statement", [])
     return {**policy, "Statement": statements if isinstance(statements, list) else [statements]}
