@@ -38,6 +38,7 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:         cache: `Barrier`, `SetSubscriptions`; the fields of `Commit` from `sender` on; `PINNED_FOREVER_SINCE`
 #:         queue: `ReachDate`, `ChangeDelay`, `Receive`, dates of new messages; the rules for redriven and moved
 #:         messages (`REQUEUE_SINCE`), delays in FIFO queues (`FIFO_SINCE`), suspect deliveries (`UNANSWERED_SINCE`)
+#:         and the TTL in dead-letter queues (`ARRIVAL_SINCE`)
 #:         lock: the rules `REORDERING_SINCE` and `CANCELLED_TOGETHER_SINCE`
 KNOWN = 8
 #: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.

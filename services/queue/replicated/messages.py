@@ -126,6 +126,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     keeps_position: bool = False
     #: Number of consecutive deliveries that ended by a timeout or disconnect, up to `SUSPECT_UNANSWERED`.
     unanswered: int = 0
+    #: The time at which the message came to a `dead_letter_queue`, or 0. The TTL of that queue counts from then.
+    arrived_ms: int = 0
 
     @property
     def reserved_id(self) -> str:

@@ -226,6 +226,8 @@ class Queue:
             return message.expires_ms
         else:
             ttl_ms = self.settings.message_ttl_ms
+            if ttl_ms and message.details is not None and message.details.arrived_ms:
+                return message.details.arrived_ms + ttl_ms
         return message.enqueued_ms + ttl_ms if ttl_ms else 0
 
     def lane(self, priority: int) -> Lane:

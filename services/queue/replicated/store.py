@@ -3,6 +3,7 @@
 The methods are built on the basic operations of `QueueContents`. Nothing here reads a clock: time is an argument.
 """
 
+from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.replicated.contents import REQUEUE_SINCE, QueueContents
@@ -23,6 +24,9 @@ from mufakat_server.services.queue.replicated.state import Queue
 FAILURES_SINCE = 7
 #: From this log version on, deliveries that end by a timeout or disconnect are counted in `Details.unanswered`.
 UNANSWERED_SINCE = 8
+#: From this log version on, a message in a `dead_letter_queue` follows later changes of that queue's TTL. In older
+#: versions, it gets a fixed TTL when it arrives.
+ARRIVAL_SINCE = 8
 
 
 class QueueStore(QueueContents):
@@ -149,10 +153,11 @@ class QueueStore(QueueContents):
         details = Details(before.group, dedup_id, before.failure, before.headers, source=queue.name)
         if to.exceeded_limit(1, len(dead.payload) + details.counted_bytes):
             return False
-        # The moved message keeps its enqueue time, and its TTL counts from then. Add its age, so that it gets the
-        # full TTL of the new queue.
+        # The moved message keeps its enqueue time, but gets the full TTL of the new queue.
         ttl_ms = to.settings.message_ttl_ms
-        if ttl_ms:
+        if context.version >= ARRIVAL_SINCE:
+            details, ttl_ms = replace(details, arrived_ms=context.time_ms), 0
+        elif ttl_ms:
             ttl_ms += context.time_ms - dead.enqueued_ms
         self.transfer(context, queue, message_id, message, to, details, ttl_ms)
         return True

@@ -88,7 +88,7 @@ class ReferenceQueues:
             oldest_dead = [m for m in self.messages if m["queue"] == queue and m["state"] == "dead"][:1]
             dues += [dead["enqueued"] + settings["dead_ttl_ms"] for dead in oldest_dead if settings["dead_ttl_ms"]]
             heads = [head for head in self._heads(queue) if settings["message_ttl_ms"] and not head["expires"]]
-            dues += [head["enqueued"] + settings["message_ttl_ms"] for head in heads]
+            dues += [max(head["enqueued"], head["arrived"]) + settings["message_ttl_ms"] for head in heads]
             dues += [since_ms + settings["dedup_window_ms"] for of, _, _, since_ms in self.recent if of == queue]
         return min(dues, default=None)
 
@@ -109,6 +109,7 @@ class ReferenceQueues:
             self.recent.append((command.queue, command.dedup_id, self.next_id, now_ms))
         message = {
             "enqueued": now_ms,
+            "arrived": 0,
             "id": self.next_id,
             "queue": command.queue,
             "payload": command.payload,
@@ -442,8 +443,7 @@ class ReferenceQueues:
         anew = {"first_ms": 0, "receipt": 0, "deliveries": 0}
         moved = {**message, **anew, "queue": to, "source": queue}
         if to in self.settings and to != queue and self._has_room(moved):
-            ttl_ms = self.settings[to]["message_ttl_ms"]
-            message.update(moved, expires=now_ms + ttl_ms if ttl_ms else 0)
+            message.update(moved, expires=0, arrived=now_ms)
             self._requeue(message)
 
     def _requeue(self, message: dict[str, Any]) -> None:
@@ -512,8 +512,9 @@ class ReferenceQueues:
         settings = self.settings[message["queue"]]
         if message["state"] != "dead" and message["expires"]:
             return message["expires"] <= now_ms
-        ttl_ms = settings["dead_ttl_ms"] if message["state"] == "dead" else settings["message_ttl_ms"]
-        return ttl_ms > 0 and message["enqueued"] + ttl_ms <= now_ms
+        if message["state"] == "dead":
+            return 0 < settings["dead_ttl_ms"] <= now_ms - message["enqueued"]
+        return 0 < settings["message_ttl_ms"] <= now_ms - max(message["enqueued"], message["arrived"])
 
     @staticmethod
     def _deadline(message: dict[str, Any]) -> int:
