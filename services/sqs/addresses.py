@@ -15,6 +15,9 @@ from mufakat_server.services.sqs.errors import SHOWN_MAX, SqsError
 REGION = "us-east-1"
 ACCOUNT = "000000000000"
 
+#: Maximum length of a queue URL. The longest queue name has 4 KiB, and escaping triples that.
+URL_MAX = 16_384
+
 _ARN = re.compile(r"arn:[a-z-]+:sqs:[^:]*:[^:]*:(.+)", re.DOTALL)
 
 
@@ -26,7 +29,7 @@ def url_of(origin: str, name: str) -> str:
 def queue_of_url(url: str) -> str:
     """Returns the queue name in a URL. Raises `SqsError` if the URL has no name."""
     try:
-        name = unquote(urlsplit(url).path.rpartition("/")[2], errors="strict")
+        name = unquote(urlsplit(url).path.rpartition("/")[2], errors="strict") if len(url) <= URL_MAX else ""
     except ValueError:
         name = ""
     if not name:

@@ -37,7 +37,7 @@ CHOICES = {
 }
 #: `Policy` and `KmsMasterKeyId` have no effect. Auth tokens control access, and messages are stored unencrypted.
 TEXTS = ("Policy", "RedriveAllowPolicy", "KmsMasterKeyId")
-#: Size limit of each text attribute. They are stored as labels, which every snapshot includes.
+#: Size limit of each attribute. Most are stored as labels, which every snapshot includes.
 TEXT_BYTES_MAX = 8_192
 #: Attributes that only FIFO queues have.
 FIFO_ONLY = ("ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
@@ -87,10 +87,12 @@ def select_attributes(names: list[str], attributes: Mapping[str, str]) -> dict[s
 
 
 def read_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
-    """Returns the attributes of a request, with booleans in lower case. Raises `SqsError` for an unknown name."""
-    for name in attributes:
+    """Returns the attributes of a request, with booleans in lower case. Checks only their names and sizes."""
+    for name, text in attributes.items():
         if name not in WRITABLE:
             raise _unknown(name)
+        if len(text.encode()) > TEXT_BYTES_MAX:
+            raise _wrong_value(name, f"The value must not be longer than {TEXT_BYTES_MAX} bytes.")
     # Amazon's own Python examples send `str(True)`.
     return {name: text.lower() if name in _BOOLEANS else text for name, text in attributes.items()}
 
@@ -155,8 +157,6 @@ def _choice(name: str, attribute: str, text: str) -> str:
 
 def _text(attribute: str, text: str) -> str | None:
     """Returns the label of a text attribute, or None if the request removes it."""
-    if len(text.encode()) > TEXT_BYTES_MAX:
-        raise _wrong_value(attribute, f"The value must not be longer than {TEXT_BYTES_MAX} bytes.")
     if text and attribute == "Policy" and policy_of(text) is None:
         raise _wrong_value(attribute)
     if text and attribute == "RedriveAllowPolicy":

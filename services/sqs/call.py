@@ -1,13 +1,17 @@
 """The context of an SQS request, which is passed to its operation."""
 
 import re
+from collections.abc import Coroutine
+from typing import Any
 
 from aiohttp import web
 from multidict import istr
 
+from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.http.routes import HttpCall
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue import GROUP
+from mufakat_server.services.replicated.envelope import Command
 from mufakat_server.services.sqs.errors import SqsError
 
 #: SDKs send the same invocation id with each retry of a call. The PHP SDK uses another header name.
@@ -27,7 +31,7 @@ _SCHEME = istr("X-Forwarded-Proto")
 class SqsCall(HttpCall):
     """An SQS request. The SDK's invocation id is the idempotency key, so a retry does not enqueue a message twice."""
 
-    __slots__ = ("_role", "is_unfinished", "key", "origin")
+    __slots__ = ("_role", "fingerprinted", "is_unfinished", "key", "origin")
 
     def __init__(self, context: NodeContext, request: web.Request, role: str | None) -> None:
         headers = request.headers
@@ -35,6 +39,8 @@ class SqsCall(HttpCall):
         self._role = role
         #: The idempotency key. An operation may replace it or set it to None.
         self.key = headers.get(_INVOCATION) or headers.get(_INVOCATION_OF_PHP) or headers.get(_KEY_OF_PROXY)
+        #: If set, retries with the key are compared by this command instead of the proposed one.
+        self.fingerprinted: Command | None = None
         #: True if only a slice of the wait is over, so nginx must send the request again.
         self.is_unfinished = False
         scheme = "https" if headers.get(_SCHEME, "").startswith("https") else request.scheme
@@ -48,6 +54,11 @@ class SqsCall(HttpCall):
     @property
     def given_key(self) -> str | None:
         return self.key
+
+    def replicate_at(
+        self, node: RaftNode, command: Command, asked: Command | None = None, *, step: int = 0
+    ) -> Coroutine[Any, Any, dict[str, Any]]:
+        return super().replicate_at(node, command, self.fingerprinted or asked, step=step)
 
     @property
     def now_s(self) -> int:

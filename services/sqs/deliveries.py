@@ -21,6 +21,9 @@ from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.errors import SHOWN_MAX, SqsError, invalid_value
 from mufakat_server.services.sqs.queues import find_queue
 
+#: The time within which an SDK is expected to retry a delete.
+RETRY_MS = 20_000
+
 _HANDLE = re.compile(r"([1-9][0-9]{0,17})-([1-9][0-9]{0,17})(?:-([0-9]{1,18}))?")
 _EXPIRED = "The receipt handle has expired"
 _NOT_IN_FLIGHT = "Message does not exist or is not available for visibility timeout change"
@@ -66,16 +69,17 @@ async def _delete(call: SqsCall, queue: Queue, handles: Sequence[Handle]) -> lis
     """Deletes messages. Returns for each handle whether it has expired, which happens only in a FIFO queue."""
     command = AckBatch(tuple((each.message_id, each.receipt) for each in handles))
     now_ms = call.node().cluster_time_ms()
-    # A retry is harmless and stored responses take memory, so a delete usually has no idempotency key. But an
-    # extended delivery is overdue. Without the key, a retry of its successful delete would count as expired.
-    is_overdue = [each.is_overdue(now_ms) for each in handles]
-    answer = await (call.replicate(command) if any(is_overdue) else call.replicate_without_key(command))
+    # A retry is harmless and stored responses take memory, so a delete usually has no idempotency key. But if the
+    # handle is overdue by the time of the retry, only the key shows that the first attempt has succeeded.
+    needs_key = any(each.is_overdue(now_ms + RETRY_MS) for each in handles)
+    answer = await (call.replicate(command) if needs_key else call.replicate_without_key(command))
     check(answer)
     held = store_of(call.node()).messages
     if queue.name.endswith(FIFO):
         return [
-            not result["ok"] and (overdue or result["reason"] == "stale_receipt" or handle.message_id in held)
-            for handle, overdue, result in zip(handles, is_overdue, answer["results"], strict=True)
+            not result["ok"]
+            and (result["reason"] == "stale_receipt" or handle.message_id in held or handle.is_overdue(now_ms))
+            for handle, result in zip(handles, answer["results"], strict=True)
         ]
     # The ack fails if the visibility timeout has expired. A standard queue still lets the consumer delete the
     # message, unless it was delivered again (then it has a new receipt). `Cancel` removes it without an ack.

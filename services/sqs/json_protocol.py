@@ -11,6 +11,9 @@ from mufakat_server.services.sqs.shapes import AnyShape, Shape
 
 #: Prefix of the operation name in `X-Amz-Target`.
 TARGET = "AmazonSQS."
+#: Maximum number of names and texts in a request. Decoding many small values would block the node. The largest
+#: valid batch has about 1,000.
+STRINGS_MAX = 5_000
 
 
 class JsonRequest:
@@ -22,6 +25,9 @@ class JsonRequest:
 
     def read(self, kind: type[AnyShape]) -> AnyShape:
         """Decodes the body or raises `SqsError`. Ignores unknown members, which newer SDKs may send."""
+        # This count can miss a closing quote, as in `"\\"`, but never an opening one.
+        if self._body.count(b'"') - self._body.count(b'\\"') > 2 * STRINGS_MAX:
+            raise SqsError("InvalidParameterValue", f"The request has more than {STRINGS_MAX} names and values.")
         try:
             return decode_body(self._body or b"{}", kind)
         except ApiError as error:

@@ -43,10 +43,7 @@ async def add_permission(call: SqsCall, params: shapes.AddPermission) -> None:
         "Action": _one_or_list([f"SQS:{action}" for action in params.actions]),
         "Resource": arn_of(queue.name),
     }
-    text = _encoded({**policy, "Statement": [*policy["Statement"], statement]})
-    if len(text) > TEXT_BYTES_MAX:
-        raise SqsError("OverLimit", f"The policy of a queue must not be longer than {TEXT_BYTES_MAX} bytes.")
-    await configure(call, configure_of(queue.name, {"Policy": text}, {}, call.now_s))
+    await _store(call, queue, policy, [*policy["Statement"], statement])
 
 
 async def remove_permission(call: SqsCall, params: shapes.RemovePermission) -> None:
@@ -55,7 +52,13 @@ async def remove_permission(call: SqsCall, params: shapes.RemovePermission) -> N
     remaining = [each for each in policy["Statement"] if not _is_labelled(each, params.label)]
     if len(remaining) == len(policy["Statement"]):
         raise invalid_value("Label", params.label, "can't find label.")
-    text = _encoded({**policy, "Statement": remaining}) if remaining else ""
+    await _store(call, queue, policy, remaining)
+
+
+async def _store(call: SqsCall, queue: Queue, policy: dict[str, Any], statements: list[Any]) -> None:
+    text = json.dumps({**policy, "Statement": statements}, separators=(",", ":")) if statements else ""
+    if len(text) > TEXT_BYTES_MAX:
+        raise SqsError("OverLimit", f"The policy of a queue must not be longer than {TEXT_BYTES_MAX} bytes.")
     await configure(call, configure_of(queue.name, {"Policy": text}, {}, call.now_s))
 
 
@@ -90,7 +93,3 @@ def _stored_policy(queue: Queue) -> dict[str, Any]:
     policy = policy_of(label_of(queue, "Policy") or "") or new
     statements = policy.get("Statement", [])
     return {**policy, "Statement": statements if isinstance(statements, list) else [statements]}
-
-
-def _encoded(policy: dict[str, Any]) -> str:
-    return json.dumps(policy, separators=(",", ":"))

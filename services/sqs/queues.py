@@ -26,7 +26,7 @@ from mufakat_server.services.sqs.batches import check_count
 from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.errors import SqsError, invalid_value, missing_parameter, no_such_queue
 from mufakat_server.services.sqs.labels import LABEL_PREFIX, tags_of
-from mufakat_server.services.sqs.redrive import RECEIVES_DEFAULT, policy_of
+from mufakat_server.services.sqs.redrive import policy_of, target_and_count
 
 #: Maximum number of queues in one listing.
 PAGE_MAX = 1_000
@@ -78,7 +78,7 @@ async def create_queue(call: SqsCall, params: shapes.CreateQueue) -> shapes.Crea
     queue = await read_queue(call, name)
     has = {"FifoQueue": "false"} | attributes_of(queue)
     for attribute, text in attributes.items():
-        if not _is_same(has.get(attribute, ""), text):
+        if not _is_same(attribute, has.get(attribute, ""), text):
             message = f"A queue already exists with the same name and a different value for attribute {attribute}"
             raise SqsError("QueueNameExists", message)
     return shapes.CreateQueueResult(queue_url=url_of(call.origin, name))
@@ -95,23 +95,15 @@ def _check_name(name: str, is_fifo: bool) -> None:
     raise SqsError("InvalidParameterValue", message)
 
 
-def _is_same(has: str, wanted: str) -> bool:
-    """Compares two values of an attribute. Ignores leading zeros in numbers and the order of keys in a policy."""
+def _is_same(attribute: str, has: str, wanted: str) -> bool:
+    """Compares two values of an attribute. Ignores leading zeros in numbers and the layout of a policy."""
+    if has == wanted:
+        return True
+    if attribute == "RedrivePolicy":
+        return bool(has) and target_and_count(has) == target_and_count(wanted)
     if has.isdecimal():
         return has == (wanted.lstrip("0") or "0")
-    return has == wanted or (has.startswith("{") and _normalized_policy(has) == _normalized_policy(wanted))
-
-
-def _normalized_policy(text: str) -> dict[str, str] | None:
-    policy = policy_of(text)
-    if policy is None:
-        return None
-    normalized = {name: str(value) for name, value in policy.items()}
-    if "deadLetterTargetArn" in normalized:
-        # A hand-written ARN may have any region and account, so compare only the name.
-        normalized["deadLetterTargetArn"] = normalized["deadLetterTargetArn"].rpartition(":")[2]
-        normalized.setdefault("maxReceiveCount", str(RECEIVES_DEFAULT))
-    return normalized
+    return has.startswith("{") and policy_of(has) == policy_of(wanted)
 
 
 async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:

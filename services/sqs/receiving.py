@@ -20,7 +20,7 @@ from mufakat_server.services.sqs.batches import BATCH_MAX, check_count, check_se
 from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.checksums import md5_of_attributes, md5_of_text
 from mufakat_server.services.sqs.deliveries import handle_of
-from mufakat_server.services.sqs.errors import SqsError, invalid_value
+from mufakat_server.services.sqs.errors import SqsError
 from mufakat_server.services.sqs.queues import find_queue
 from mufakat_server.services.sqs.sending import check_id, sequence_number, uuid_of
 
@@ -28,8 +28,6 @@ from mufakat_server.services.sqs.sending import check_id, sequence_number, uuid_
 RETRY_SECONDS = 0.5
 #: The longest part of a long poll behind nginx. nginx repeats a request at most ten times, and a poll may last 20 s.
 SLICE_SECONDS = 2.0
-#: Maximum length of MessageAttributeNames. Each name may be compared with each attribute of each message.
-NAMES_MAX = 1_000
 
 
 async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shapes.ReceiveMessageResult:
@@ -43,11 +41,13 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
     is_fifo = queue.name.endswith(FIFO)
     attempt = params.receive_request_attempt_id if is_fifo else None
     check_id("ReceiveRequestAttemptId", attempt)
-    is_chosen = _selector(params.message_attribute_names or ())
+    kind = Receive if machine_of(call.node()).version >= Receive.SINCE else Dequeue
     # Use ReceiveRequestAttemptId as the idempotency key, so that a retry gets the same messages. Without it, a
     # retry is a new request, and the messages of a lost response are redelivered after their visibility timeout.
     call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()
-    kind = Receive if machine_of(call.node()).version >= Receive.SINCE else Dequeue
+    if call.key is not None and kind is Receive:
+        # A retry may have other parameters. The suffix separates the key from that of a `Dequeue` before an upgrade.
+        call.key, call.fingerprinted = f"{call.key}-{Receive.OP}", Receive(queue.name)
     command = kind(
         queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=is_fifo,
         wall_ms=call.context.environment.wall_ms(), **consumer_args(call, None),
@@ -58,13 +58,12 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
         if is_fifo or wait_s:
             return shapes.ReceiveMessageResult()
         raise SqsError("OverLimit", "The maximum number of in flight messages is reached.")
-    if result.get("reason") == "idempotency_key_reused":
-        raise invalid_value("ReceiveRequestAttemptId", attempt, "A retry must have the same parameters.")
     check(result)
     deliveries = result.get("messages", [])
     if "replayed" not in result:
         count_deliveries(call, queue.name, [each["delivery"] for each in deliveries])
     due_ms = result.get("due_ms") if is_fifo else None
+    is_chosen = _selector(params.message_attribute_names or ())
     names = {*(params.attribute_names or ()), *(params.message_system_attribute_names or ())}
     messages = [_received(call, each, due_ms, is_chosen, names) for each in deliveries]
     return shapes.ReceiveMessageResult(messages=messages or None)
@@ -125,8 +124,6 @@ def _received(
 
 def _selector(wanted: Sequence[str]) -> Callable[[str], bool]:
     """Returns a test for the names of message attributes. `trace.*` selects all names that begin with `trace`."""
-    if len(wanted) > NAMES_MAX:
-        raise SqsError("InvalidParameterValue", f"MessageAttributeNames can have at most {NAMES_MAX} names.")
     if "All" in wanted or "*" in wanted:
         return lambda name: True
     names, prefixes = set(wanted), tuple(each.removesuffix(".*") for each in wanted if each.endswith(".*"))

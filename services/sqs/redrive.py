@@ -30,6 +30,15 @@ def policy_of(text: str) -> dict[str, Any] | None:
     return policy if isinstance(policy, dict) else None
 
 
+def target_and_count(text: str) -> tuple[str | None, str]:
+    """Returns the queue name and the `maxReceiveCount` of a RedrivePolicy, without leading zeros and unchecked."""
+    policy = policy_of(text) or {}
+    count = policy.get("maxReceiveCount", RECEIVES_DEFAULT)
+    # An array or object is not converted, because printing a deeply nested value exceeds the recursion limit.
+    digits = "" if isinstance(count, list | dict) else str(count).lstrip("0")[:20] or "0"
+    return queue_of_arn(policy.get("deadLetterTargetArn")), digits
+
+
 def redrive_settings(name: str, text: str, queues: Mapping[str, Queue]) -> dict[str, Any]:
     """Returns the settings for the RedrivePolicy of the queue `name`. Raises `SqsError` for an invalid policy."""
     if not text:
@@ -40,13 +49,10 @@ def redrive_settings(name: str, text: str, queues: Mapping[str, Queue]) -> dict[
         raise invalid("Redrive policy is not a valid JSON map.")
     if "deadLetterTargetArn" not in policy:
         raise invalid("Redrive policy does not contain mandatory attribute: deadLetterTargetArn.")
-    count = policy.get("maxReceiveCount", RECEIVES_DEFAULT)
-    # An array or object is not converted, because printing a deeply nested value exceeds the recursion limit.
-    digits = "" if isinstance(count, list | dict) else str(count)[:20]
+    target_name, digits = target_and_count(text)
     if not (digits.isascii() and digits.isdigit() and 1 <= int(digits) <= RECEIVES_MAX):
         allowed = f"valid values are from 1 to {RECEIVES_MAX} both inclusive"
         raise invalid(f"Invalid value for maxReceiveCount: {digits}, {allowed}.")
-    target_name = queue_of_arn(policy["deadLetterTargetArn"])
     if target_name is None or target_name == name:
         raise invalid("Invalid value for deadLetterTargetArn.")
     target = queues.get(target_name)

@@ -35,15 +35,10 @@ ANY_OPERATION = "/{account}/{queue}"
 OF_OPERATION = {name: f"/{TARGET}{name}" for name in OPERATIONS}
 ROUTES = (ANY_OPERATION, *OF_OPERATION.values())
 
-#: Size limit of a request that may contain messages. It replaces `body_bytes_max`, so that every valid message fits.
-#: JSON can escape one byte as six, such as `\u003c`. The rest is for ids and names.
+#: Size limit of a request that sends messages. It replaces `body_bytes_max`, because JSON can escape one byte of a
+#: text as six, such as `\u003c`. The rest is for ids and names.
 SEND_REQUEST_BYTES_MAX = 6 * CONTENT_BYTES_MAX + (256 << 10)
-#: The error for a larger request, by `X-Amz-Target`. The query protocol has no such header.
-_TOO_LARGE = {
-    "": "InvalidParameterValue",
-    f"{TARGET}SendMessage": "InvalidParameterValue",
-    f"{TARGET}SendMessageBatch": "BatchRequestTooLong",
-}
+_SENDS = ("SendMessage", "SendMessageBatch")
 
 _PATH = re.compile(r"/|/\d+/[^/]+")
 _FORM = "application/x-www-form-urlencoded"
@@ -104,6 +99,8 @@ class SqsResource(web.DynamicResource):
         role = self._role_of(request, body)
         asked = protocol(request.headers.get(_TARGET, request.rel_url.raw_path), body)
         row = self._find(asked.operation)
+        if len(body) > request.client_max_size and asked.operation not in _SENDS:
+            raise _too_large(asked.operation, request.client_max_size)
         if role is not None:
             check_right(role, row.right)
         await self._context.wait_started(GROUP)
@@ -141,14 +138,14 @@ class SqsResource(web.DynamicResource):
             raise
 
     async def _read(self, request: web.Request) -> bytes:
-        target = request.headers.get(_TARGET, "")
-        if target in _TOO_LARGE and (request.content_length or inf) >= request.client_max_size:
+        # In the query protocol, the operation is not known until the body has been read.
+        operation = request.headers.get(_TARGET, "").removeprefix(TARGET)
+        if operation in ("", *_SENDS) and (request.content_length or inf) >= request.client_max_size:
             request = request.clone(client_max_size=SEND_REQUEST_BYTES_MAX)
         try:
             body = await request.read()
         except web.HTTPRequestEntityTooLarge as error:
-            message = f"The request is over the limit of {request.client_max_size} bytes."
-            raise SqsError(_TOO_LARGE.get(target, "InvalidParameterValue"), message) from error
+            raise _too_large(operation, request.client_max_size) from error
         except web.RequestPayloadError as error:
             raise SqsError("MalformedInput", "The body ended early; send it again whole.") from error
         if len(body) > SHORT_BODY_BYTES_MAX:
@@ -174,3 +171,8 @@ class SqsResource(web.DynamicResource):
             where = ", ".join(settings.site.get(GROUP, ())) or f"a node of the group `{GROUP}`"
             raise SqsError("InvalidAddress", f"This node does not carry the queues; ask {where}.")
         return row
+
+
+def _too_large(operation: str, limit: int) -> SqsError:
+    code = "BatchRequestTooLong" if operation == "SendMessageBatch" else "InvalidParameterValue"
+    return SqsError(code, f"The request is over the limit of {limit} bytes.")

@@ -101,7 +101,8 @@ async def _find_nothing(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     """Returns the result for an empty queue.
 
     A request with an idempotency key still goes through the log. It gets the response that is stored for the key,
-    or else stores its own. Otherwise, a delayed earlier attempt could take a message that no client receives.
+    or else stores its own. Otherwise, a delayed earlier `Dequeue` or `Pop` could take a message that no client
+    receives. A `Receive` accepts that risk, as Amazon SQS does.
     """
     return nothing_for(command) if call.given_key is None else await ask(call, command)
 
@@ -118,7 +119,8 @@ async def wait_ready(call: Call, node: RaftNode, queue: str, waiter: Waiter, giv
             return False
         if call.is_disconnected():
             return False
-        if queries.has_ready(store_of(node), queue):
+        # An earlier attempt of this request may still wait here, and may have received the only wake-up.
+        if queries.has_ready(store_of(node), queue) or call.given_key in machine_of(node).idempotency:
             return True
     return False
 

@@ -69,10 +69,10 @@ class Dequeuer:
     def repeat_receive(self, context: ApplyContext, command: Receive, kept: Answer) -> Answer | None:
         """Returns the stored result `kept` for a retry, and restarts the visibility timeout of its messages.
 
-        Returns None if the retry counts as a new `Receive`: the result is empty or too old, or one of its deliveries
-        has ended. A part of a batch is never repeated, because it could skip a message of a message group.
+        Returns None if the retry counts as a new `Receive`: the result is empty, too large for the retry or too old,
+        or one of its deliveries has ended. A part of a batch is never repeated, because it could skip a message.
         """
-        if not kept["messages"] or context.time_ms - kept["received_ms"] >= RECEIVE_RETRY_MS:
+        if not 0 < len(kept["messages"]) <= command.max or context.time_ms - kept["received_ms"] >= RECEIVE_RETRY_MS:
             return None
         current: list[tuple[Answer, Message]] = []
         for delivery in kept["messages"]:

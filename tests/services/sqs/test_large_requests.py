@@ -7,6 +7,7 @@ from urllib.parse import urlencode
 import aiohttp
 import pytest
 
+from mufakat_server.services.sqs.json_protocol import STRINGS_MAX
 from mufakat_server.services.sqs.route import SEND_REQUEST_BYTES_MAX
 from tests.services.sqs.server import serving_sqs
 
@@ -58,3 +59,22 @@ async def test_larger_request_is_rejected(sqs, operation, limit):
     status, text = await post(sqs, target(operation), " " * (limit + 1))
 
     assert (status, json.loads(text)["message"]) == (400, f"The request is over the limit of {limit} bytes.")
+
+
+async def test_query_protocol_has_the_large_limit_only_for_sends(sqs):
+    fields = {"Action": "UntagQueue", "QueueUrl": await sqs.queue(), "TagKey.1": "a" * 70_000}
+
+    assert "over the limit of 70000 bytes" in (await post(sqs, FORM, urlencode(fields)))[1]
+
+
+@pytest.mark.parametrize("ending", ["", "\\"])
+async def test_many_small_values_are_rejected_before_they_are_decoded(sqs, ending):
+    """Decoding them would block the leader long enough to start an election."""
+    attributes = {f"{number}{ending}": {"DataType": ending} for number in range(STRINGS_MAX)}
+    body = json.dumps({"QueueUrl": await sqs.queue(), "MessageBody": "1", "MessageAttributes": attributes})
+
+    assert "more than 5000 names and values" in (await post(sqs, target("SendMessage"), body))[1]
+
+
+async def test_quotes_in_a_message_are_not_counted_as_values(sqs):
+    assert "MessageId" in await sqs.send_message(QueueUrl=await sqs.queue(), MessageBody='\\"' * 100_000)

@@ -98,6 +98,8 @@ async def test_create_queue_is_idempotent_for_equivalent_attributes(sqs: Sqs) ->
     await sqs.queue("dead")
     wanted = {"DelaySeconds": "05", "FifoQueue": "false", "Policy": "", **redrive(3, "dead")}
     assert await sqs.queue(**wanted) == await sqs.queue(**wanted)
+    unusual = json.dumps({"maxReceiveCount": "03", "deadLetterTargetArn": "arn:aws:sqs:a:1:dead", "more": 1})
+    assert await sqs.queue("new", RedrivePolicy=unusual) == await sqs.queue("new", RedrivePolicy=unusual)
     for other in (redrive(4, "dead"), redrive(3, "live"), {"DelaySeconds": "50"}, {"DelaySeconds": ""}):
         assert await code_of(sqs.queue(**other)) == "QueueAlreadyExists"
 
@@ -105,7 +107,7 @@ async def test_create_queue_is_idempotent_for_equivalent_attributes(sqs: Sqs) ->
 async def test_malformed_policy_counts_as_a_different_policy(sqs: Sqs) -> None:
     """Malformed input must not cause a server error, because SDKs retry those."""
     await sqs.queue(Policy='{"a": 1}')
-    for policy in ("{", "[]", '{"a": ' + "[" * 200_000):
+    for policy in ("{", "[]", '{"a": ' + "[" * 5_000):
         assert await code_of(sqs.queue(Policy=policy)) == "QueueAlreadyExists"
 
 

@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 from mufakat_server.services.queue.local import consuming
+from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.replicated.commands import Dequeue, EnqueueBatch, Receive
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.replicated.limits import SetLimits
 from mufakat_server.services.replicated.versions import RaiseVersion
 from mufakat_server.services.sqs import deliveries
-from mufakat_server.services.sqs.receiving import NAMES_MAX
 from tests.helpers import eventually
 from tests.services.queue.driver import Driver
 from tests.services.queue.server import queues
@@ -79,17 +79,30 @@ async def test_retry_leaves_no_pending_work_outside_the_snapshot(sqs):
     assert (store.changed_groups, store.changed_queues) == ({}, {})
 
 
-async def test_invalid_receive_parameters_are_named(sqs):
+async def test_empty_attempt_id_is_rejected(sqs):
     """Some programs send an empty string for "no id". All their receives would count as retries of one request."""
-    url = await fifo_with(sqs, "a1")
+    with pytest.raises(sqs.exceptions.ClientError, match="parameter ReceiveRequestAttemptId is invalid"):
+        await sqs.received(await fifo_with(sqs), ReceiveRequestAttemptId="")
+
+
+async def test_retry_may_have_other_parameters_but_gets_no_more_messages_than_it_asks_for(sqs):
+    url = await fifo_with(sqs, "a1", "a2")
     await sqs.received(url, **RETRY)
-    for members in (
-        {"ReceiveRequestAttemptId": ""},
-        {**RETRY, "VisibilityTimeout": 1},
-        {"MessageAttributeNames": ["a"] * (NAMES_MAX + 1)},
-    ):
-        with pytest.raises(sqs.exceptions.ClientError, match=f"InvalidParameterValue.*{next(iter(members))}"):
-            await sqs.received(url, **members)
+
+    assert await bodies(sqs, url, **RETRY, WaitTimeSeconds=1, VisibilityTimeout=60) == ["a1", "a2"]
+    assert await bodies(sqs, url, **RETRY, MaxNumberOfMessages=1) == []
+
+
+async def test_retry_gets_the_messages_of_an_attempt_that_waits_at_the_same_node(sqs, monkeypatch):
+    """The node has not noticed that the first connection is lost. Only that attempt is woken."""
+    monkeypatch.setattr(consuming, "RECHECK_S", 0.1)
+    url = await fifo_with(sqs)
+    polls = [asyncio.create_task(bodies(sqs, url, **RETRY, WaitTimeSeconds=20)) for _ in range(2)]
+    await eventually(lambda: sqs.host.parts[WaitLists].waiting == 2 and sqs.node.proposed >= 3)
+
+    await fifo_with(sqs, "a1")
+
+    assert await asyncio.gather(*polls) == [["a1"], ["a1"]]
 
 
 async def test_late_fifo_delete_keeps_the_message(sqs):
@@ -113,15 +126,17 @@ async def test_fifo_delete_of_a_dead_letter_fails(sqs):
         await sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
 
 
-async def test_retried_delete_of_an_extended_fifo_delivery_succeeds(sqs):
+@pytest.mark.parametrize(("visibility_s", "first_s"), [(30, 29), (100, 60)])
+async def test_retry_of_a_successful_fifo_delete_succeeds_after_the_first_timeout(sqs, visibility_s, first_s):
     url = await fifo_with(sqs, "a1")
     (message,) = await sqs.received(url)
     handle = {"QueueUrl": url, "ReceiptHandle": message["ReceiptHandle"]}
-    await sqs.change_message_visibility(**handle, VisibilityTimeout=100)
-    sqs.node.log.advance(60_000)
+    await sqs.change_message_visibility(**handle, VisibilityTimeout=visibility_s)
     sqs.add_headers({"amz-sdk-invocation-id": "one"})
 
-    assert [await sqs.delete_message(**handle) for _ in range(2)] == [{}, {}]
+    for seconds in (first_s, 5):
+        sqs.node.log.advance(seconds * 1_000)
+        assert await sqs.delete_message(**handle) == {}
 
 
 async def test_lagging_node_accepts_the_handle_of_a_moved_message(sqs, monkeypatch):
@@ -177,8 +192,8 @@ async def test_sqs_works_during_an_upgrade():
         url = await fifo_with(sqs, "a1", "b1")
         limit_in_flight(sqs, 1)
 
-        (message,) = await sqs.received(url)
+        (message,) = await sqs.received(url, **RETRY)
         assert (message["ReceiptHandle"], await bodies(sqs, url)) == ("1-1", [])
         served.upgrade()
         await sqs.delete_message(QueueUrl=url, ReceiptHandle="1-1")
-        assert await bodies(sqs, url) == ["b1"]
+        assert await bodies(sqs, url, **RETRY) == ["b1"]

@@ -11,6 +11,8 @@ API = "API reference"
 GUIDE = "Developer Guide"
 #: Responses of Amazon's service that LocalStack (snapshot tests), fanferro, understudy or bug reports have published.
 RECORDED = "recorded"
+#: The reference describes the error, and a recording of such an error gives its text.
+API_AND_TEXT = f"{API}, recorded text"
 #: The behaviour of moto or LocalStack, which applications are tested against. No recording confirms it.
 EMULATORS = "emulators"
 
@@ -25,7 +27,8 @@ FIRST, SECOND = "<handle 0>", "<handle 1>"
 #: In a result, the value of a member that must not be present.
 ABSENT = None
 
-#: An operation and its input. The operations "wait" (seconds) and "limit" (messages in flight) are not requests.
+#: An operation and its input. The operations "wait" (seconds), "limit" (messages in flight) and "move" (one step
+#: of the first move task) are not requests.
 Step = tuple[str, Any]
 
 

@@ -5,6 +5,7 @@ from unittest.mock import ANY
 from tests.services.sqs.documented import (
     ABSENT,
     API,
+    API_AND_TEXT,
     DEAD,
     EMULATORS,
     FIFO,
@@ -22,7 +23,7 @@ from tests.services.sqs.documented import (
     missing,
     prefixed,
 )
-from tests.services.sqs.documented.queues import GROUP_SCOPE, WITH_DEAD, getting, has, setting
+from tests.services.sqs.documented.queues import FROM_DEAD, GROUP_SCOPE, WITH_DEAD, getting, has, setting
 
 MIB = 1 << 20
 NOTHING = {"Messages": ABSENT}
@@ -122,7 +123,8 @@ SENDING = [
     Row("SendMessage", "unknown attribute type", with_attributes({"a": text("1", "Date")}), invalid(), API),
     Row("SendMessage", "Number that is text", with_attributes({"a": text("one", "Number")}), invalid(), GUIDE),
     Row("SendMessage", "group in a standard queue", message(MessageGroupId="a"), {"MessageId": ANY}, API),
-    Row("SendMessage", "deduplication id in a standard queue", message(MessageDeduplicationId="a"), invalid(), API),
+    Row("SendMessage", "deduplication id in a standard queue", message(MessageDeduplicationId="a"), invalid(),
+        EMULATORS),
     Row("SendMessage", "FIFO", ordered("a1")[0][1], {"SequenceNumber": ANY}, API),
     Row("SendMessage", "FIFO without a group", message("1", FIFO), missing("MessageGroupId"), RECORDED),
     Row("SendMessage", "FIFO without deduplication", message("1", PLAIN_FIFO, MessageGroupId="a"),
@@ -196,6 +198,8 @@ BATCHES = [
 NAMES = ("General", "Hello", "Help.Me")
 NAMED = ("SendMessage", with_attributes({name: text("1") for name in NAMES}))
 ATTEMPT = receive(FIFO, ReceiveRequestAttemptId="attempt")
+FAILED = (*WITH_DEAD, *sent("1"), receive(), ("wait", 30), receive(), ("wait", 30), receive())
+MOVING = (*FAILED, ("StartMessageMoveTask", FROM_DEAD))
 AT_THE_LIMIT = (("limit", 1), *sent("1", "2"), *ordered("a1", "b1"), receive(), receive(FIFO))
 
 
@@ -227,7 +231,15 @@ RECEIVING = [
               *sent("1", "2"), receive(count=1), ("PurgeQueue", JOBS), ("wait", 30)),
     receiving("from the dead-letter queue", receive(DEAD, MessageSystemAttributeNames=["All"]),
               {"Messages": [{"Body": "1", "Attributes": {"DeadLetterQueueSourceArn": arn("jobs")}}]}, API,
-              *WITH_DEAD, *sent("1"), receive(), ("wait", 30), receive(), ("wait", 30), receive()),
+              *FAILED),
+    receiving("a longer retention period applies to dead letters", receive(DEAD), bodies("1"), API,
+              ("SetQueueAttributes", setting(DEAD, MessageRetentionPeriod="120")), *FAILED,
+              ("SetQueueAttributes", setting(DEAD, MessageRetentionPeriod="600")), ("wait", 300)),
+    receiving("a shorter retention period applies to dead letters", receive(DEAD), NOTHING, API,
+              *FAILED, ("SetQueueAttributes", setting(DEAD, MessageRetentionPeriod="60")), ("wait", 60)),
+    receiving("a moved dead letter has a new retention period", receive(), bodies("1"), GUIDE,
+              ("SetQueueAttributes", setting(DEAD, MessageRetentionPeriod="120")), *MOVING, ("move", 1),
+              ("wait", 300)),
     selecting([], ()),
     selecting(["All"], NAMES),
     selecting(["*"], NAMES),
@@ -280,7 +292,7 @@ ENDING = [
         (*FIFO_IN_FLIGHT, ("DeleteMessage", handle(FIFO)))),
     Row("DeleteMessage", "FIFO, after the timeout", handle(FIFO), EXPIRED, RECORDED, FIFO_TIMED_OUT),
     Row("DeleteMessage", "FIFO, received again", handle(FIFO), EXPIRED, RECORDED, (*FIFO_TIMED_OUT, receive(FIFO))),
-    Row("DeleteMessage", "FIFO, deleted by the next consumer", handle(FIFO), EXPIRED, API,
+    Row("DeleteMessage", "FIFO, deleted by the next consumer", handle(FIFO), EXPIRED, API_AND_TEXT,
         (*FIFO_TIMED_OUT, receive(FIFO), ("DeleteMessage", handle(FIFO, SECOND)))),
     Row("DeleteMessage", "FIFO, extended", handle(FIFO), EMPTY, API,
         (*FIFO_IN_FLIGHT, ("ChangeMessageVisibility", handle(FIFO, VisibilityTimeout=60)), ("wait", 45)),
@@ -313,4 +325,14 @@ ENDING = [
         outcome("0", {"1": ["ReceiptHandleIsInvalid", BAD_HANDLE]}), RECORDED, IN_FLIGHT),
 ]  # fmt: skip
 
-ROWS = [*SENDING, *BATCHES, *RECEIVING, *ENDING]
+MOVE_TASKS = [
+    Row("ListMessageMoveTasks", "running", FROM_DEAD,
+        {"Results": [{"Status": "RUNNING", "TaskHandle": ANY, "ApproximateNumberOfMessagesToMove": 1}]}, API, MOVING),
+    Row("ListMessageMoveTasks", "completed", FROM_DEAD,
+        {"Results": [{"Status": "COMPLETED", "TaskHandle": ABSENT, "ApproximateNumberOfMessagesMoved": 1}]}, API,
+        (*MOVING, ("move", 1))),
+    Row("CancelMessageMoveTask", "running", {"TaskHandle": "1"}, {"ApproximateNumberOfMessagesMoved": 0}, API,
+        MOVING),
+]  # fmt: skip
+
+ROWS = [*SENDING, *BATCHES, *RECEIVING, *ENDING, *MOVE_TASKS]

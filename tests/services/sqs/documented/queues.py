@@ -6,6 +6,7 @@ from unittest.mock import ANY
 from tests.services.sqs.documented import (
     ABSENT,
     API,
+    API_AND_TEXT,
     DEAD,
     EMULATORS,
     FIFO,
@@ -90,7 +91,7 @@ def policy(*statements):
         {"Sid": label, "Effect": "Allow", "Principal": {"AWS": principal}, "Action": action, "Resource": arn("jobs")}
         for label, principal, action in statements
     ]
-    # The reference's example has this version. A recording from 2023 has 2008-10-17.
+    # moto has this version, and so had Mufakat's releases. A recording from 2023 differs only in that: 2008-10-17.
     whole = {"Version": "2012-10-17", "Id": f"{arn('jobs')}/SQSDefaultPolicy", "Statement": listed}
     return has(Policy=json.dumps(whole, separators=(",", ":")))
 
@@ -111,7 +112,7 @@ CREATING = [
     Row("CreateQueue", "a space in the name", create("a b"), BAD_NAME, RECORDED),
     Row("CreateQueue", ".fifo without FifoQueue", create("new.fifo"), BAD_NAME, RECORDED),
     Row("CreateQueue", "FifoQueue without .fifo", create(FifoQueue="true"), BAD_FIFO_NAME, RECORDED),
-    Row("CreateQueue", ".fifo counts as 5 of 80", create("a" * 76 + ".fifo", FifoQueue="true"), BAD_FIFO_NAME, GUIDE),
+    Row("CreateQueue", ".fifo counts as 5 of 80", create("a" * 76 + ".fifo", FifoQueue="true"), invalid(), GUIDE),
     Row("CreateQueue", "booleans as in the Python example",
         create("new.fifo", FifoQueue="True", ContentBasedDeduplication="True"),
         has(FifoQueue="true", ContentBasedDeduplication="true"), GUIDE,
@@ -143,7 +144,7 @@ CREATING = [
         invalid("Too many tags added for queue new."), EMULATORS),
     Row("GetQueueUrl", "existing queue", {"QueueName": "jobs"}, JOBS, API),
     Row("GetQueueUrl", "names are case-sensitive", {"QueueName": "Jobs"}, NO_QUEUE, RECORDED),
-    Row("DeleteQueue", "removes the queue", JOBS, NO_QUEUE, API, check=getting()),
+    Row("DeleteQueue", "removes the queue", JOBS, NO_QUEUE, API_AND_TEXT, check=getting()),
     Row("ListQueues", "prefix", {"QueueNamePrefix": "jobs"},
         {"QueueUrls": [JOBS["QueueUrl"], FIFO["QueueUrl"]], "NextToken": ABSENT}, API),
     Row("ListQueues", "no match", {"QueueNamePrefix": "x"}, {"QueueUrls": ABSENT}, EMULATORS),
@@ -151,9 +152,8 @@ CREATING = [
     Row("ListQueues", "MaxResults 1001", {"MaxResults": 1_001}, invalid(), API),
     Row("GetQueueAttributes", "a URL without a queue", {"QueueUrl": f"{ORIGIN}/"},
         Error("InvalidAddress", status=404), API),
-    # The reference lists this error for each operation. Recordings show its text.
     *(
-        Row(operation, "missing queue", {**MISSING, **more}, NO_QUEUE, API)
+        Row(operation, "missing queue", {**MISSING, **more}, NO_QUEUE, API_AND_TEXT)
         for operation, more in {
             "AddPermission": {**PERMISSION, **MISSING},
             "ChangeMessageVisibility": {"ReceiptHandle": "1-1", "VisibilityTimeout": 1},
@@ -189,20 +189,20 @@ ATTRIBUTES = [
         for name, values in RANGES.items() for value in values
     ),
     *(
-        Row("SetQueueAttributes", f"{name} {value}", setting(**{name: str(value)}), wrong(name), API)
+        Row("SetQueueAttributes", f"{name} {value}", setting(**{name: str(value)}), wrong(name), API_AND_TEXT)
         for name, (lowest, highest) in RANGES.items() for value in (lowest - 1, highest + 1)
     ),
-    Row("SetQueueAttributes", "not a number", setting(DelaySeconds="a"), wrong("DelaySeconds"), API),
+    Row("SetQueueAttributes", "not a number", setting(DelaySeconds="a"), Error("InvalidAttributeValue"), API),
     Row("SetQueueAttributes", "read-only attribute", setting(QueueArn="a"), unknown("QueueArn"), EMULATORS),
     Row("SetQueueAttributes", "standard to FIFO", setting(FifoQueue="true"), unknown("FifoQueue"), RECORDED),
     Row("SetQueueAttributes", "FIFO to standard", setting(FIFO, FifoQueue="false"),
         wrong("FifoQueue", "Modifying queue type is not supported."), RECORDED),
     Row("SetQueueAttributes", "throughput limit without its scope", setting(FIFO, **PER_GROUP), NEEDS_SCOPE,
         RECORDED),
-    Row("SetQueueAttributes", "throughput limit after its scope", setting(FIFO, **PER_GROUP), {}, API,
-        before=(("SetQueueAttributes", setting(FIFO, **GROUP_SCOPE)),)),
+    Row("SetQueueAttributes", "throughput limit after its scope", setting(FIFO, **PER_GROUP), has(**PER_GROUP), API,
+        before=(("SetQueueAttributes", setting(FIFO, **GROUP_SCOPE)),), check=getting(FIFO)),
     Row("SetQueueAttributes", "scope removed from high throughput", setting(FIFO, DeduplicationScope="queue"),
-        NEEDS_SCOPE, API, before=(("SetQueueAttributes", setting(FIFO, **GROUP_SCOPE, **PER_GROUP)),)),
+        NEEDS_SCOPE, API_AND_TEXT, before=(("SetQueueAttributes", setting(FIFO, **GROUP_SCOPE, **PER_GROUP)),)),
     Row("SetQueueAttributes", "both kinds of encryption", setting(KmsMasterKeyId="key", SqsManagedSseEnabled="true"),
         Error("InvalidAttributeName", "You can use one type of server-side encryption (SSE) at one time. You can "
               "either enable KMS SSE or SQS SSE."), RECORDED),
@@ -224,11 +224,11 @@ ATTRIBUTES = [
     Row("SetQueueAttributes", "missing target", setting(RedrivePolicy=redrive("missing")), invalid(), RECORDED),
     *(
         Row("SetQueueAttributes", f"RedrivePolicy with {name}", WITH_DEAD[0][1], result, API,
-            before=(("SetQueueAttributes", allowed),))
+            before=(("SetQueueAttributes", allowed),), check=None if isinstance(result, Error) else getting())
         for name, allowed, result in (
-            ("allowAll", allow("allowAll"), {}),
+            ("allowAll", allow("allowAll"), has(RedrivePolicy=ANY)),
             ("denyAll", allow("denyAll"), invalid()),
-            ("byQueue and this queue", allow("byQueue", "jobs"), {}),
+            ("byQueue and this queue", allow("byQueue", "jobs"), has(RedrivePolicy=ANY)),
             ("byQueue and another queue", allow("byQueue", "other"), invalid()),
         )
     ),
@@ -252,12 +252,12 @@ TAGS_AND_PERMISSIONS = [
     Row("TagQueue", "reserved prefix", {**JOBS, "Tags": {"aws:k": ""}}, invalid(), GUIDE),
     Row("UntagQueue", "ignores a missing key", {**JOBS, "TagKeys": ["a", "c"]}, {"Tags": {"a": ABSENT, "b": ""}},
         RECORDED, before=TAGGED, check=TAGS),
-    Row("AddPermission", "one account and action", PERMISSION, policy(SHOP), RECORDED, check=getting()),
+    Row("AddPermission", "one account and action", PERMISSION, policy(SHOP), EMULATORS, check=getting()),
     Row("AddPermission", "several accounts and actions",
         {**JOBS, "Label": "two", "AWSAccountIds": ["111111111111", "222222222222"], "Actions": ["*", "PurgeQueue"]},
         policy(SHOP, ("two", ["arn:aws:iam::111111111111:root", "arn:aws:iam::222222222222:root"],
                       ["SQS:*", "SQS:PurgeQueue"])),
-        RECORDED, before=(("AddPermission", PERMISSION),), check=getting()),
+        EMULATORS, before=(("AddPermission", PERMISSION),), check=getting()),
     Row("AddPermission", "label exists", PERMISSION, invalid_value("Label", "shop", "Already exists."), RECORDED,
         before=(("AddPermission", PERMISSION),)),
     Row("AddPermission", "a space in the label", {**PERMISSION, "Label": "a b"}, invalid(), API),

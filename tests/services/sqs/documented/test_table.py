@@ -4,8 +4,9 @@ import pytest
 from botocore import xform_name
 from botocore.exceptions import ClientError
 
+from mufakat_server.services.queue.moves.commands import MoveOn, Step
 from mufakat_server.services.replicated.limits import SetLimits
-from tests.services.sqs.documented import ABSENT, ORIGIN, Error, messages, queues
+from tests.services.sqs.documented import ABSENT, API, GUIDE, ORIGIN, Error, messages, queues
 from tests.services.sqs.requests import MODEL
 from tests.services.sqs.server import ask, client_of
 
@@ -36,6 +37,8 @@ class Run:
             return self.sqs.node.log.advance(given * 1_000)
         if operation == "limit":
             return self.sqs.node.log.apply(SetLimits((("in_flight_per_queue_max", given),)))
+        if operation == "move":
+            return self.sqs.node.log.apply(MoveOn((Step(1, 0, given),)))
         answer = await ask(getattr(self.client, xform_name(operation)), **self.filled(given))
         self.handles += [each["ReceiptHandle"] for each in answer.get("Messages", ())]
         return answer
@@ -76,3 +79,10 @@ async def test_documented_behaviour(sqs, row):
 
 def test_each_operation_has_rows():
     assert {row.operation for row in ROWS} == {*MODEL.operation_names}
+
+
+def test_no_error_text_is_attributed_to_the_documentation():
+    """Amazon's documentation describes errors, but does not quote their texts."""
+    texts = [row for row in ROWS if isinstance(row.result, Error) and row.result.text]
+
+    assert [row.name for row in texts if row.source in (API, GUIDE)] == []
