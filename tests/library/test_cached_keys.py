@@ -47,6 +47,7 @@ def test_two_blocking_functions_with_the_same_bare_template_have_their_own_value
     double, square = cached(lambda a: 2 * a), cached(lambda a: a * a)
 
     assert [10, 25, 10, 25] == [double(5), square(5), double(5), square(5)]
+    assert [15, 20] == [cached(lambda a, factor=factor: factor * a)(5) for factor in (3, 4)]
 
 
 async def test_arguments_of_different_types_have_their_own_values(other, threads):

@@ -14,7 +14,7 @@ from kombu import Connection, Consumer, Exchange, Queue
 from kombu.exceptions import ChannelError
 
 import mufakat.celery  # noqa: F401 makes mufakat:// known
-from mufakat import _celery_binding_store, _celery_bindings, sync
+from mufakat import _celery_binding_store, _celery_bindings, _celery_routing, sync
 from mufakat._calls import Calls
 from mufakat.errors import Overloaded, Refused
 from tests.cluster.tools import ask, kill_process_of, running_cluster, wait_raised, wait_until
@@ -108,6 +108,26 @@ def test_unroutable_messages_cause_one_warning_per_exchange(url, name, caplog):
     assert [f"dropped a message: no queue is bound to exchange '{name}' with routing key 'a'"] == [
         message for message in caplog.messages if name in message
     ]
+
+
+def test_task_waits_for_a_binding_unless_the_sender_has_just_warned(url, name, mk, monkeypatch):
+    """A worker confirms `add_consumer` before it binds the queue."""
+    pauses = []
+
+    def bind_during(seconds):
+        pauses.append(seconds)
+        with Connection(url) as worker:
+            Queue(name, Exchange(name), "late").declare(channel=worker.default_channel)
+
+    monkeypatch.setattr(_celery_routing, "sleep", bind_during)
+    monkeypatch.setattr(_celery_routing, "BINDING_WAIT_SECONDS", 60)
+    with Connection(url) as connection:
+        producer = connection.Producer(exchange=Exchange(name))
+        producer.publish(1, routing_key="late", headers={"task": "job"})
+        producer.publish(2, routing_key="never")
+        producer.publish(3, routing_key="never", headers={"task": "job"})
+
+    assert (1, 1) == (len(pauses), mk.queue(name).stats()["ready"])
 
 
 @pytest.mark.parametrize("suffix", [" ", "\n", "ü" * 120], ids=["space", "control", "long"])

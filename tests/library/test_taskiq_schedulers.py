@@ -11,15 +11,14 @@ from datetime import UTC, datetime, timedelta
 from typing import Any
 
 import pytest
-from taskiq import ScheduledTask, ScheduleSource, SimpleRetryMiddleware, TaskiqScheduler
+from taskiq import InMemoryBroker, ScheduledTask, ScheduleSource, SimpleRetryMiddleware
 from taskiq.api import run_receiver_task, run_scheduler_task
 from taskiq.cli.scheduler import run as taskiq_loop
-from taskiq.exceptions import SendTaskError
 from taskiq.schedule_sources import LabelScheduleSource
 
 import mufakat
 from mufakat import _send_once, _taskiq_occurrences
-from mufakat.taskiq import MufakatBroker
+from mufakat.taskiq import MufakatBroker, MufakatScheduler
 from mufakat.testing import simulated_cluster
 from mufakat_server.services.simulation.cluster import SimulatedCluster
 from tests.helpers import eventually
@@ -30,12 +29,11 @@ EACH_MINUTE = {"cron": "* * * * *"}
 NEEDS_INTERVALS = pytest.mark.skipif("interval" not in ScheduledTask.model_fields, reason="taskiq 0.11")
 
 PROGRAM = """
-from mufakat.taskiq import MufakatBroker
-from taskiq import TaskiqScheduler
+from mufakat.taskiq import MufakatBroker, MufakatScheduler
 from taskiq.schedule_sources import LabelScheduleSource
 
 broker = MufakatBroker({node!r}, queue_name={queue!r})
-scheduler = TaskiqScheduler(broker=broker, sources=[LabelScheduleSource(broker)])
+scheduler = MufakatScheduler(broker=broker, sources=[LabelScheduleSource(broker)])
 
 @broker.task(schedule=[{{"interval": 1}}])
 async def tick() -> None: ...
@@ -46,7 +44,8 @@ class Listed(ScheduleSource):
     """A source with fixed schedules, as if it had read them from a database."""
 
     def __init__(self, *schedules: dict[str, Any]) -> None:
-        self.schedules = [ScheduledTask(task_name="job", labels={}, args=[], kwargs={}, **each) for each in schedules]
+        empty = {"task_name": "job", "labels": {}, "args": [], "kwargs": {}}
+        self.schedules = [ScheduledTask(**empty | each) for each in schedules]
 
     async def get_schedules(self) -> list[ScheduledTask]:
         return self.schedules
@@ -67,11 +66,11 @@ class Application:
         await self.nodes.sleep_until(MIDNIGHT + timedelta(seconds=seconds))
 
     @asynccontextmanager
-    async def scheduler(self, *schedules: dict[str, Any], source: Any = None) -> AsyncIterator[TaskiqScheduler]:
+    async def scheduler(self, *schedules: dict[str, Any], source: Any = None) -> AsyncIterator[MufakatScheduler]:
         broker = MufakatBroker(self.nodes.addresses)
         broker.register_task(lambda *_: None, "job", schedule=[{**each} for each in schedules])
         try:
-            yield TaskiqScheduler(broker, [source or LabelScheduleSource(broker)])
+            yield MufakatScheduler(broker, [source or LabelScheduleSource(broker)])
         finally:
             await broker.shutdown()
 
@@ -143,18 +142,51 @@ def test_scheduler_with_a_slow_clock_repeats_no_minute(app):
     assert 8 == app.nodes.run(story())
 
 
-def test_scheduler_that_froze_after_choosing_a_cron_task_does_not_repeat_it(app):
+def test_late_cron_task_is_a_duplicate_for_three_minutes_and_is_then_sent(app):
+    async def sent_at(second: float) -> int:
+        await app.advance_to(second)
+        await app.send({"cron": "0 * * * *"})
+        return await app.sent()
+
+    assert [1, 1, 1, 2] == [app.nodes.run(sent_at(second)) for second in (10, 70, 230, 400)]
+
+
+@NEEDS_INTERVALS
+def test_late_run_of_an_interval_does_not_replace_the_next_run(app):
     async def story() -> int:
-        for second in (10, 70, 230):
-            await app.advance_to(second)
-            await app.send({"cron": "0 * * * *"})
-        await app.advance_to(400)
-        with pytest.raises(SendTaskError) as raised:
-            await app.send({"cron": "0 * * * *"})
-        assert "'job' was due more than 3 minutes ago" in str(raised.value.__cause__)
+        source = Listed({"interval": 10})
+        async with app.scheduler(source=source) as scheduler:
+            for second in (9.9, 19):
+                await app.advance_to(second)
+                await scheduler.on_ready(source, *source.schedules)
+        return await app.sent()
+
+    assert 2 == app.nodes.run(story())
+
+
+def test_schedules_that_differ_only_in_labels_are_each_sent_once(app):
+    async def story() -> int:
+        for tenants in ("ab", "cb"):
+            await app.send(source=Listed(*({**EACH_MINUTE, "labels": {"tenant": each}} for each in tenants)))
+        return await app.sent()
+
+    assert 3 == app.nodes.run(story())
+
+
+def test_cron_schedule_may_have_another_id_in_each_scheduler(app):
+    """A source that filters the schedules of `LabelScheduleSource` has such ids."""
+
+    async def story() -> int:
+        for name in "ab":
+            await app.send(source=Listed({**EACH_MINUTE, "schedule_id": name}))
         return await app.sent()
 
     assert 1 == app.nodes.run(story())
+
+
+def test_scheduler_rejects_a_broker_that_does_not_deduplicate():
+    with pytest.raises(TypeError, match="needs a MufakatBroker, not InMemoryBroker"):
+        MufakatScheduler(InMemoryBroker(), [])
 
 
 @pytest.mark.parametrize(

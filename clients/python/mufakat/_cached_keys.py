@@ -105,7 +105,7 @@ _without_words: WeakValueDictionary[tuple[str, tuple[str, ...]], KeyTemplate] = 
 
 
 def _name_of(function: Callable[..., Any]) -> str:
-    """Returns a name that is the same in every process that runs this function."""
+    """Returns a name for the function. It is the same in all processes, unless the function has no name."""
     if not hasattr(function, "__qualname__"):
         # A `partial` or a callable object has no name. Its `repr` at least differs from that of other objects.
         return repr(function)
@@ -115,8 +115,9 @@ def _name_of(function: Callable[..., Any]) -> str:
         module = Path(getattr(sys.modules[module], "__file__", module)).stem
     name = f"{module}.{function.__qualname__}"
     if name.endswith("<lambda>"):
-        code = inspect.unwrap(function).__code__
-        name += _digest(repr((code.co_code, code.co_names, code.co_consts)))[:16]
+        inner = inspect.unwrap(function)
+        code, defaults = inner.__code__, (inner.__defaults__, inner.__kwdefaults__)
+        name += _digest(repr((code.co_code, code.co_names, code.co_consts, defaults)))[:16]
     return name
 
 

@@ -13,7 +13,7 @@ from concurrent.futures import Future, wait
 from contextlib import suppress
 from math import inf
 from secrets import token_hex
-from time import monotonic
+from time import monotonic, sleep
 from typing import Any, TypeVar
 
 from kombu.exceptions import ChannelError
@@ -29,6 +29,8 @@ from mufakat.messages import END_SECONDS
 
 #: Minimum interval between two warnings of a connection about unroutable messages of one exchange.
 WARNING_SECONDS = 60.0
+#: How long, and at which interval, an unroutable Celery task looks for a new binding.
+BINDING_WAIT_SECONDS, BINDING_POLL_SECONDS = 1.0, 0.05
 
 #: Exchanges for the replies of workers to control commands; see `kombu.pidbox.Mailbox`.
 _REPLIES = re.compile(r"reply\..*\.pidbox")
@@ -67,6 +69,9 @@ class Declarations:
     def is_transient(self, queue: str) -> bool:
         """Returns True for a broadcast or reply queue, which gets its messages through the cache."""
         return queue in self.fanouts or is_reply_queue(queue)
+
+    def may_warn(self, exchange: str) -> bool:
+        return monotonic() - self.warned_s.get(exchange, -inf) >= WARNING_SECONDS
 
     def run(self, method: Callable[..., Coroutine[Any, Any, Value]], *arguments: object) -> Value:
         """Calls a method of `bindings` in the client's event loop, and waits for the result."""
@@ -250,8 +255,16 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         if _REPLIES.fullmatch(exchange):
             # The name of a reply queue follows from the key, which saves a stored binding for each control command.
             self._put(f"{routing_key}.{exchange}", message)
-        elif not self._route(message, exchange, routing_key or ""):
-            self._on_unroutable(message, exchange, routing_key)
+            return
+        # A worker confirms `add_consumer` before it has bound the queue, and nothing announces a new binding. So a
+        # task looks again for a moment. After a recent warning it does not, so that a sender is not slowed down.
+        waits = "task" in message["headers"] and self._declared.may_warn(exchange) and not self.deadletter_queue
+        give_up_s = monotonic() + (BINDING_WAIT_SECONDS if waits else 0)
+        while not self._route(message, exchange, routing_key or ""):
+            if monotonic() >= give_up_s:
+                self._on_unroutable(message, exchange, routing_key)
+                return
+            sleep(BINDING_POLL_SECONDS)
 
     def _route(self, message: dict[str, Any], exchange: str, key: str) -> bool:
         """Sends one copy to each queue with a matching binding. Returns False if no binding matches."""
@@ -278,6 +291,6 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
             text = virtual.base.UNDELIVERABLE_FMT.format(exchange=exchange, routing_key=key)
             warnings.warn(virtual.base.UndeliverableWarning(text), stacklevel=1)
             self._put(self.deadletter_queue, message)
-        elif monotonic() - self._declared.warned_s.get(exchange, -inf) >= WARNING_SECONDS:
+        elif self._declared.may_warn(exchange):
             self._declared.warned_s[exchange] = monotonic()
             logger.warning("dropped a message: no queue is bound to exchange %r with routing key %r", exchange, key)

@@ -6,12 +6,12 @@ one period of an interval. Periods are counted from 1970, because each scheduler
 
 from __future__ import annotations
 
-import inspect
-from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import asdict, dataclass, is_dataclass
 from datetime import UTC, datetime, timedelta
+from functools import lru_cache
 from hashlib import sha256
+from math import inf
 from typing import Any
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
@@ -22,96 +22,68 @@ from taskiq.schedule_sources import LabelScheduleSource
 
 from mufakat._adapters import logger
 
-#: A cron task that a scheduler sends later than this is dropped, because the queue may have forgotten its id.
+#: A cron task that a scheduler sends later than this is not deduplicated: the queue may have forgotten its id.
 LATE_MINUTES_MAX = 3
-
-
-class TooLate(Exception):
-    """The scheduler was frozen after it chose the task. The other schedulers have sent that occurrence."""
+#: Number of recent occurrences for which a scheduler remembers its equal schedules.
+REMEMBERED_MAX = 10_000
 
 
 @dataclass(frozen=True, slots=True)
 class Occurrence:
     """One due time of one schedule."""
 
+    task: ScheduledTask
     id: str
     #: The time during which schedulers with equal clocks may send this occurrence. It is infinite if each
     #: scheduler sends the occurrence again when it starts.
     spread_seconds: float
 
+    def is_sent_by(self, message: BrokerMessage) -> bool:
+        """Returns False for another task, which a hook may send while the scheduler sends this one."""
+        task = self.task
+        return (message.task_name, message.labels.get("schedule_id")) == (task.task_name, task.schedule_id)
+
 
 class Occurrences:
-    """Finds the occurrence to which a message of a scheduler belongs."""
+    """Names the occurrences that one scheduler sends.
+
+    A name is made of the schedule's content, because taskiq gives most schedules a random id in each process.
+    Schedules with equal content are numbered, so a scheduler never drops one as a duplicate of another.
+    """
 
     def __init__(self) -> None:
-        #: Maps the random id of each schedule from a label to a name that is the same in all processes.
-        self._names: dict[str, str] = {}
+        #: Returns the list of the schedules that have used a name.
+        self._users: Callable[[str], list[object]] = lru_cache(REMEMBERED_MAX)(lambda name: [])
 
-    async def of(self, message: BrokerMessage) -> Occurrence | None:
-        """Returns None if no scheduler is sending the message, as for a retry or a manual call.
-
-        Raises:
-            TooLate: the message must not be sent.
+    def of(self, source: ScheduleSource, task: ScheduledTask) -> Occurrence | None:
+        """Returns the occurrence that is due now. Returns None if it is unknown, because a guess could drop a task.
         """
-        sending = _schedule_being_sent(message)
-        if sending is None:
-            return None
-        source, task = sending
-        interval = _interval_seconds(task)
+        interval, now = _interval_seconds(task), datetime.now(UTC)
         if sum(each is not None for each in (task.cron, task.time, interval)) > 1:
-            # taskiq does not tell which of the triggers is due. A wrong guess would drop a task.
             logger.warning(
                 "every scheduler sends task %r, because one schedule combines `cron`, `time` or `interval`; "
                 "give each its own schedule", task.task_name,
             )  # fmt: skip
             return None
-        now = datetime.now(UTC)
-        if isinstance(source, LabelScheduleSource):
-            name, is_stored = await self._name_from_label(source, task), False
-        else:
-            # If the source did not set the id, taskiq has filled in a random one.
-            is_stored = "schedule_id" in task.model_fields_set
-            name = repr((task.task_name, task.schedule_id)) if is_stored else _content(task)
         if interval is not None:
-            # taskiq rounds too, because its loop can wake up just before a full second.
-            due, spread = f"{round(now.timestamp()) // interval * interval}", float(interval)
-        elif task.time is not None:
-            # A source that stores its schedules deletes a one-time schedule after it was sent.
-            due, spread = _in_utc(task.time).isoformat(), 60.0 if is_stored else float("inf")
-        else:
-            due, spread = _due_minute(task, now).isoformat(), 60.0
-        return Occurrence(f"{sha256(name.encode()).hexdigest()[:32]}@{due}", spread)
+            # taskiq rounds too, because its loop can wake up just before a full second. A late run can fall into the
+            # period of the next run, so each run counts as another schedule.
+            return self._numbered(task, str(round(now.timestamp()) // interval), interval, user=object())
+        if task.time is None:
+            minute = _due_minute(task, now)
+            return None if minute is None else self._numbered(task, minute.isoformat(), 60, task.schedule_id)
+        due = _in_utc(task.time).isoformat()
+        if isinstance(source, LabelScheduleSource) or "schedule_id" not in task.model_fields_set:
+            return self._numbered(task, due, inf, task.schedule_id)
+        # The source deletes this schedule after it was sent, so the other schedulers could not count equal ones.
+        return Occurrence(task, f"{_digest((task.task_name, task.schedule_id))}@{due}", 60)
 
-    async def _name_from_label(self, source: LabelScheduleSource, task: ScheduledTask) -> str:
-        if task.schedule_id not in self._names:
-            # Equal schedules are numbered. All are named at once, because the source removes a one-time schedule
-            # after it was sent, which would change the numbers of the others.
-            seen: Counter[str] = Counter()
-            for each in await source.get_schedules():
-                content = _content(each)
-                seen[content] += 1
-                self._names.setdefault(each.schedule_id, f"{content}#{seen[content]}")
-        return self._names.get(task.schedule_id) or _content(task)
-
-
-def _schedule_being_sent(message: BrokerMessage) -> tuple[ScheduleSource, ScheduledTask] | None:
-    """Returns the arguments of the call of `TaskiqScheduler.on_ready` that is sending the message.
-
-    taskiq gives the broker only the label `schedule_id`. That id differs between schedulers, and a retry has it too.
-    The call stack is the only place that has the schedule without a change to the application.
-    """
-    if "schedule_id" not in message.labels:
-        return None
-    frame = inspect.currentframe()
-    while frame is not None:
-        if frame.f_code.co_name == "on_ready":
-            source, task = frame.f_locals.get("source"), frame.f_locals.get("task")
-            if isinstance(source, ScheduleSource) and isinstance(task, ScheduledTask):
-                # A hook of the source or a middleware may send other tasks during the same call.
-                is_same = (task.task_name, task.schedule_id) == (message.task_name, message.labels["schedule_id"])
-                return (source, task) if is_same else None
-        frame = frame.f_back
-    return None
+    def _numbered(self, task: ScheduledTask, due: str, spread_seconds: float, user: object) -> Occurrence:
+        name = f"{_digest(_content(task))}@{due}"
+        users = self._users(name)
+        if user not in users:
+            users.append(user)
+        return Occurrence(task, f"{name}#{users.index(user)}", spread_seconds)
 
 
 def _interval_seconds(task: ScheduledTask) -> int | None:
@@ -125,8 +97,8 @@ def _in_utc(time: datetime) -> datetime:
     return time.replace(tzinfo=UTC) if time.tzinfo is None else time.astimezone(UTC)
 
 
-def _due_minute(task: ScheduledTask, now: datetime) -> datetime:
-    """Returns the latest minute that matches the cron expression. The minute may have ended since taskiq checked."""
+def _due_minute(task: ScheduledTask, now: datetime) -> datetime | None:
+    """Returns the latest recent minute that matches the cron expression. It may have ended since taskiq checked."""
     offset, current = task.cron_offset, now.replace(second=0, microsecond=0)
     try:
         zone = ZoneInfo(offset) if offset and isinstance(offset, str) else UTC
@@ -138,14 +110,21 @@ def _due_minute(task: ScheduledTask, now: datetime) -> datetime:
         local = minute + offset if isinstance(offset, timedelta) else minute.astimezone(zone)
         if pycron.is_now(task.cron or "", local):
             return minute
-    raise TooLate(f"Task {task.task_name!r} was due more than {LATE_MINUTES_MAX} minutes ago, and is not sent.")
+    return None
 
 
-def _content(task: ScheduledTask) -> str:
-    """Describes a schedule without its labels, which can contain objects whose text differs between processes."""
-    time = task.time and _in_utc(task.time)
-    triggers = (task.cron, task.cron_offset, time, _interval_seconds(task))
-    return _stable_text((task.task_name, triggers, task.args, task.kwargs))
+def _content(task: ScheduledTask) -> tuple[Any, ...]:
+    """Describes a schedule. Omits labels that are objects, because their text can differ between processes."""
+    labels = {
+        name: value
+        for name, value in task.labels.items()
+        if isinstance(value, str | int | float | bytes) and name != "schedule_id"
+    }
+    return task.task_name, task.cron, task.cron_offset, _interval_seconds(task), task.args, task.kwargs, labels
+
+
+def _digest(value: Any) -> str:
+    return sha256(_stable_text(value).encode()).hexdigest()[:32]
 
 
 def _stable_text(value: Any) -> str:

@@ -11,24 +11,35 @@
 A task is acknowledged only after it has finished, unless its `ack_type` requests otherwise. A task can therefore
 run twice, and must tolerate that.
 
-Any number of schedulers can run at the same time. The broker enqueues each occurrence of a schedule once.
+Use `MufakatScheduler` instead of `TaskiqScheduler` to run several schedulers at the same time.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Sequence
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from taskiq import AckableMessage, AsyncBroker, AsyncResultBackend, BrokerMessage, ResultGetError, TaskiqResult
+from taskiq import (
+    AckableMessage,
+    AsyncBroker,
+    AsyncResultBackend,
+    BrokerMessage,
+    ResultGetError,
+    ScheduledTask,
+    ScheduleSource,
+    TaskiqResult,
+    TaskiqScheduler,
+)
 from taskiq.depends.progress_tracker import TaskProgress
 
 from mufakat._adapters import acknowledge, as_bytes, as_value, pause_after
 from mufakat._encoding import NotFinite, check_finite
 from mufakat._send_once import send_once
-from mufakat._taskiq_occurrences import Occurrences
+from mufakat._taskiq_occurrences import Occurrence, Occurrences
 from mufakat.client import connect
 from mufakat.errors import MufakatError
 from mufakat.messages import Consumer, Message
@@ -39,6 +50,9 @@ WAIT_SECONDS = 60.0
 RESULT_SECONDS = 86_400.0
 
 Returned = TypeVar("Returned")
+
+#: The occurrence that `MufakatScheduler` is sending. taskiq passes only the message to the broker.
+_sending: ContextVar[Occurrence | None] = ContextVar("sending", default=None)
 
 
 class MufakatBroker(AsyncBroker):
@@ -72,16 +86,15 @@ class MufakatBroker(AsyncBroker):
         self._prefetch = prefetch
         #: Messages that were passed to taskiq and may still be unacknowledged.
         self._taken: WeakSet[Message[Any]] = WeakSet()
-        self._occurrences = Occurrences()
 
     async def kick(self, message: BrokerMessage) -> None:
-        """Sends a task. A scheduled task is skipped if another scheduler has sent the same occurrence."""
+        """Sends a task. A task of a `MufakatScheduler` is skipped if another scheduler has sent it."""
         labels = message.labels
         queue = self._client.queue(labels["queue_name"]) if "queue_name" in labels else self._queue
         payload = as_value(message.message)
         delay, priority = float(labels.get("delay", 0)), int(labels.get("priority", 0))
-        occurrence = await self._occurrences.of(message)
-        if occurrence is None:
+        occurrence = _sending.get()
+        if occurrence is None or not occurrence.is_sent_by(message):
             # The task id is not used as the idempotency key, because taskiq retries a failed task with the same id.
             await queue.send(payload, delay=delay, priority=priority)
         else:
@@ -121,6 +134,27 @@ class MufakatBroker(AsyncBroker):
 async def _give_back(messages: Sequence[Message[Any]]) -> None:
     # Ignore errors: a message that cannot be requeued now is redelivered after its visibility timeout.
     await asyncio.gather(*(message.give_back() for message in messages), return_exceptions=True)
+
+
+class MufakatScheduler(TaskiqScheduler):
+    """A taskiq scheduler that can run in several processes. Together they send each occurrence of a schedule once.
+
+    The broker must be a `MufakatBroker`. It deduplicates the tasks, so no scheduler has to be elected.
+    """
+
+    def __init__(self, broker: AsyncBroker, sources: list[ScheduleSource]) -> None:
+        if not isinstance(broker, MufakatBroker):
+            raise TypeError(f"MufakatScheduler needs a MufakatBroker, not {type(broker).__name__}.")
+        super().__init__(broker, sources)
+        self._occurrences = Occurrences()
+
+    async def on_ready(self, source: ScheduleSource, task: ScheduledTask) -> None:
+        """Sends a task that is due, unless another scheduler has sent it."""
+        token = _sending.set(self._occurrences.of(source, task))
+        try:
+            await super().on_ready(source, task)
+        finally:
+            _sending.reset(token)
 
 
 class MufakatResultBackend(AsyncResultBackend[Returned]):
