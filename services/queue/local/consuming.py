@@ -89,6 +89,7 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     for _ in range(ATTEMPTS_MAX):
         # Set `waits`, so that an empty result is not stored under the idempotency key and the loop can try again.
         result = await ask(call, replace(command, waits=True), command)
+        # A `Receive` at the limit of messages in flight has both fields. Proposing it again at once would not help.
         if "waiting" not in result or "reason" in result:
             return result
         store = store_of(call.node())

@@ -5,7 +5,7 @@
 - With `several`, it empties one message group before it starts the next, so a consumer blocks few message groups.
   For the messages a1, b1, a2, b2, a `Dequeue` of two returns a1 and b1, and a `Receive` returns a1 and a2.
 - The default limit of messages in flight is higher. A long poll keeps waiting at that limit.
-- A retry with the same idempotency key restarts the visibility timeout (`repeat_receive`).
+- A retry with the same idempotency key restarts the visibility timeout (`renew`).
 - The result has `received_ms` and `due_ms`, the start and the end of the visibility timeout in cluster time.
 """
 
@@ -66,31 +66,26 @@ class Dequeuer:
             return {"messages": messages, "received_ms": context.time_ms, "due_ms": due_ms}
         return {"messages": messages}
 
-    def repeat_receive(self, context: ApplyContext, command: Receive, kept: Answer) -> Answer | None:
-        """Returns the stored result `kept` for a retry, and restarts the visibility timeout of its messages.
+    def renew(
+        self, context: ApplyContext, command: Receive, kept: Answer, current: list[tuple[Answer, Message]]
+    ) -> bool:
+        """Restarts the visibility timeout for a retry. `kept` is the stored result, and `current` has those of its
+        deliveries that are still in flight.
 
-        Returns None if the retry counts as a new `Receive`: the result is empty, too large for the retry or too old,
+        Returns False if the retry counts as a new `Receive`: the result is empty, too large for the retry or too old,
         or one of its deliveries has ended. A part of a batch is never repeated, because it could skip a message.
         """
-        if not 0 < len(kept["messages"]) <= command.max or context.time_ms - kept["received_ms"] >= RECEIVE_RETRY_MS:
-            return None
-        current: list[tuple[Answer, Message]] = []
-        for delivery in kept["messages"]:
-            message = self._store.messages.get(int(delivery["msg_id"]))
-            if message is None or message.state != IN_FLIGHT or message.is_cancelled:
-                return None
-            if str(message.receipt) != delivery["receipt"]:
-                return None
-            current.append((delivery, message))
+        is_whole_batch = 0 < len(current) == len(kept["messages"]) <= command.max
+        if not is_whole_batch or context.time_ms - kept["received_ms"] >= RECEIVE_RETRY_MS:
+            return False
         queue = self._store.queues[command.queue]
         due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
         for delivery, message in current:
             # Keep a later deadline. The consumer has extended the delivery and relies on it.
             if due_ms > message.due_ms:
-                renewed = message.moved(IN_FLIGHT, due_ms, message.receipt, message.deliveries, message.consumer)
-                self._store.move(queue, int(delivery["msg_id"]), message, renewed)
+                self._store.extend(queue, int(delivery["msg_id"]), message, due_ms)
         context.spend(len(current))
-        return {**kept, "messages": [with_content(delivery, message) for delivery, message in current]}
+        return True
 
     def _next_in(self, groups: deque[str], queue: Queue) -> tuple[int, Message] | None:
         """Returns the next message of one of these message groups, in round-robin order, or None."""

@@ -118,20 +118,20 @@ class QueueMachine:
 
     def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer | None:
         """Returns the stored result `kept` for a retry, without deliveries that have since ended or were cancelled.
-        """
+        Returns None if the retry of a `Receive` counts as a new command."""
         if "messages" not in kept:
             return kept
-        if type(command) is commands.Receive:
-            answer = self._dequeuer.repeat_receive(context, command, kept)
-            self.store.activate_groups(context)
-            aging.update_due_times(self.store)
-            return answer
         current = []
         for delivery in kept["messages"]:
             message = self._current(int(delivery["msg_id"]), delivery["receipt"])
             if isinstance(message, Message) and not message.is_cancelled:
-                current.append(with_content(delivery, message))
-        return {"messages": current}
+                current.append((delivery, message))
+        if type(command) is commands.Receive:
+            if not self._dequeuer.renew(context, command, kept, current):
+                return None
+            self.store.activate_groups(context)
+            aging.update_due_times(self.store)
+        return {**kept, "messages": [with_content(delivery, message) for delivery, message in current]}
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
         """Processes the deadlines up to `context.time_ms`. If work remains, `next_due_ms` is in the past.
@@ -334,10 +334,7 @@ class QueueMachine:
             return {"ok": False, "reason": "message_cancelled"}
         queue = self.store.queues[message.queue]
         visibility_ms = command.visibility_ms or queue.settings.visibility_ms
-        extended = message.moved(
-            IN_FLIGHT, context.time_ms + visibility_ms, message.receipt, message.deliveries, message.consumer
-        )
-        self.store.move(queue, command.msg_id, message, extended)
+        self.store.extend(queue, command.msg_id, message, context.time_ms + visibility_ms)
         return {"ok": True, "expires_in_s": visibility_ms / 1000}
 
     def _reject(self, context: ApplyContext, command: commands.Reject) -> Answer:

@@ -72,6 +72,11 @@ class QueueStore(QueueContents):
                     return None
         return None
 
+    def extend(self, queue: Queue, message_id: int, message: Message, due_ms: int) -> None:
+        """Sets the end of the visibility timeout of a message in flight."""
+        extended = message.moved(IN_FLIGHT, due_ms, message.receipt, message.deliveries, message.consumer)
+        self.move(queue, message_id, message, extended)
+
     def requeue(
         self,
         context: ApplyContext,
