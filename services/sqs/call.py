@@ -39,7 +39,7 @@ class SqsCall(HttpCall):
         self._role = role
         #: The idempotency key. An operation may replace it or set it to None.
         self.key = headers.get(_INVOCATION) or headers.get(_INVOCATION_OF_PHP) or headers.get(_KEY_OF_PROXY)
-        #: If set, retries with the key are compared by this command instead of the proposed one.
+        #: If set, the fingerprint is computed from this command. A retry may then have other parameters.
         self.fingerprinted: Command | None = None
         #: True if only a slice of the wait is over, so nginx must send the request again.
         self.is_unfinished = False

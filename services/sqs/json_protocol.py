@@ -25,7 +25,8 @@ class JsonRequest:
 
     def read(self, kind: type[AnyShape]) -> AnyShape:
         """Decodes the body or raises `SqsError`. Ignores unknown members, which newer SDKs may send."""
-        # This count can miss a closing quote, as in `"\\"`, but never an opening one.
+        # Count the unescaped quotes. This misses the closing quote of a string that ends with a backslash, so a
+        # request can have at most twice the limit.
         if self._body.count(b'"') - self._body.count(b'\\"') > 2 * STRINGS_MAX:
             raise SqsError("InvalidParameterValue", f"The request has more than {STRINGS_MAX} names and values.")
         try:

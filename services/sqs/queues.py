@@ -100,7 +100,7 @@ def _is_same(attribute: str, has: str, wanted: str) -> bool:
     if has == wanted:
         return True
     if attribute == "RedrivePolicy":
-        return bool(has) and target_and_count(has) == target_and_count(wanted)
+        return bool(has) and target_and_count(policy_of(has) or {}) == target_and_count(policy_of(wanted) or {})
     if has.isdecimal():
         return has == (wanted.lstrip("0") or "0")
     return has.startswith("{") and policy_of(has) == policy_of(wanted)

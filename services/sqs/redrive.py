@@ -30,9 +30,8 @@ def policy_of(text: str) -> dict[str, Any] | None:
     return policy if isinstance(policy, dict) else None
 
 
-def target_and_count(text: str) -> tuple[str | None, str]:
-    """Returns the queue name and the `maxReceiveCount` of a RedrivePolicy, without leading zeros and unchecked."""
-    policy = policy_of(text) or {}
+def target_and_count(policy: Mapping[str, Any]) -> tuple[str | None, str]:
+    """Returns the target queue of a RedrivePolicy, and its count without leading zeros. Validates neither."""
     count = policy.get("maxReceiveCount", RECEIVES_DEFAULT)
     # An array or object is not converted, because printing a deeply nested value exceeds the recursion limit.
     digits = "" if isinstance(count, list | dict) else str(count).lstrip("0")[:20] or "0"
@@ -49,7 +48,7 @@ def redrive_settings(name: str, text: str, queues: Mapping[str, Queue]) -> dict[
         raise invalid("Redrive policy is not a valid JSON map.")
     if "deadLetterTargetArn" not in policy:
         raise invalid("Redrive policy does not contain mandatory attribute: deadLetterTargetArn.")
-    target_name, digits = target_and_count(text)
+    target_name, digits = target_and_count(policy)
     if not (digits.isascii() and digits.isdigit() and 1 <= int(digits) <= RECEIVES_MAX):
         allowed = f"valid values are from 1 to {RECEIVES_MAX} both inclusive"
         raise invalid(f"Invalid value for maxReceiveCount: {digits}, {allowed}.")

@@ -40,7 +40,7 @@ _NOT_FOR_QUEUE_TYPE = "The request include parameter that is not valid for this 
 class PreparedMessage(NamedTuple):
     fields: NewFields
     more: More
-    #: The message group, deduplication id and headers, as in `more`, but without the send time.
+    #: The same as `more`, but without the values that differ between retries.
     fingerprint: More
     result: dict[str, Any]
 
@@ -124,7 +124,8 @@ def _prepare(call: SqsCall, queue: Queue, params: shapes.MessageToSend) -> Prepa
         raise missing_parameter("MessageBody")
     size_max = number_of(queue, "MaximumMessageSize")
     if _content_bytes(params) > size_max:
-        raise message_too_long(size_max)
+        message = f"One or more parameters are invalid. Reason: Message must be shorter than {size_max} bytes."
+        raise SqsError("InvalidParameterValue", message)
     check_text(body)
     headers.check_attributes(attributes)
     trace = _trace_of(system)
@@ -151,11 +152,6 @@ def _prepare(call: SqsCall, queue: Queue, params: shapes.MessageToSend) -> Prepa
         (group, dedup_id, False, headers.headers_of(attributes, noted)),
         result,
     )
-
-
-def message_too_long(size_max: int) -> SqsError:
-    message = f"One or more parameters are invalid. Reason: Message must be shorter than {size_max} bytes."
-    return SqsError("InvalidParameterValue", message)
 
 
 def _content_bytes(params: shapes.MessageToSend) -> int:

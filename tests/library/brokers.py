@@ -1,6 +1,5 @@
 """A real Redis server, for the tests that compare the `mufakat://` transport with kombu's Redis transport."""
 
-import shutil
 import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -10,8 +9,8 @@ from socket import socket
 import pytest
 
 from tests.cluster.tools import free_port, wait_until
+from tests.services.tiers import needs_redis
 
-needs_redis = pytest.mark.skipif(not shutil.which("redis-server"), reason="Redis is not installed")
 #: The parameters of a test that runs on both brokers.
 BROKERS = ["mufakat", pytest.param("redis", marks=needs_redis)]
 

@@ -1,7 +1,6 @@
 """Tests django-redis and Django's own Redis backend. The same calls on Redis confirm the expected values."""
 
 import asyncio
-import shutil
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
@@ -13,12 +12,12 @@ from redis.exceptions import LockNotOwnedError
 
 from tests.services.redis.test_differential import redis_server
 from tests.services.redis.tools import redis_cluster
+from tests.services.tiers import needs_redis
 
 BACKENDS = pytest.mark.parametrize("backend", [BuiltIn, DjangoRedis], ids=["built-in", "django-redis"])
-NEEDS_REDIS = pytest.mark.skipif(not shutil.which("redis-server"), reason="Redis is not installed")
 
 
-@pytest.fixture(params=["mufakat", pytest.param("redis", marks=[pytest.mark.nightly, NEEDS_REDIS])])
+@pytest.fixture(params=["mufakat", pytest.param("redis", marks=[pytest.mark.nightly, needs_redis])])
 async def url(request, tmp_path_factory) -> AsyncIterator[str]:
     """The address of an empty server. It may run in the test's event loop, so the blocking calls need a thread."""
     if request.param == "redis":

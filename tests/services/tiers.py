@@ -1,9 +1,13 @@
-"""Helpers that move the further variants of a test to the `nightly` tier."""
+"""Marks that decide when a test runs: in the `nightly` tier, or only if Redis is installed."""
+
+import shutil
 
 import pytest
 
 from tests.services.over_stream import OverStream, over_http
 
+#: For a test that compares with a real Redis server.
+needs_redis = pytest.mark.skipif(not shutil.which("redis-server"), reason="Redis is not installed")
 #: For a large table that does not depend on the transport. It replaces the `over` fixture.
 STREAM_AT_NIGHT = pytest.mark.parametrize(
     "over", [pytest.param(over_http, id="http"), pytest.param(OverStream, id="stream", marks=pytest.mark.nightly)]

@@ -52,7 +52,7 @@ class Occurrences:
     """
 
     def __init__(self) -> None:
-        #: Returns the list of the schedules that have used a name.
+        #: Returns the schedules that have used a name, as a list to append to. The cache forgets old names.
         self._users: Callable[[str], list[object]] = lru_cache(REMEMBERED_MAX)(lambda name: [])
 
     def of(self, source: ScheduleSource, task: ScheduledTask) -> Occurrence | None:

@@ -173,6 +173,7 @@ class Channel(RoutingChannel):
     def basic_recover(self, requeue: bool = False) -> None:
         """Requeues all unacknowledged messages. Their next delivery has the flag `redelivered`."""
         if not requeue:
+            # kombu's own virtual transports, such as Redis, raise the same error.
             raise NotImplementedError("Does not support recover(requeue=False)")
         for tag in self.qos.unacknowledged():
             self.basic_reject(tag, requeue=True)
@@ -234,7 +235,7 @@ class Channel(RoutingChannel):
             return
         if is_result_queue(properties.get("reply_to") or ""):
             properties["reply_to"] += CACHE_REPLY_SUFFIX
-        # Nobody deletes the exclusive queue of a crashed program, so its messages must expire.
+        # The exclusive queue of a crashed program is never deleted, so its messages must expire.
         if ttl is None and (is_exclusive or properties.get("delivery_mode") == TRANSIENT):
             ttl = delay + TRANSIENT_SECONDS
         # Send the `eta` as a date, because a delay does not count down while the cluster is down. But a node

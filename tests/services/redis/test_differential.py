@@ -6,7 +6,6 @@ The comparison is skipped if Redis is not installed. `tests/released` has a reco
 import asyncio
 import os
 import re
-import shutil
 import time
 from contextlib import asynccontextmanager
 from itertools import cycle, islice
@@ -17,7 +16,7 @@ import pytest
 from mufakat_server.services.redis.table import COMMANDS
 from tests.services.redis.random_commands import Damaged, Generator
 from tests.services.redis.tools import RedisClient, Refused
-from tests.services.tiers import seeds
+from tests.services.tiers import needs_redis, seeds
 
 BATCHES = 600
 #: The two servers run a command at slightly different times.
@@ -283,7 +282,7 @@ async def compare_cluster(seed, redis, connect_theirs):
     return await compare(seed, lambda: redis.connect(next(nodes)), connect_theirs, follow_the_clock)
 
 
-@pytest.mark.skipif(not shutil.which("redis-server"), reason="Redis is not installed")
+@needs_redis
 @seeds(2, nightly=40)
 async def test_a_cluster_replies_like_redis(redis, tmp_path, seed):
     async with redis_server(tmp_path) as connect:

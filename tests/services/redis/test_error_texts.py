@@ -1,6 +1,5 @@
 """Tests the error texts that client libraries compare: with redis-py's exception classes, and with a real Redis."""
 
-import shutil
 from dataclasses import replace
 
 import pytest
@@ -11,6 +10,7 @@ from mufakat_server.common.config import load_settings
 from mufakat_server.services.api.errors import refused
 from tests.services.redis.test_differential import redis_server
 from tests.services.redis.tools import Refused
+from tests.services.tiers import needs_redis
 
 TOKEN = "a-token-of-a-reader"
 #: Commands whose error is equal to Redis's.
@@ -103,7 +103,7 @@ async def test_the_help_that_an_error_recommends_exists(client, name, subcommand
     assert subcommand in await client(name, "HELP")
 
 
-@pytest.mark.skipif(not shutil.which("redis-server"), reason="Redis is not installed")
+@needs_redis
 async def test_errors_have_the_texts_of_redis(client, tmp_path):
     async with redis_server(tmp_path) as connect:
         real = await connect()
