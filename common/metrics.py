@@ -69,6 +69,7 @@ class Metrics:
     mufakat_snapshots_sent_total = CounterFamily("Complete snapshots that this node sent to members", "group")
     mufakat_snapshots_received_total = CounterFamily("Snapshots that this node installed from a leader", "group")
     mufakat_group_refused = GaugeFamily("1 if this node does not run the group because of damaged data", "group")
+    mufakat_group_too_new = GaugeFamily("1 if this node's release is too old for its data of the group", "group")
     mufakat_data_put_aside_total = CounterFamily("Times that this node moved damaged group data aside", "group")
     mufakat_disk_full = GaugeFamily("1 while the disk is too full for the group's writes", "group")
     mufakat_disk_free_bytes = GaugeFamily("Free space on the file system of the data directory")

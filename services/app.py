@@ -47,7 +47,7 @@ from mufakat_server.services.api.replicas import GroupNodes
 from mufakat_server.services.http.listeners import client_runner, connection_quotas, listen, peer_runner
 from mufakat_server.services.http.routes import CONTEXT
 from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.node.damaged import DAMAGE_ERRORS, DamagedGroup
+from mufakat_server.services.node.damaged import DAMAGE_ERRORS, DamagedGroup, note_release
 from mufakat_server.services.node.data_watch import log_recovery, watch_data
 from mufakat_server.services.node.encryption import encryption, watch_certificates
 from mufakat_server.services.node.environment import SYSTEM, Environment
@@ -140,6 +140,7 @@ async def run_node(settings: Settings, *, process_lock: str = "") -> int:
     try:
         process = take_process(settings.data_dir, process_lock)
         process.note(settings.node_id)
+        note_release(process.path.parent, KNOWN, VERSION)
         failure = await _run(settings, process, stop)
         if failure is None:
             process.leave()
@@ -260,13 +261,10 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
             nodes[group], incarnations[group] = await _open_node(context, group, peers, tasks.fail)
         except DAMAGE_ERRORS as error:
             directory = Path(settings.data_dir) / group
-            damage = context.damaged[group] = DamagedGroup.of(group, context.node_id, directory, error)
-            logger.critical(
-                "data is damaged: this node takes no part in the group",
-                group=group,
-                problem=damage.problem,
-                advice=damage.advice,
-            )
+            damage = DamagedGroup.of(group, context.node_id, directory, error, files=context.environment.files)
+            context.damaged[group] = damage
+            event = f"data is {damage.fault}: this node takes no part in the group"
+            logger.critical(event, group=group, problem=damage.problem, advice=damage.advice)
     # Write the cluster id only now. Opening the groups has locked their directories, so no other node uses them.
     await context.cluster.maybe_keep()
     context.nodes = nodes

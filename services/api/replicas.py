@@ -18,5 +18,5 @@ class GroupNodes(dict[str, RaftNode]):
             raise KeyError(group)
         raise refused(
             "storage_failed",
-            f"This node cannot serve the group {group}, because its data is damaged; use another node.",
+            f"This node cannot serve the group {group}, because its data is {found.fault}; use another node.",
         )

@@ -121,12 +121,16 @@ async def state_hash(call: Call, body: OneGroup) -> StateHash:
 async def repair(call: Call, body: GroupQuery) -> PutAside:
     """Move this node's damaged data aside.
 
-    After a restart, the node has no data for that group. `mufakat repair` runs the complete procedure.
+    After a restart, the node has no data for that group. `mufakat repair` runs the complete procedure. Data from a
+    newer release is not damaged, and the request is rejected for it.
     """
     context, group = call.context, body.group
     damaged = [name for name in context.damaged if group in (None, name)]
     if not damaged:
         raise bad_request("Nothing is damaged here" + (f" in the group `{group}`." if group else "."))
+    for each in (context.damaged[name] for name in damaged):
+        if each.is_too_new:
+            raise bad_request(f"The data of `{each.group}` is not damaged, but {each.fault}. Install {each.needs}.")
     moved = {}
     for name in damaged:
         directory = context.damaged[name].directory

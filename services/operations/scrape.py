@@ -132,15 +132,17 @@ def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Calla
 
 
 def watch_host(context: NodeContext) -> None:
-    """Exports the damaged groups, the free disk space and the build version."""
+    """Exports the groups with damaged or too new data, the free disk space and the build version."""
 
-    def refused() -> Iterable[Row]:
-        return [((group,), group in context.damaged) for group in context.settings.groups]
+    def unusable(*, is_too_new: bool) -> Iterable[Row]:
+        found = {group for group, each in context.damaged.items() if each.is_too_new == is_too_new}
+        return [((group,), group in found) for group in context.settings.groups]
 
     def free_bytes() -> Iterable[Row]:
         return [] if context.disk_space is None else [((), context.disk_space.free_bytes)]
 
-    context.metrics.mufakat_group_refused.watch(refused)
+    context.metrics.mufakat_group_refused.watch(lambda: unusable(is_too_new=False))
+    context.metrics.mufakat_group_too_new.watch(lambda: unusable(is_too_new=True))
     context.metrics.mufakat_disk_free_bytes.watch(free_bytes)
     context.metrics.mufakat_build_info.watch(lambda: [((VERSION,), 1)])
 

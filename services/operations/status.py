@@ -128,7 +128,8 @@ class Status(Answer, kw_only=True):
     `disk_full`, `version` (the [log version](design.md#versions), which all members support) and `known` (the
     highest log version that this node supports). `certificates` has the seconds until the [TLS](tls.md)
     certificates for `clients` and `peers` expire. `redis` is the `host:port` of the Redis listener, or null if it
-    is disabled."""
+    is disabled. `refused` describes the damage of each group whose data is damaged. `too_new` names the release to
+    install for each group whose data is from a newer release."""
 
     id: str
     node: str
@@ -141,6 +142,7 @@ class Status(Answer, kw_only=True):
     groups: dict[str, GroupStatus]
     not_ready: dict[str, str]
     refused: dict[str, str]
+    too_new: dict[str, str]
     authentication: bool
     disk: Disk | None
     certificates: dict[str, float]
@@ -192,7 +194,8 @@ async def status(call: Call, body: NoQuery) -> Status:
         members=members_of(context, statuses.values()),
         groups={group: _group_status(context, group, each) for group, each in statuses.items()},
         not_ready=_reasons_not_ready(context),
-        refused={group: damage.problem for group, damage in context.damaged.items()},
+        refused={group: each.problem for group, each in context.damaged.items() if not each.is_too_new},
+        too_new={group: each.needs for group, each in context.damaged.items() if each.is_too_new},
         authentication=bool(context.settings.auth_tokens),
         disk=None if context.disk_space is None else msgspec.convert(asdict(context.disk_space), Disk),
         certificates=context.encryption.seconds_left(context.environment.wall_us() / 1_000_000),

@@ -56,10 +56,8 @@ class UnknownVersion(UnknownCommand):
     """The group's log version is newer than this release supports, so unknown commands may follow."""
 
     def __init__(self, where: str, version: int, known: int) -> None:
-        super().__init__(
-            f"{where} version {version} of the group's log, and this release knows version {known}: start a newer "
-            "release"
-        )
+        super().__init__(f"{where} version {version} of the group's log, and this release knows version {known}")
+        self.version = version
 
 
 class RaiseVersion(Struct, frozen=True):

@@ -19,6 +19,7 @@ from mufakat_server.services.launcher.probe import GroupReport, NodeReport
 from mufakat_server.services.launcher.status import version_remarks
 from mufakat_server.services.launcher.topology import Node as TopologyNode
 from mufakat_server.services.lock.replicated.commands import Acquire
+from mufakat_server.services.node.damaged import note_release
 from mufakat_server.services.node.exit_reasons import advice_for, describe
 from mufakat_server.services.offline.disks import loaded_machine
 from mufakat_server.services.operations.catalogue import SERVICES
@@ -82,8 +83,7 @@ def test_an_older_release_stops_and_names_the_required_version():
         applied(machine, RaiseVersion(NEXT))
 
     assert str(caught.value) == (
-        f"entry 1 begins version {NEXT} of the group's log, and this release knows version {KNOWN}: start a newer "
-        "release"
+        f"entry 1 begins version {NEXT} of the group's log, and this release knows version {KNOWN}"
     )
     assert machine.version == FIRST_VERSION
     assert describe(caught.value) == str(caught.value)
@@ -127,7 +127,7 @@ def write_raised(directory: Path, *, snapshot: bool) -> None:
 
 @pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
 async def test_a_group_with_data_of_a_later_version_does_not_start(tmp_path, snapshot):
-    """The node serves its other groups, names the required release and keeps the data."""
+    """The node serves its other groups, names the required release, and keeps the data even if asked to repair."""
     write_raised(tmp_path / "data" / "lock", snapshot=snapshot)
     files = {path.name for path in (tmp_path / "data" / "lock").iterdir()}
 
@@ -135,11 +135,28 @@ async def test_a_group_with_data_of_a_later_version_does_not_start(tmp_path, sna
         reason = await why_lock_is_not_ready(client)
         refused = await client.post("/lock/acquire", json={"key": "k", "client_id": "me"})
         served = await client.post("/queue/push", json={"queue": "q", "payload": 1})
+        repairs = [await client.post("/admin/repair", json=body) for body in ({}, {"group": "lock"})]
+        repaired = {(each.status, (await each.json())["detail"]) for each in repairs}
+        status = await (await client.get("/status")).json()
+        page = await (await client.get("/metrics")).text()
 
+    needs = f"a release that knows log version {NEXT}"
+    assert repaired == {(400, f"The data of `lock` is not damaged, but from a newer release. Install {needs}.")}
+    assert (status["refused"], status["too_new"]) == ({}, {"lock": needs})
+    assert 'mufakat_group_refused{group="lock"} 0.0' in page and 'mufakat_group_too_new{group="lock"} 1.0' in page
     assert f"version {NEXT} of the group's log, and this release knows version {KNOWN}" in reason
-    assert reason.endswith("start the version that wrote it, or a newer one")
+    assert reason.endswith(f"the data needs no repair: install {needs}")
     assert (refused.status, served.status) == (503, 200)
     assert {path.name for path in (tmp_path / "data" / "lock").iterdir()} >= files
+
+
+async def test_an_older_release_names_the_release_that_ran_on_its_data(tmp_path):
+    write_raised(tmp_path / "data" / "lock", snapshot=False)
+    for known, release in ((KNOWN, "1.0.0"), (NEXT, "2.0.0"), (KNOWN, "1.0.1")):
+        note_release(tmp_path / "data", known, release)
+
+    async with serving(node_app(tmp_path, groups="lock")) as client:
+        assert (await why_lock_is_not_ready(client)).endswith("install release 2.0.0 or a newer one")
 
 
 def seat(id: str, known: int, version: int = FIRST_VERSION, membership: str = "voter") -> ClusterMember:
