@@ -70,6 +70,14 @@ groups:
           description: The group has one copy less until the node is repaired.
           runbook_url: docs/monitoring.md#mufakatgroupdamaged
 
+      - alert: MufakatReleaseTooOld
+        expr: mufakat_group_too_new == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} runs a release that is too old for its data of {{ $labels.group }}"
+          description: The group has one copy less until the node is upgraded. The data needs no repair.
+          runbook_url: docs/monitoring.md#mufakatreleasetooold
+
   - name: mufakat-replication
     rules:
       - alert: MufakatFollowerBehind
@@ -122,8 +130,11 @@ groups:
           description: The node refuses writes until there is room.
           runbook_url: docs/monitoring.md#mufakatdiskfull
 
+      # The prediction needs an hour of samples. A few seconds of writes, extended to a day, would fill any disk.
       - alert: MufakatDiskFilling
-        expr: predict_linear(mufakat_disk_free_bytes[6h], 86400) < 0
+        expr: |
+          predict_linear(mufakat_disk_free_bytes[6h], 86400) < 0
+            and count_over_time(mufakat_disk_free_bytes[5h] offset 1h)
         for: 1h
         labels: {severity: warning}
         annotations:

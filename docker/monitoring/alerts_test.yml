@@ -27,6 +27,7 @@ tests:
       - {series: 'mufakat_apply_lag_entries{instance="a", group="lock"}', values: 40x60}
       - {series: 'mufakat_disk_full{instance="a", group="lock"}', values: 0x60}
       - {series: 'mufakat_group_refused{instance="a", group="lock"}', values: 0x60}
+      - {series: 'mufakat_group_too_new{instance="a", group="lock"}', values: 0x60}
       - {series: 'queue_dead{instance="a", queue="mail"}', values: 7x60}
     promql_expr_test:
       - {expr: 'ALERTS', eval_time: 32m}
@@ -117,6 +118,17 @@ tests:
         eval_time: 5m
         exp_samples: [{labels: '{alertname="MufakatGroupDamaged", group="lock"}', value: 1}]
 
+  - name: data of a newer release
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mufakat", instance="a"}', values: 1x60}
+      - {series: 'mufakat_group_refused{instance="a", group="lock"}', values: 0x5}
+      - {series: 'mufakat_group_too_new{instance="a", group="lock"}', values: 1x5}
+    promql_expr_test:
+      - expr: count by (alertname, group) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples: [{labels: '{alertname="MufakatReleaseTooOld", group="lock"}', value: 1}]
+
   - name: a follower that is there lags, and so does one that is down
     interval: 1m
     input_series:
@@ -187,6 +199,18 @@ tests:
       - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
         eval_time: 6h
         exp_samples: [{labels: '{alertname="MufakatDiskFilling", instance="a"}', value: 1}]
+
+  - name: Prometheus has just started, one disk lost 200 MB of 70 GB once, and another one keeps filling
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mufakat", instance="a"}', values: 1x130}
+      - {series: 'mufakat_disk_free_bytes{instance="a"}', values: 70e9 69.8e9x129}
+      - {series: 'mufakat_disk_free_bytes{instance="b"}', values: 70e9-1e8x130}
+    promql_expr_test:
+      - {expr: 'ALERTS', eval_time: 2m}
+      - expr: count by (alertname, instance, alertstate) (ALERTS)
+        eval_time: 125m
+        exp_samples: [{labels: '{alertname="MufakatDiskFilling", instance="b", alertstate="firing"}', value: 1}]
 
   - name: one in ten requests fails, and of another operation one in a thousand
     interval: 1m

@@ -5,9 +5,11 @@ from pathlib import Path
 
 from mufakat_cli.findings import DISK_FREE_BYTES, DISK_FREE_FRACTION, Finding
 from mufakat_cli.output import in_bytes
-from mufakat_server.raft.storage.dump import verify
-from mufakat_server.raft.storage.errors import UnknownFormat
+from mufakat_server.raft.storage import Recovered, UnknownFormat
+from mufakat_server.raft.storage.dump import Verification, verify
 from mufakat_server.services.launcher.data_folders import found_in, quoted, reading_under
+from mufakat_server.services.node.damaged import needed_release
+from mufakat_server.services.replicated.versions import KNOWN, UnknownVersion, check_entries, check_snapshot
 
 
 def examine(directory: Path) -> list[Finding]:
@@ -15,12 +17,13 @@ def examine(directory: Path) -> list[Finding]:
     with reading_under(directory):
         found = found_in(directory)
         verifications = [verify(each) for each in found.groups]
+        too_new = {each.directory: error for each in verifications if (error := _too_new(each))}
         disk = shutil.disk_usage(directory)
     findings = []
     for each in verifications:
-        if isinstance(each.problem, UnknownFormat):
-            advice = "Start the release of mufakat that wrote it, or a newer one."
-            findings.append(Finding(f"{each.directory} was written by another release: {each.problem}.", advice))
+        if error := too_new.get(each.directory):
+            advice = f"The data needs no repair. Install {needed_release(each.directory.absolute().parent, error)}."
+            findings.append(Finding(f"{each.directory} was written by a newer release: {error}.", advice))
         elif each.problem is not None:
             advice = (
                 "While more than half of the nodes run, `mufakat repair NODE` copies the data from them. If the "
@@ -32,3 +35,20 @@ def examine(directory: Path) -> list[Finding]:
         what = f"The disk is nearly full: {in_bytes(disk.free)} are left."
         findings.append(Finding(what, f"Free some space.{old}"))
     return findings
+
+
+def _too_new(verification: Verification) -> UnknownFormat | UnknownVersion | None:
+    """Returns the error that shows that a newer release wrote the data, or None."""
+    found = verification.found
+    if not isinstance(found, Recovered):
+        return found if isinstance(found, UnknownFormat) else None
+    try:
+        check_entries(found.entries, KNOWN)
+        if found.snapshot is not None:
+            check_snapshot(found.chunks(), KNOWN)
+    except UnknownVersion as error:
+        return error
+    except (ValueError, TypeError, LookupError):
+        # The checksums are correct, but the snapshot names no log version.
+        return None
+    return None

@@ -5,9 +5,11 @@ missing from the topology, and a node of the topology may no longer be a member.
 from its leader or, if there is no leader, from the most up-to-date node.
 """
 
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from mufakat_cli.too_new import describe_too_new
 from mufakat_server.common.parsers import parse_address
 from mufakat_server.services.launcher.access import LOOPBACK_HOSTS
 from mufakat_server.services.launcher.backend import Backend, NodeProcess
@@ -67,6 +69,14 @@ class ClusterView:
         """Returns the members that claim to lead `group`, by id. Around an election there can be zero or two."""
         reports = {member.node.id: member.report.groups.get(group) for member in self.members(group) if member.report}
         return {node_id: state for node_id, state in reports.items() if state and state.role == "leader"}
+
+    def too_old(self, node_ids: Collection[str]) -> str:
+        """Describes those of the nodes whose release is too old for their data, with advice. "" if there is none."""
+        reports = {member.node.id: member.report for member in self.nodes if member.report}
+        nodes = {id: needed for id, each in reports.items() if id in node_ids and (needed := each.needed_releases)}
+        groups = {group for needed in nodes.values() for group in needed}
+        working = (each.version for each in reports.values() if groups & {*each.groups} and not each.needed_releases)
+        return " ".join(describe_too_new(nodes, working)) if nodes else ""
 
 
 def cluster_view_of(backend: Backend, group: str = "") -> ClusterView:

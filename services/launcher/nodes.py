@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from mufakat_server.services.launcher.backend import Backend, NodeProcess
+from mufakat_server.services.launcher.calls import Calls
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.errors import ClusterError
 from mufakat_server.services.launcher.home import DOWN, UP, Cluster, Home
@@ -51,6 +52,9 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     for node in missing:
         wait_live(backend, node)
         echo(f"{node.id} runs{_pid(backend.process_of(node))} and answers on {backend.host}:{node.client_port}.")
+    reports = Calls(backend).fetch_statuses(tuple(missing)).values()
+    if any(not isinstance(report, str) and report.needed_releases for report in reports):
+        echo(cluster_view_of(backend).too_old(node_ids))
 
 
 def _known_cluster(home: Home) -> Cluster:

@@ -6,6 +6,7 @@ A node of another cluster may listen on the same port, so the caller must check 
 from msgspec import Struct, ValidationError, convert, field
 from msgspec.json import Decoder
 
+from mufakat_cli.too_new import too_new_groups
 from mufakat_server.services.launcher.access import NO_RESPONSE, PUBLIC, UNTRUSTED, Access, call
 
 #: A node that does not respond within this time counts as unreachable.
@@ -58,8 +59,15 @@ class NodeReport(Struct, frozen=True):
     not_ready: dict[str, str] = {}
     #: The groups whose data the node rejects as damaged, each with a description of the damage.
     refused: dict[str, str] = {}
+    #: Use `needed_releases`, which also understands older releases.
+    too_new: dict[str, str] = {}
     #: host:port of each member of the node's groups, by id, if the address is known.
     addresses: dict[str, str | None] = field(name="members", default_factory=dict)
+
+    @property
+    def needed_releases(self) -> dict[str, str]:
+        """The release to install for each group whose data is too new for the node."""
+        return too_new_groups(self.too_new, self.not_ready)
 
 
 # Build the decoder at import, because msgspec crashes if several threads first use a type at the same time.

@@ -2,13 +2,13 @@
 
     remove and add the member -> move the damaged files aside -> restart the node -> learner -> voter
 
-Only data that the node itself rejects is moved, and nothing is deleted. A majority of the group must be healthy
-without this node, because such a majority has every acknowledged write.
+Only data that the node itself rejects as damaged is moved, and nothing is deleted. A majority of the group must be
+healthy without this node, because such a majority has every acknowledged write.
 """
 
 from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.calls import Calls
-from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView
+from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView, cluster_view_of
 from mufakat_server.services.launcher.errors import ClusterError
 from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.printing import echo
@@ -40,6 +40,8 @@ def repair_node(context: LauncherContext, node_id: str) -> None:
         wait_live(backend, node)
         calls = Calls(backend)
         report = calls.fetch_status(node)
+        if not isinstance(report, str) and report.needed_releases:
+            raise ClusterError(f"Nothing was changed. {cluster_view_of(backend).too_old([node_id])}".strip())
         problems = {} if isinstance(report, str) else report.refused
         if not problems:
             raise ClusterError(f"Nothing is damaged on {node_id}: all of its data is usable.")

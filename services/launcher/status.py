@@ -113,6 +113,8 @@ def _remarks(backend: Backend, view: ClusterView) -> list[str]:
     remarks = []
     for member in view.nodes:
         reasons = member.reasons() if member.process.is_running or member.report else {}
+        too_new = member.report.needed_releases if member.report else {}
+        reasons = {group: why for group, why in reasons.items() if group not in too_new}
         remarks += [f"{member.node.id}{', ' + group if group else ''}: {why}" for group, why in reasons.items()]
         if member.is_removed and member.process.is_running:
             remarks.append(f"{member.node.id} is no longer a member; `mufakat stop {member.node.id}` ends it.")
@@ -120,6 +122,8 @@ def _remarks(backend: Backend, view: ClusterView) -> list[str]:
             remarks.append(f"{member.node.id}: {member.process.problem}")
         if member.process.state == "elsewhere":
             remarks.append(f"{member.node.id} is a member that was not started from here.")
+    if too_old := view.too_old([member.node.id for member in view.nodes]):
+        remarks.append(too_old)
     remarks += release_remarks(backend, view)
     remarks += version_remarks(view)
     reports = [member.report for member in view.nodes if member.report]

@@ -1,5 +1,6 @@
 """Polls nodes until they reach a state, and raises a descriptive error on timeout."""
 
+import textwrap
 import time
 from collections.abc import Callable, Iterator, Sequence, Sized
 from typing import TypeVar
@@ -29,6 +30,9 @@ VOTES_SECONDS_MAX = 600.0
 ELECTION_SECONDS_MAX = 10.0
 
 POLL_SECONDS = 0.1
+
+#: Maximum length of a node's reason in a progress line, which is printed repeatedly. Errors have the whole reason.
+REASON_LENGTH_MAX = 80
 
 #: Number of log lines that are shown when a node exits unexpectedly.
 TAIL_LINES = 8
@@ -81,7 +85,8 @@ def wait_ready(
 ) -> tuple[float, ClusterView]:
     """Waits until each node is ready in all groups of which it is a member. Ignores removed nodes.
 
-    Returns the elapsed seconds and the final view of the cluster.
+    Returns the elapsed seconds and the final view of the cluster. Fails early if a node's release is too old for its
+    data, because that node never becomes ready.
     """
     progress = ProgressLine()
     ids = {node.id for node in nodes}
@@ -93,7 +98,10 @@ def wait_ready(
             waiting = {each.node.id: _words(why) for each in asked if not each.is_removed and (why := each.reasons())}
             if not waiting:
                 return waited, found
-            first, *others = (f"{node_id} ({why})" for node_id, why in waiting.items())
+            # Wait until all nodes respond, so that the error names all that are too old.
+            if all(each.report for each in asked) and (too_old := found.too_old(waiting)):
+                raise ClusterError(too_old)
+            first, *others = (f"{id} ({textwrap.shorten(why, REASON_LENGTH_MAX)})" for id, why in waiting.items())
             progress.update(
                 f"{len(asked) - len(waiting)} of {len(asked)} nodes ready after {waited:.0f} s; "
                 f"waiting for {first}{f' and {len(others)} more' if others else ''}",

@@ -41,7 +41,7 @@ class DamagedGroup:
         cls, group: str, node_id: str, directory: Path, error: CorruptStorage | UnknownFormat, *, files: Files
     ) -> "DamagedGroup":
         if isinstance(error, UnknownFormat):
-            needs = _needed_release(directory.parent, error, files)
+            needs = needed_release(directory.parent, error.__cause__ or error, files)
             return cls(group, directory, str(error), f"the data needs no repair: install {needs}", needs)
         advice = (
             f"`mufakat repair {node_id}` puts the damaged files aside and lets the node join the group again; "
@@ -80,8 +80,9 @@ def _noted_release(data_dir: Path, files: Files) -> tuple[int, str]:
     return int(known or 0), release
 
 
-def _needed_release(data_dir: Path, error: UnknownFormat, files: Files) -> str:
-    if not isinstance(cause := error.__cause__, UnknownVersion):
+def needed_release(data_dir: Path, cause: BaseException, files: Files = REAL_FILES) -> str:
+    """Names the release that can read data that is too new, as a phrase that follows "install"."""
+    if not isinstance(cause, UnknownVersion):
         return "the release that wrote the data, or a newer one"
     known, release = _noted_release(data_dir, files)
     if known >= cause.version:

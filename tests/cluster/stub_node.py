@@ -5,6 +5,7 @@ is the first node of the cluster that accepts connections. Its term is its 1-bas
 
 Marker files next to the data directory change the stub's behaviour:
 - `unready`: it reports that it is not ready.
+- `too_new`: it reports data of a newer release, in the words of release 34a1b20.
 - `refuse`: it exits at once with an error message.
 - `hang`: it ignores SIGTERM.
 - `late`: it starts and stops slowly.
@@ -32,6 +33,7 @@ PORTS = {node_id: int(address.rpartition(":")[2]) for node_id, address in CLUSTE
 REDIS_PORT = os.environ.get("MUFAKAT_REDIS_PORT", "0")
 #: The delay of startup and shutdown if the marker file `late` exists.
 LATE_SECONDS = 1.0
+TOO_NEW = "/data: entry 3 begins version 9 of the group's log, and this release knows version 7"
 
 
 def accepts(port: int) -> bool:
@@ -62,6 +64,9 @@ def earlier_status() -> dict[str, object]:
 
 def status() -> dict[str, object]:
     reasons = {"lock": "no leader is known"} if (FOLDER / "unready").exists() else {}
+    refused = dict.fromkeys(GROUPS, TOO_NEW) if (FOLDER / "too_new").exists() else {}
+    for group in refused:
+        reasons[group] = f"this node takes no part: {TOO_NEW}; start the version that wrote it, or a newer one"
     return {
         "ok": True,
         "id": NODE_ID,
@@ -72,7 +77,8 @@ def status() -> dict[str, object]:
         "redis": f"127.0.0.1:{REDIS_PORT}" if REDIS_PORT != "0" else None,
         "authentication": "MUFAKAT_AUTH_TOKENS" in os.environ,
         "members": dict(CLUSTER),
-        "groups": {group: standing() for group in GROUPS},
+        "groups": {group: standing() | {"ready": group not in reasons} for group in GROUPS if group not in refused},
+        "refused": refused,
         "not_ready": reasons,
     }
 

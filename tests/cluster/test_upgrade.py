@@ -1,5 +1,6 @@
 """Tests a rolling upgrade of real nodes, and that a downgrade is rejected (services/replicated/versions.py)."""
 
+import re
 import sys
 from collections.abc import Iterator
 from pathlib import Path
@@ -7,9 +8,12 @@ from pathlib import Path
 import pytest
 
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
+from mufakat_server.services.launcher.errors import ClusterError
 from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
+from mufakat_server.services.launcher.repair import repair_node
 from mufakat_server.services.launcher.status import status_text
 from mufakat_server.services.replicated.versions import KNOWN
+from mufakat_server.services.version import VERSION
 from tests.cluster.tools import NODES, ROOT, Cluster, ask, call, node_folder, reasons, running_cluster, wait_until
 from tests.services.releases import NEXT
 
@@ -58,6 +62,11 @@ def test_new_operation_works_after_all_nodes_upgrade_and_downgrade_is_rejected(c
     start_nodes(cluster.surroundings, ["node2"])
     downgraded = f"version {NEXT} of the group's log, and this release knows version {KNOWN}"
     wait_until(lambda: downgraded in reasons(cluster.port("node2")).get("lock", ""))
+    refusal = "Nothing was changed. node2 runs a release that is too old for its data of `lock`"
+    with pytest.raises(ClusterError, match=f"{refusal}.* Install release {re.escape(VERSION)} or a newer one"):
+        repair_node(cluster.surroundings, "node2")
+    assert not list(cluster.data_dir("node2").glob("*.damaged-*"))
+    assert cluster_view_of(cluster.backend).find("node2").memberships["lock"] == "voter"
     assert ask(cluster.port("node1"), "/lock/take", {"key": "another"})[0] == 200
 
     upgrade(cluster, "node2")

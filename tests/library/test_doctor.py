@@ -13,6 +13,8 @@ from mufakat_cli.findings import DEAD_LETTERS_MANY, ELECTIONS_MANY, findings_of
 from mufakat_cli.site import NoResponse, Site
 from mufakat_server.raft.joining import JoinRequest, _other_disk
 from tests.library.scripted import scripted
+from tests.services.releases import NEXT
+from tests.services.test_versions import write_raised
 from tests.storage.builders import segments
 from tests.storage.test_dump import filled
 
@@ -120,6 +122,50 @@ def test_wiped_node_gets_no_advice_to_wait():
     assert found.advice == ""
 
 
+TOO_NEW = status(groups={}, too_new={"lock": "a release that knows log version 9"}, not_ready={"lock": "too new"})
+#: The same state, as the release `34a1b20` reports it.
+PROBLEM = "/data/lock: entry 3 begins version 9 of the group's log, and this release knows version 7"
+TOO_NEW_EARLIER = status(
+    groups={},
+    refused={"lock": PROBLEM},
+    not_ready={"lock": f"this node takes no part: {PROBLEM}; start the version that wrote it, or a newer one"},
+)
+
+
+@pytest.mark.parametrize("old", [TOO_NEW, TOO_NEW_EARLIER], ids=["this release", "34a1b20"])
+@pytest.mark.parametrize(
+    ("count", "what"),
+    [
+        (1, "a runs a release that is too old for its data of `lock`."),
+        (2, "a, b run a release that is too old for their data of `lock`. All requests to `lock` are rejected."),
+        (3, "a, b, c run a release that is too old for their data of `lock`. All requests to `lock` are rejected."),
+    ],
+    ids=["one", "a majority", "all"],
+)
+def test_nodes_that_are_too_old_get_only_the_advice_to_upgrade(old, count, what):
+    """Advice to remove a member, to recover or to wait for an election would be wrong."""
+    leader = status("c")
+    leader["groups"]["lock"] |= {"role_name": "leader", "connected": ("b",)}
+    nodes = {"a": old, "b": status("c"), "c": leader if count == 1 else LEADERLESS}
+
+    (found,) = findings_of(nodes | dict.fromkeys(NODES[:count], old), {}, [], LOCAL, ["lock"])
+
+    assert found.what == what
+    assert found.advice.startswith("The data needs no repair. Install a release that knows log version 9, then ")
+    assert found.advice.endswith("The other nodes run 1.0.") == (count < 3)
+
+
+def test_all_expiring_certificates_are_one_finding_that_names_the_command():
+    nodes = {node: status(certificates={"clients": 90_000.0, "peers": 200_000.0}) for node in NODES}
+
+    (found,) = findings_of(nodes, {}, [], LOCAL, ["lock"])
+
+    assert found.what == (
+        "The certificates that a, b, c present to clients and peers must be renewed: the first expires in 1 d 1 h."
+    )
+    assert "`mufakat certs`" in found.advice
+
+
 async def test_other_node_at_a_members_address_is_detected():
     async with scripted(node_status=status()) as (_, node):
         node.nodes = ["n", "d"]
@@ -152,3 +198,13 @@ def test_doctor_checks_a_data_directory(tmp_path):
     assert (0, 1, 2) == (well.exit_code, damaged.exit_code, missing.exit_code), well.output
     assert damaged.stdout.startswith(f"- {tmp_path}/queue is damaged: ") and "mufakat repair" in damaged.stdout
     assert 1 == missing.stderr.count("\n")
+
+
+@pytest.mark.parametrize("snapshot", [False, True], ids=["log", "snapshot"])
+def test_doctor_finds_a_later_log_version_in_a_data_directory(tmp_path, snapshot):
+    write_raised(tmp_path / "lock", snapshot=snapshot)
+
+    done = CliRunner().invoke(DATA, ["doctor", "--data-dir", str(tmp_path)])
+
+    assert 1 == done.exit_code
+    assert f"The data needs no repair. Install a release that knows log version {NEXT}." in done.stdout

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from mufakat_cli.output import in_bytes, seconds
 from mufakat_cli.site import Member, NodeResponses, NoResponse, leader_of, members_of
+from mufakat_cli.too_new import describe_too_new, too_new_groups
 from mufakat_cli.version import differing
 
 #: A disk is nearly full if its free space is below both this fraction and this number of bytes.
@@ -73,13 +74,21 @@ def findings_of(
     """
     members = members_of(status)
     responses = {node: response for node, response in status.items() if isinstance(response, dict)}
+    too_new = {
+        node: found
+        for node, response in responses.items()
+        if (found := too_new_groups(response.get("too_new", {}), response["not_ready"]))
+    }
+    too_new_anywhere = {group for found in too_new.values() for group in found}
     return [
         *chain(
             _groups_down(members, groups),
-            _leaders(members),
+            _too_old(too_new, members, responses),
+            # A node that is too old has not lost its data, so its groups must get no advice to recover.
+            _leaders([member for member in members if member.group not in too_new_anywhere]),
             _nodes_down(status, members, responses),
             _disconnected_from_leader(responses),
-            _not_ready(members),
+            _not_ready(members, too_new),
             _disks(responses),
             _certificates(responses),
             _single_voter(members),
@@ -96,6 +105,19 @@ def _groups_down(members: Sequence[Member], groups: Iterable[str]) -> Iterator[F
     for group in groups:
         if all(member.group != group for member in members):
             yield Finding(f"`{group}` rejects all requests: none of its nodes responds.", "Start them again.")
+
+
+def _too_old(
+    too_new: Mapping[str, Mapping[str, str]], members: Sequence[Member], responses: Mapping[str, Mapping[str, Any]]
+) -> Iterator[Finding]:
+    if not too_new:
+        return
+    groups = dict.fromkeys(group for found in too_new.values() for group in found)
+    serving = {member.node for member in members if member.group in groups and member.known} - too_new.keys()
+    what, advice = describe_too_new(too_new, (responses[node]["version"] for node in serving))
+    if down := [f"`{group}`" for group in groups if leader_of(members, group) is None]:
+        what += f" All requests to {', '.join(down)} are rejected."
+    yield Finding(what, advice)
 
 
 def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
@@ -142,7 +164,9 @@ def _disconnected_from_leader(responses: Mapping[str, Mapping[str, Any]]) -> Ite
         for group, known in response["groups"].items():
             known_members = {*known["voters"], *known["learners"]} if known["role_name"] == "leader" else set()
             for node in known_members & responses.keys() - {leader, *known["connected"]}:
-                leaders.setdefault(node, {})[group] = leader
+                # A node does not connect for a group whose data it cannot use. Its address is not the problem.
+                if group not in (*responses[node]["refused"], *responses[node].get("too_new", ())):
+                    leaders.setdefault(node, {})[group] = leader
     for node, by_group in sorted(leaders.items()):
         what = f"{node} is not connected to the leader of {', '.join(f'`{group}`' for group in by_group)}."
         yield Finding(what, f"See `mufakat logs {min(by_group.values())}`. {_address_advice(node, responses)}")
@@ -155,9 +179,11 @@ def _address_advice(node: str, responses: Mapping[str, Mapping[str, Any]]) -> st
     return f"If {address} is not its address: {again}."
 
 
-def _not_ready(members: Sequence[Member]) -> Iterator[Finding]:
+def _not_ready(members: Sequence[Member], too_new: Mapping[str, Mapping[str, str]]) -> Iterator[Finding]:
     groups: dict[tuple[str, str], list[str]] = {}
     for member in members:
+        if member.group in too_new.get(member.node, ()):
+            continue
         # Skip groups without a leader, because `_leaders` already reports them.
         if member.state == "unready" and leader_of(members, member.group) is not None:
             groups.setdefault((member.node, member.why), []).append(f"`{member.group}`")
@@ -175,13 +201,28 @@ def _disks(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
 
 
 def _certificates(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
-    for node, response in responses.items():
+    """Yields one finding for all nodes, because their certificates are usually made and renewed together."""
+    ending = [
+        (left_s, node, served)
+        for node, response in responses.items()
         # Older releases do not report certificates.
-        for served, left_s in response.get("certificates", {}).items():
-            if left_s < CERTIFICATE_SECONDS:
-                when = f"expires in {seconds(left_s)}" if left_s > 0 else "has expired"
-                what = f"The certificate that {node} presents to {served} {when}."
-                yield Finding(what, "Replace the file. The node loads it without a restart.")
+        for served, left_s in response.get("certificates", {}).items()
+        if left_s < CERTIFICATE_SECONDS
+    ]
+    if not ending:
+        return
+    left_s, first, _ = min(ending)
+    when = f"expires in {seconds(left_s)}" if left_s > 0 else "has expired"
+    nodes = list(dict.fromkeys(node for _, node, _ in ending))
+    listeners = " and ".join(sorted({served for _, _, served in ending}))
+    what = f"The certificate that {first} presents to {listeners} {when}."
+    if len(nodes) > 1:
+        what = f"The certificates that {', '.join(nodes)} present to {listeners} must be renewed: the first {when}."
+    yield Finding(
+        what,
+        "If `mufakat certs` made the files, run it again with the same nodes and folder. Otherwise replace them with "
+        "new ones from your authority. Nodes load new files without a restart.",
+    )
 
 
 def _single_voter(members: Sequence[Member]) -> Iterator[Finding]:

@@ -174,8 +174,7 @@ def members_of(responses: NodeResponses) -> list[Member]:
     """Returns an entry for each node in each of its groups, ordered by group and then by node."""
     views = _views(responses)
     answers = [response for response in responses.values() if isinstance(response, dict)]
-    # A group with damaged data is listed under `refused`, not under `groups`.
-    groups = dict.fromkeys(group for response in answers for group in (*response["groups"], *response["refused"]))
+    groups = dict.fromkeys(group for response in answers for group in _hosted(response))
     members = []
     for group in groups:
         view = views.get(group, {"voters": (), "learners": ()})
@@ -184,11 +183,16 @@ def members_of(responses: NodeResponses) -> list[Member]:
             if isinstance(response, NoResponse):
                 if membership != "none":
                     members.append(Member(node, group, "away", membership, response.why, None))
-            elif group in response["groups"] or group in response["refused"]:
+            elif group in _hosted(response):
                 why = response["not_ready"].get(group, "")
                 state = "removed" if membership == "none" and view["voters"] else "unready" if why else "running"
                 members.append(Member(node, group, state, membership, why, response["groups"].get(group)))
     return members
+
+
+def _hosted(response: Mapping[str, Any]) -> tuple[str, ...]:
+    """Returns the groups of a node. `groups` lacks those whose data is damaged or too new."""
+    return (*response["groups"], *response["refused"], *response.get("too_new", ()))
 
 
 def leader_of(members: Sequence[Member], group: str) -> str | None:

@@ -1,0 +1,42 @@
+"""Tests the commands with nodes whose release is too old for their data. `test_upgrade.py` uses real nodes."""
+
+import pytest
+
+from mufakat_server.services.launcher.errors import ClusterError
+from mufakat_server.services.launcher.lifecycle import up
+from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
+from tests.cluster.tools import NODES, mark, mufakat
+
+pytestmark = pytest.mark.cluster
+
+ADVICE = "The data needs no repair. Install a release that knows log version 9, then restart"
+
+
+def test_start_status_and_repair_name_the_release_for_a_node_of_34a1b20(stubs, capsys):
+    """That release reports the data as damaged, and would move it aside if the command asked for it."""
+    stop_nodes(stubs, ["node2"])
+    mark(stubs, "node2", "too_new")
+    start_nodes(stubs, ["node2"])
+
+    status, repair = mufakat(stubs.home, "status"), mufakat(stubs.home, "repair", "node2")
+
+    told = (
+        f"node2 runs a release that is too old for its data of `lock`, `queue`, `cache`. {ADVICE} the node. "
+        "The other nodes run stub.\n"
+    )
+    assert (repair.exit_code, repair.output) == (1, f"Nothing was changed. {told}")
+    assert told in capsys.readouterr().out
+    assert told in status.output and "takes no part" not in status.output
+
+
+def test_up_fails_without_waiting_if_all_nodes_are_too_old(surroundings, request_combined):
+    for node_id in NODES:
+        mark(surroundings, node_id, "too_new")
+
+    with pytest.raises(ClusterError) as raised:
+        up(surroundings, request_combined)
+
+    assert str(raised.value) == (
+        "node1, node2, node3 run a release that is too old for their data of `lock`, `queue`, `cache`. "
+        f"{ADVICE} these nodes."
+    )
