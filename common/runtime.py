@@ -36,8 +36,8 @@ log = get_logger("common.runtime")
 sparse_log = SparseLog(log)
 
 
-def run(main: Coroutine[Any, Any, int]) -> int:
-    """Runs `main` and returns its exit status. Uses uvloop if it is installed (it is not available on Windows)."""
+def run(main: Coroutine[Any, Any, Result]) -> Result:
+    """Runs `main` and returns its result. Uses uvloop if it is installed (it is not available on Windows)."""
     sys.setswitchinterval(SWITCH_INTERVAL_SECONDS)
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
         runner.get_loop().set_exception_handler(on_loop_error)
@@ -140,15 +140,15 @@ def settle(future: asyncio.Future[Result], result: Result, error: BaseException 
         future.set_result(result)
 
 
-def on_stop_signals(callback: Callable[[], None]) -> None:
-    """Calls `callback` in the running loop on every SIGINT and SIGTERM."""
+def on_stop_signals(callback: Callable[[str], None]) -> None:
+    """Calls `callback` with the signal's name in the running loop on every SIGINT and SIGTERM."""
     loop = asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
         try:
-            loop.add_signal_handler(number, callback)
+            loop.add_signal_handler(number, callback, number.name)
         except NotImplementedError:
             # On Windows, use a plain signal handler. It runs outside the event loop, so it must wake the loop.
-            signal.signal(number, lambda *_: loop.call_soon_threadsafe(callback))
+            signal.signal(number, lambda sent, _: loop.call_soon_threadsafe(callback, signal.Signals(sent).name))
 
 
 def on_hangup(callback: Callable[[], None], *, on_closed: Callable[[], None]) -> None:

@@ -20,6 +20,11 @@ def start_mark(pid: int) -> str | None:
     return mark_from_ps(pid)
 
 
+def is_of_this_boot(mark: str) -> bool:
+    """Returns False if the mark shows that its process ran before the last boot, or on another host."""
+    return not _boot_id() or mark.startswith(f"{_boot_id()}/")
+
+
 @cache
 def _boot_id() -> str:
     try:

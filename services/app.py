@@ -11,7 +11,6 @@ A stopping node first transfers leadership and responds to waiting requests, and
 """
 
 import asyncio
-import contextlib
 import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from functools import partial
@@ -21,22 +20,21 @@ from typing import Any
 
 from aiohttp import web
 
-from mufakat_server.common.config import Settings, SettingsError, load_settings
+from mufakat_server.common.config import Settings, load_settings
 from mufakat_server.common.descriptors import ConnectionQuotas
 from mufakat_server.common.listener import ListenerRunner
-from mufakat_server.common.logs import configure_logs, get_logger, reopen_log_file
+from mufakat_server.common.logs import get_logger
 from mufakat_server.common.metrics import Metrics
-from mufakat_server.common.runtime import Tasks, freeze_garbage, measure_loop_lag, on_hangup, on_stop_signals
+from mufakat_server.common.runtime import Tasks, measure_loop_lag
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.disk import DiskQueue
 from mufakat_server.raft.joining import Joining, is_empty
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.raft.storage import DataDirectoryGone, StorageError, UnknownFormat, open_storage
+from mufakat_server.raft.storage import UnknownFormat, open_storage
 from mufakat_server.raft.storage.cluster import check_cluster, save_cluster_id
 from mufakat_server.raft.storage.incarnation import load_life, save_life, take_incarnation
-from mufakat_server.raft.storage.recovery import gc_paused
 from mufakat_server.raft.transport.duplicate_id import detect_duplicate_id
 from mufakat_server.raft.transport.endpoint import PeerTls
 from mufakat_server.raft.transport.identity import Identity
@@ -47,11 +45,12 @@ from mufakat_server.services.api.replicas import GroupNodes
 from mufakat_server.services.http.listeners import client_runner, connection_quotas, listen, peer_runner
 from mufakat_server.services.http.routes import CONTEXT
 from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.node.damaged import DAMAGE_ERRORS, DamagedGroup, note_release
+from mufakat_server.services.node.damaged import DAMAGE_ERRORS, DamagedGroup
 from mufakat_server.services.node.data_watch import log_recovery, watch_data
 from mufakat_server.services.node.encryption import encryption, watch_certificates
 from mufakat_server.services.node.environment import SYSTEM, Environment
-from mufakat_server.services.node.exit_reasons import CannotListen, advice_for, describe
+from mufakat_server.services.node.exit_reasons import CANNOT_LISTEN_CODE as CANNOT_LISTEN_CODE
+from mufakat_server.services.node.exit_reasons import describe
 from mufakat_server.services.node.leaderless import watch_leaderless
 from mufakat_server.services.node.slow_entries import time_entries
 from mufakat_server.services.node.start_gate import StartGate
@@ -61,29 +60,24 @@ from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.operations.history import record_history
 from mufakat_server.services.operations.limits import watch_limits
 from mufakat_server.services.operations.status import is_alone
-from mufakat_server.services.process_file import ProcessFile, take_process
+from mufakat_server.services.process import OnFatal, Process
 from mufakat_server.services.redis.port import RedisPort
 from mufakat_server.services.replicated.versions import KNOWN, UnknownCommand, check_entries, check_snapshot
 from mufakat_server.services.version import VERSION
 from mufakat_server.services.version0.detection import beginning_of
 from mufakat_server.services.web_app import STREAMS, application
 
-#: Exit code (EX_TEMPFAIL) if an address cannot be bound. A restart may succeed, for example if the host is booting.
-CANNOT_LISTEN_CODE = 75
 #: How long a stopping node waits for requests in progress.
 SHUTDOWN_TIMEOUT_S = 3.0
 #: Paths that are served even above the connection limit, so that an operator can inspect a full node.
 SPARE_PATHS = OPERATIONS.paths("public") | {"/metrics"}
 #: Paths that are served without TLS on a TLS port, because container health checks have no certificates.
 PLAIN_PATHS = OPERATIONS.paths("public")
-#: Interval between checks that the data directory still exists.
-DIRECTORY_CHECK_SECONDS = 0.5
 #: The node's background tasks. Their `failed` future completes on a fatal error.
 TASKS: web.AppKey[Tasks] = web.AppKey("tasks", Tasks)
 QUOTAS: web.AppKey[ConnectionQuotas] = web.AppKey("quotas", ConnectionQuotas)
 REDIS: web.AppKey[RedisPort] = web.AppKey("redis", RedisPort)
 
-OnFatal = Callable[[BaseException], None]
 #: Extra tasks that run as long as the node, by name. Each receives a callback for reporting a fatal error.
 ExtraTasks = Mapping[str, Callable[[OnFatal], Coroutine[Any, Any, None]]]
 
@@ -116,72 +110,9 @@ def create_app(settings: Settings | None = None, environment: Environment = SYST
     return app
 
 
-async def run_node(settings: Settings, *, process_lock: str = "") -> int:
-    """Runs a node. Returns the exit code: 0 after SIGTERM or SIGINT, `CANNOT_LISTEN_CODE`, or 1 for other errors.
-
-    Args:
-        process_lock: the descriptor of the data directory's lock file, if inherited (see `services.process_file`).
-    """
-    try:
-        _configure_logs(settings, file=settings.log_file)
-    except OSError as error:
-        _configure_logs(settings, file="")
-        logger.critical(
-            "ended: the log file cannot be written",
-            error=describe(error),
-            advice="set MUFAKAT_LOG_FILE to a file in an existing, writable folder, or unset it",
-        )
-        return 1
-    stop = asyncio.Event()
-    on_stop_signals(stop.set)
-    # A node that logs to a file keeps running when its terminal closes.
-    on_hangup(reopen_log_file, on_closed=reopen_log_file if settings.log_file else stop.set)
-    failure: BaseException | None
-    try:
-        process = take_process(settings.data_dir, process_lock)
-        process.note(settings.node_id)
-        note_release(process.path.parent, KNOWN, VERSION)
-        failure = await _run(settings, process, stop)
-        if failure is None:
-            process.leave()
-    except (StorageError, SettingsError, OSError) as error:
-        failure = error
-    if failure is None:
-        return 0
-    # Log the cause last, because operators read the end of the log first.
-    logger.critical("ended, because it was not safe to continue", error=describe(failure), advice=advice_for(failure))
-    return CANNOT_LISTEN_CODE if isinstance(failure, CannotListen) else 1
-
-
-async def _run(settings: Settings, process: ProcessFile, stop: asyncio.Event) -> BaseException | None:
-    """Runs `serve` with the real environment. Returns and raises like `serve`."""
-    with contextlib.ExitStack() as start:
-        start.enter_context(gc_paused())
-
-        def on_serving() -> None:
-            start.close()
-            freeze_garbage()
-
-        extra_tasks: ExtraTasks = {"watch the data directory": partial(_watch_directory, process)}
-        return await serve(settings, SYSTEM, stop, extra_tasks=extra_tasks, on_serving=on_serving)
-
-
-async def _watch_directory(process: ProcessFile, on_fatal: OnFatal) -> None:
-    """Stops the node if its data directory is deleted or replaced. Otherwise its writes would be lost, and a second
-    process could use the new directory with the same node id."""
-    while await asyncio.to_thread(process.is_in_place):  # noqa: ASYNC110 - there is no event to wait for
-        await asyncio.sleep(DIRECTORY_CHECK_SECONDS)
-    on_fatal(DataDirectoryGone(f"data directory {process.path.parent} was deleted or replaced while the node ran"))
-
-
-def _configure_logs(settings: Settings, *, file: str) -> None:
-    configure_logs(
-        level=settings.log_level,
-        format=settings.log_format,
-        file=file,
-        file_bytes_max=settings.log_file_bytes_max,
-        node=settings.node_id,
-    )
+def run_node(settings: Settings, *, process_lock: str = "") -> int:
+    """Runs a node as this process, and returns its exit code. `process_lock` is the inherited lock, if any."""
+    return Process(settings, partial(serve, settings, SYSTEM), known=KNOWN, inherited=process_lock).run()
 
 
 async def serve(

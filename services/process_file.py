@@ -55,6 +55,8 @@ class LockState:
     record: ProcessRecord | None
     #: A process was started but has not recorded its id.
     was_starting: bool = False
+    #: The start time of the last process, even after a clean exit. Empty if it is unknown.
+    started: str = ""
 
     @property
     def is_left_behind(self) -> bool:
@@ -75,9 +77,9 @@ class ProcessFile:
         pid = os.getpid()
         self._write(json.dumps(asdict(ProcessRecord(node, pid, start_mark(pid) or ""))))
 
-    def leave(self) -> None:
-        """Records a clean exit, and keeps the node id in the record. Raises OSError."""
-        self._note_instead(PID_EXITED)
+    def leave(self, started: str = "") -> None:
+        """Records a clean exit of the process with this start time, and keeps the node id. Raises OSError."""
+        self._note_instead(PID_EXITED, started)
 
     def expect(self) -> None:
         """Records that a process is about to start. Raises OSError."""
@@ -97,9 +99,9 @@ class ProcessFile:
         """Closes the file. This releases the lock unless another process has inherited it."""
         os.close(self.descriptor)
 
-    def _note_instead(self, pid: int) -> None:
+    def _note_instead(self, pid: int, started: str = "") -> None:
         node = _field(os.pread(self.descriptor, RECORD_BYTES, 0), "node")
-        self._write(json.dumps(asdict(ProcessRecord(str(node or ""), pid, ""))))
+        self._write(json.dumps(asdict(ProcessRecord(str(node or ""), pid, started))))
 
     def _write(self, text: str) -> None:
         content = text.encode().ljust(RECORD_BYTES - 1) + b"\n"
@@ -171,7 +173,8 @@ def probe_lock(directory: Path) -> LockState:
         return LockState(False, None)
     try:
         content = os.pread(descriptor, RECORD_BYTES, 0)
-        return LockState(not _is_free(descriptor), _decode(content), _field(content, "pid") == PID_STARTING)
+        was_starting, started = _field(content, "pid") == PID_STARTING, str(_field(content, "started") or "")
+        return LockState(not _is_free(descriptor), _decode(content), was_starting, started)
     finally:
         os.close(descriptor)
 
@@ -182,7 +185,7 @@ def probe_any_release(data_dir: Path) -> LockState:
     if seen.is_held or (recorded := recorded_process(data_dir)) is None:
         return seen
     pid, started, is_alive = recorded
-    return LockState(is_alive, ProcessRecord("", pid, started))
+    return LockState(is_alive, ProcessRecord("", pid, started), started=started)
 
 
 def runs_version0(data_dir: Path) -> bool:

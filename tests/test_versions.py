@@ -2,9 +2,11 @@
 
 import os
 import shutil
+import subprocess
 import sys
 from pathlib import Path
 
+import click
 import pytest
 from packaging.version import Version
 
@@ -94,3 +96,20 @@ def test_a_clone_owned_by_another_user_reports_its_version(clone):
         os.chown(path, 12_345, 12_345)
 
     assert version == version_of(clone)
+
+
+@pytest.mark.parametrize("library", ["", "1.0"], ids=["bundled", "older"])
+def test_the_command_of_the_server_shows_the_library_that_programs_import(library, tmp_path):
+    """The command runs the server's own copy of the library, even if an older library is installed."""
+    shared = tmp_path / "mufakat_server" / "shared"
+    shutil.copytree(ROOT / "clients" / "python" / "mufakat_cli", shared / "mufakat_cli")
+    shutil.copytree(Path(click.__file__).parent, tmp_path / "click")
+    for name, version in {"mufakat_server": "2.0", **({"mufakat": library} if library else {})}.items():
+        (tmp_path / f"{name}-{version}.dist-info").mkdir()
+        (tmp_path / f"{name}-{version}.dist-info" / "METADATA").write_text(f"Name: {name}\nVersion: {version}\n")
+    command = (sys.executable, "-S", "-c", "import mufakat_cli.entry as entry; entry.main()", "--version")
+
+    done = subprocess.run(command, env={"PYTHONPATH": str(shared)}, cwd=tmp_path, capture_output=True, text=True)
+
+    assert done.stdout == f"mufakat, version {library or '2.0'}\nmufakat-server, version 2.0\n"
+    assert ("different releases" in done.stderr) == bool(library)

@@ -5,6 +5,7 @@ This module only declares commands and arguments. `services.launcher` implements
 """
 
 import os
+import shlex
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -14,6 +15,7 @@ import click
 
 from mufakat_cli.live import repeat, watch_option
 from mufakat_server.common.config import SETTINGS, Setting, SettingsError, load_settings
+from mufakat_server.common.fatal_signals import on_fatal_signals, print_signal
 from mufakat_server.raft.storage.errors import StorageError
 from mufakat_server.services.cli import members as cli_members
 from mufakat_server.services.cli import settings as cli_settings
@@ -31,6 +33,8 @@ from mufakat_server.services.process_file import INHERITED_VARIABLE
 from mufakat_server.services.version import VERSION
 
 LOG_LINES_DEFAULT = 20
+
+FORCE = click.option("--force", "is_forced", is_flag=True, help="Do not ask or warn if a group loses its majority.")
 
 
 class Commands(click.Group):
@@ -91,11 +95,11 @@ def serve_command(env_file: Path | None, **flags: str | None) -> None:
         settings = load_settings(os.environ, flags)
     except SettingsError as error:
         raise UsageError(str(error)) from error
+    on_fatal_signals(print_signal)
     # Imported lazily, so that the other commands start fast.
-    from mufakat_server.common.runtime import run
     from mufakat_server.services.app import run_node
 
-    sys.exit(run(run_node(settings, process_lock=os.environ.pop(INHERITED_VARIABLE, ""))))
+    sys.exit(run_node(settings, process_lock=os.environ.pop(INHERITED_VARIABLE, "")))
 
 
 @main.command("up")
@@ -116,8 +120,12 @@ def serve_command(env_file: Path | None, **flags: str | None) -> None:
 @click.option("--port-offset", type=int, default=None, help="Added to every port. Default: as in the last run, or 0.")
 def up_command(topology: str | None, mode: str | None, port_offset: int | None) -> None:
     """Start a cluster and wait until it is ready."""
-    backend = up(LauncherContext.from_environ(), Request(topology, mode, port_offset))
+    context = LauncherContext.from_environ()
+    backend = up(context, Request(topology, mode, port_offset))
     echo(f"{status_text(backend, cluster_view_of(backend))}\n\n{next_steps(backend)}")
+    if backend.mode == "local":
+        script = shlex.quote(str(context.home.stop_script_path))
+        echo(f"\nThe nodes run until `mufakat down`. If the package is uninstalled first: sh {script}")
 
 
 @main.command("down")
@@ -136,23 +144,26 @@ def start_command(node: tuple[str, ...]) -> None:
 
 @main.command("stop")
 @click.argument("node", nargs=-1, required=True)
-def stop_command(node: tuple[str, ...]) -> None:
+@FORCE
+def stop_command(node: tuple[str, ...], is_forced: bool) -> None:
     """Stop nodes gracefully (SIGTERM)."""
-    stop_nodes(LauncherContext.from_environ(), node)
+    stop_nodes(LauncherContext.from_environ(), node, is_forced=is_forced)
 
 
 @main.command("kill")
 @click.argument("node", nargs=-1, required=True)
-def kill_command(node: tuple[str, ...]) -> None:
+@FORCE
+def kill_command(node: tuple[str, ...], is_forced: bool) -> None:
     """Kill nodes immediately (SIGKILL)."""
-    kill_nodes(LauncherContext.from_environ(), node)
+    kill_nodes(LauncherContext.from_environ(), node, is_forced=is_forced)
 
 
 @main.command("kill-leader")
 @click.option("--group", default="lock", show_default=True, help="lock, queue or cache.")
-def kill_leader_command(group: str) -> None:
+@FORCE
+def kill_leader_command(group: str, is_forced: bool) -> None:
     """Kill the leader of a group and show the new leader."""
-    kill_leader(LauncherContext.from_environ(), group)
+    kill_leader(LauncherContext.from_environ(), group, is_forced=is_forced)
 
 
 @main.command("status")

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 
 from mufakat_server.common.ports import CONNECTIONS, occupant
 from mufakat_server.services.launcher.errors import Conflict
+from mufakat_server.services.launcher.exits import Exit
 from mufakat_server.services.launcher.home import Cluster, Home
 from mufakat_server.services.launcher.log_view import LogView, by_time
 from mufakat_server.services.launcher.probe import ask_health, of_cluster
@@ -92,6 +93,10 @@ class Backend(ABC):
     @abstractmethod
     def process_of(self, node: Node) -> NodeProcess:
         """Returns the process state of one node, which may be outside the topology."""
+
+    @abstractmethod
+    def exit_of(self, node: Node) -> Exit | None:
+        """Explains why a stopped or dead node has ended. Returns None if there is nothing to explain."""
 
     @abstractmethod
     def start(self, node: Node) -> None:

@@ -5,6 +5,7 @@ stops the whole cluster. An existing container is started and stopped with `dock
 might also start or stop dependent services. The state of the containers is always read from the Docker engine.
 """
 
+import contextlib
 import json
 import os
 from collections.abc import Generator, Mapping, Sequence
@@ -29,6 +30,7 @@ from mufakat_server.services.launcher.engine import (
     run_logged,
 )
 from mufakat_server.services.launcher.errors import ClusterError, Conflict, UsageError
+from mufakat_server.services.launcher.exits import SEARCHED_LINES, Exit, container_exit
 from mufakat_server.services.launcher.home import Cluster, Home
 from mufakat_server.services.launcher.redis_ports import redis_port
 from mufakat_server.services.launcher.settings import ID_VARIABLE, SECRET_VARIABLE
@@ -229,6 +231,16 @@ class DockerBackend(Backend):
 
     def process_of(self, node: Node) -> NodeProcess:
         return self.processes().get(node.id) or NodeProcess(None, "elsewhere")
+
+    def exit_of(self, node: Node) -> Exit | None:
+        container = self._containers().get(node.id)
+        if container is None or container["State"]["Running"] or container["State"]["Status"] == "created":
+            return None
+        log: list[str] = []
+        # Some logging drivers cannot be read.
+        with contextlib.suppress(ClusterError):
+            log = self.log_tail(node, SEARCHED_LINES)
+        return container_exit(container["State"], log)
 
     def start(self, node: Node) -> None:
         if node.id in self.topology.added and node.id not in self._containers():

@@ -6,10 +6,13 @@
                                          can delete a file even on a full disk
         cluster_secret                   authenticates the nodes to each other; mode 0600
         lock                             held while a command starts or stops processes
+        stop-nodes.sh                    stops local nodes without this package (`services.launcher.stop_script`)
         separated/node1/                 one folder per topology (a named set of nodes) and node
             node.log                     output of the process
             data/                        Raft logs and snapshots
                 PROCESS                  locked by the node's process; contains its pid (`services.process_file`)
+                LAST_RUN                 how the last process ended (`services.last_run`)
+                RELEASE                  the newest release that ran here (`services.node.damaged`)
 
 `down` keeps the data and the settings. `down --wipe` deletes both, and the next `up` creates a new cluster.
 """
@@ -136,6 +139,7 @@ class Home:
     def __init__(self, root: Path) -> None:
         self.root = root.absolute()
         self.cluster_path = self.root / "cluster.json"
+        self.stop_script_path = self.root / "stop-nodes.sh"
         self._state_path = self.root / "up"
         self._secret_path = self.root / "cluster_secret"
 
@@ -236,10 +240,11 @@ class Home:
         return text if text in (STARTING, UP) else STARTING
 
     def forget(self) -> None:
-        """Deletes the cluster's id, settings and secret."""
+        """Deletes the cluster's id, settings, secret and stop script."""
         self.mark_down()
         self.cluster_path.unlink(missing_ok=True)
         self._secret_path.unlink(missing_ok=True)
+        self.stop_script_path.unlink(missing_ok=True)
 
     def record(self) -> Record | None:
         """Returns the run options of the cluster, if it is up."""

@@ -7,6 +7,7 @@ command that started it crashed. The "home" is the folder with the cluster's des
 
 import contextlib
 import os
+import signal
 import sys
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from pathlib import Path
@@ -14,14 +15,17 @@ from pathlib import Path
 from mufakat_server.common.config import PEER_PORT_OFFSET, VARIABLE_PREFIX
 from mufakat_server.common.start_mark import start_mark
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
+from mufakat_server.services.last_run import SIGNAL_CODE_BASE, Run, save_run
 from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
 from mufakat_server.services.launcher.errors import ClusterError, Conflict, format_os_error
+from mufakat_server.services.launcher.exits import SEARCHED_LINES, Exit, process_exit
 from mufakat_server.services.launcher.home import Cluster, Home
 from mufakat_server.services.launcher.log_tail import LogTail
 from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.processes import Process, end_all, holder, kill_all, spawn
 from mufakat_server.services.launcher.redis_ports import REDIS_VARIABLE, redis_port, redis_site
 from mufakat_server.services.launcher.settings import ID_VARIABLE, PEER_OFFSET_VARIABLE, SECRET_VARIABLE
+from mufakat_server.services.launcher.stop_script import keep_stop_script
 from mufakat_server.services.launcher.topology import TOPOLOGIES, Node
 from mufakat_server.services.launcher.wiping import holds_anything, wipe_nodes
 from mufakat_server.services.process_file import ProcessFile, probe_any_release, reserve, runs_version0
@@ -129,6 +133,7 @@ class LocalBackend(Backend):
         except OSError as error:
             raise ClusterError(f"{node.id} cannot be started: {format_os_error(error)}") from error
         try:
+            keep_stop_script(self._home)
             environ = self.node_environ(node)
             spawn(self._command, environ=environ, folder=folder, log_path=self.log_path(node), lock=lock)
         except OSError as error:
@@ -152,6 +157,13 @@ class LocalBackend(Backend):
             return NodeProcess(seen.record.pid if seen.record and is_current else None, "running")
         return NodeProcess(None, "dead" if seen.is_left_behind else "stopped")
 
+    def exit_of(self, node: Node) -> Exit | None:
+        log: list[str] = []
+        with contextlib.suppress(OSError):
+            # A node that was started by hand has its log elsewhere.
+            log = [] if node.data_dir else self.log_tail(node, SEARCHED_LINES)
+        return process_exit(self.data_dir(node), probe_any_release(self.data_dir(node)), log)
+
     def dismiss(self, node: Node) -> None:
         self.stop(node)
 
@@ -168,7 +180,7 @@ class LocalBackend(Backend):
 
     def stop(self, *nodes: Node) -> set[str]:
         processes = {node.id: process for node in nodes if (process := self._holder(node)) is not None}
-        killed = end_all(processes, grace_seconds=STOP_GRACE_SECONDS)
+        killed = _end(processes)
         for node in nodes:
             self._note_stopped(node)
         return killed
@@ -178,11 +190,12 @@ class LocalBackend(Backend):
         if process is not None:
             # Do not record a clean stop, so that `status` shows the node as dead instead of stopped.
             kill_all([process])
+            _note_killed(process, "the command `kill` or `kill-leader` sent SIGKILL")
 
     def end_all(self) -> None:
         # Stop the nodes concurrently. Stopping them one by one would cause needless elections.
         found, problems = self._running()
-        for name in sorted(end_all(found, grace_seconds=STOP_GRACE_SECONDS)):
+        for name in sorted(_end(found)):
             echo(f"{name} did not stop within {STOP_GRACE_SECONDS:.0f} s and was killed.")
         for node in self.topology.nodes:
             self._note_stopped(node)
@@ -242,10 +255,10 @@ class LocalBackend(Backend):
         data_dir = self.data_dir(node)
         # Ignore a failed write, or a node that was restarted in the meantime. `status` then shows its real state.
         with contextlib.suppress(OSError, DataDirectoryInUse):
-            if probe_any_release(data_dir).is_left_behind:
+            if (seen := probe_any_release(data_dir)).is_left_behind:
                 lock = _reserved(data_dir)
                 try:
-                    lock.leave()
+                    lock.leave(seen.started)
                 finally:
                     lock.close()
 
@@ -259,6 +272,20 @@ class LocalBackend(Backend):
             yield tail.last_lines(lines)
             while True:
                 yield tail.new_lines()
+
+
+def _end(processes: Mapping[str, Process]) -> set[str]:
+    """Stops the processes, and returns the names of those that had to be killed."""
+    killed = end_all(processes, grace_seconds=STOP_GRACE_SECONDS)
+    for name in killed:
+        _note_killed(processes[name], f"it did not stop within {STOP_GRACE_SECONDS:.0f} s and was killed")
+    return killed
+
+
+def _note_killed(process: Process, reason: str) -> None:
+    """Records the reason in place of the process, which cannot handle SIGKILL."""
+    if process.data_dir is not None:
+        save_run(process.data_dir, Run(started=process.started).ended(SIGNAL_CODE_BASE + signal.SIGKILL, reason))
 
 
 def _reserved(data_dir: Path) -> ProcessFile:

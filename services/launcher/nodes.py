@@ -12,6 +12,7 @@ from mufakat_server.services.launcher.home import DOWN, UP, Cluster, Home
 from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.probe import GroupReport
+from mufakat_server.services.launcher.quorum import confirm_outage
 from mufakat_server.services.launcher.topology import Node
 from mufakat_server.services.launcher.waiting import find_during_election, poll, wait_for_shutdown, wait_live
 
@@ -63,19 +64,25 @@ def _known_cluster(home: Home) -> Cluster:
     return cluster if cluster is not None and cluster.record is not None else home.require_cluster()
 
 
-def stop_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
-    """Stops nodes gracefully. Each node finishes its work and transfers its leadership."""
-    _end_nodes(context, node_ids, is_kill=False)
+def stop_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_forced: bool = False) -> None:
+    """Stops nodes gracefully. Each node finishes its work and transfers its leadership.
+
+    `is_forced` skips the check that each group keeps its majority (`services.launcher.quorum`).
+    """
+    _end_nodes(context, node_ids, is_kill=False, is_forced=is_forced)
 
 
-def kill_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
-    _end_nodes(context, node_ids, is_kill=True)
+def kill_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_forced: bool = False) -> None:
+    _end_nodes(context, node_ids, is_kill=True, is_forced=is_forced)
 
 
-def _end_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_kill: bool) -> None:
+def _end_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_kill: bool, is_forced: bool) -> None:
     backend = context.require_backend()
+    nodes = _find_nodes(backend, node_ids)
+    # Ask before taking the lock, so that the user can start the missing nodes in another terminal.
+    if not is_forced:
+        confirm_outage(cluster_view_of(backend), node_ids)
     with context.home.exclusive():
-        nodes = _find_nodes(backend, node_ids)
         processes = {node.id: backend.process_of(node) for node in nodes}
         # Include nodes with an unknown state, so that the backend reports the problem.
         running = [node for node in nodes if processes[node.id].state not in ("stopped", "dead")]
@@ -112,7 +119,7 @@ def _pid(process: NodeProcess) -> str:
     return f" (pid {process.pid})" if process.pid else ""
 
 
-def kill_leader(context: LauncherContext, group: str) -> None:
+def kill_leader(context: LauncherContext, group: str, *, is_forced: bool = False) -> None:
     """Kills the leader of a group, then prints the new leader and the duration of the election."""
     backend = context.require_backend()
     found, view = find_during_election(lambda view: view.leaders(group), backend, group)
@@ -121,6 +128,8 @@ def kill_leader(context: LauncherContext, group: str) -> None:
     leader_id, led = max(found.items(), key=_term)
     member = view.find(leader_id)
     assert member is not None
+    if not is_forced:
+        confirm_outage(view, [leader_id])
     with context.home.exclusive():
         killed_at = time.monotonic()
         backend.kill(member.node)

@@ -2,6 +2,7 @@
 
 import json
 import shlex
+from dataclasses import asdict
 from typing import Any
 
 from mufakat_cli.output import in_bytes
@@ -10,6 +11,7 @@ from mufakat_server.common.parsers import join_address
 from mufakat_server.services.launcher.access import access
 from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView
+from mufakat_server.services.launcher.exits import Exit
 from mufakat_server.services.launcher.printing import program, table
 from mufakat_server.services.launcher.probe import GroupReport
 from mufakat_server.services.version import VERSION
@@ -68,6 +70,7 @@ def _json_row(backend: Backend, member: ClusterMember) -> dict[str, Any]:
         "version": report.version if report else None,
         "disk_free_bytes": report.disk.free_bytes if report and report.disk else None,
         "reasons": member.reasons() if member.process.is_running or report else {},
+        "exit": asdict(ended) if (ended := _exit(backend, member)) else None,
         "status": {
             group: {
                 "member": member.memberships.get(group) or None,
@@ -76,6 +79,10 @@ def _json_row(backend: Backend, member: ClusterMember) -> dict[str, Any]:
             for group in groups
         },
     }
+
+
+def _exit(backend: Backend, member: ClusterMember) -> Exit | None:
+    return backend.exit_of(member.node) if member.process.state in ("stopped", "dead") else None
 
 
 def _of_group(member: ClusterMember, group: str) -> GroupReport | None:
@@ -118,6 +125,8 @@ def _remarks(backend: Backend, view: ClusterView) -> list[str]:
         remarks += [f"{member.node.id}{', ' + group if group else ''}: {why}" for group, why in reasons.items()]
         if member.is_removed and member.process.is_running:
             remarks.append(f"{member.node.id} is no longer a member; `mufakat stop {member.node.id}` ends it.")
+        if ended := _exit(backend, member):
+            remarks.append(f"{member.node.id} {ended}")
         if member.process.problem:
             remarks.append(f"{member.node.id}: {member.process.problem}")
         if member.process.state == "elsewhere":

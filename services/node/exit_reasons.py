@@ -20,6 +20,9 @@ from mufakat_server.raft.storage import (
 from mufakat_server.raft.storage.files import DISK_FULL_ERRNOS
 from mufakat_server.services.replicated.versions import UnknownCommand
 
+#: Exit code (EX_TEMPFAIL) if an address cannot be bound. A restart may succeed, for example if the host is booting.
+CANNOT_LISTEN_CODE = 75
+
 #: Advice by errno for a socket that cannot be bound.
 _ADDRESS_ADVICE = {
     errno.EADDRINUSE: "another program listens there: end it, or give the node another port",
@@ -102,7 +105,7 @@ def advice_for(error: BaseException) -> str:
             f"{_NOTHING_LOST}. Start a release that knows it, such as that of the other nodes, or a newer one, on "
             "this node's data"
         )
-    return "this is a bug in mufakat: report it with the lines above, then start the node again"
+    return "this is a bug in mufakat: report it with the end of the log, then start the node again"
 
 
 def _advice_for_system(error: OSError) -> str:

@@ -59,7 +59,7 @@ async def test_the_first_task_failure_is_reported():
 async def test_stop_signals_reach_the_loop():
     """SIGTERM starts a graceful shutdown."""
     heard = []
-    on_stop_signals(lambda: heard.append(True))
+    on_stop_signals(lambda _: heard.append(True))
     try:
         os.kill(os.getpid(), signal.SIGTERM)
 

@@ -186,10 +186,15 @@ def _print_versions(context: click.Context, _: click.Parameter, is_asked: bool) 
 
     from mufakat_cli.version import running_version
 
-    server = "mufakat-server"
-    # The server's wheel contains a copy of this package. That copy has the server's version.
-    library = server if "mufakat_server" in Path(__file__).parts else "mufakat"
-    click.echo(f"mufakat, version {running_version(library)}")
-    if any(distributions(name=server)):
-        click.echo(f"{server}, version {running_version(server)}")
+    has_server = any(distributions(name="mufakat-server"))
+    server = running_version("mufakat-server") if has_server else ""
+    # The server's wheel contains a copy of the library, with the server's version. Programs import that copy only if
+    # the library is not installed separately.
+    is_bundled = "mufakat_server" in Path(__file__).parts and not any(distributions(name="mufakat"))
+    library = running_version("mufakat-server" if is_bundled else "mufakat")
+    click.echo(f"mufakat, version {library}")
+    if has_server:
+        click.echo(f"mufakat-server, version {server}")
+    if has_server and server != library:
+        click.echo("The library and the server are from different releases. Install both from one release.", err=True)
     context.exit()

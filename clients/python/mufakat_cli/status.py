@@ -99,6 +99,7 @@ def _node(node: str, responses: NodeResponses, members: list[Member]) -> dict[st
         "version": known["version"] if known else None,
         "disk_free_bytes": known["disk"]["free_bytes"] if known and known["disk"] else None,
         "reasons": {member.group: member.why for member in members if member.why},
+        "exit": None,
         "status": {member.group: _group(member) for member in members},
     }
 

@@ -1,0 +1,71 @@
+"""Warns before a command ends so many nodes that a group loses its majority.
+
+A person at a terminal must confirm. Without a terminal the command warns and continues, because scripts for
+earlier releases stop nodes without `--force`.
+"""
+
+import os
+import sys
+from collections.abc import Collection
+
+import click
+
+from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView
+from mufakat_server.services.launcher.errors import ClusterError
+
+
+def confirm_outage(view: ClusterView, node_ids: Collection[str]) -> None:
+    """Returns if the nodes may be ended. Raises ClusterError if the user declines."""
+    warnings = outages(view, node_ids)
+    if not warnings:
+        return
+    click.echo("\n".join(f"Warning: {each}" for each in warnings), err=True)
+    if not can_ask():
+        return
+    try:
+        is_agreed = click.confirm("Continue?", err=True)
+    except click.Abort as abort:
+        # click raises `Abort` for both Ctrl-C and end of input.
+        if isinstance(abort.__context__, KeyboardInterrupt):
+            raise KeyboardInterrupt from None
+        is_agreed = False
+    if not is_agreed:
+        raise ClusterError("Nothing was changed. `--force` skips the question.")
+
+
+def outages(view: ClusterView, node_ids: Collection[str]) -> list[str]:
+    """Describes the groups that have a majority now, and have none without these nodes."""
+    found: dict[str, list[str]] = {}
+    for group in dict.fromkeys(group for member in view.nodes for group in member.memberships):
+        voters = view.voters(group)
+        needed = len(voters) // 2 + 1
+        reports = {each.node.id: each.report for each in voters if each.report}
+        running = {node_id: report.groups[group] for node_id, report in reports.items() if group in report.groups}
+        # During an election no voter is ready, so all that run the group count.
+        working = [node_id for node_id, state in running.items() if state.ready] or list(running)
+        ending = [node_id for node_id in running if node_id in node_ids]
+        left = len({*working} - {*ending})
+        if ending and left < needed <= len(running):
+            missing = [f"{each.node.id} {_absence(each)}" for each in voters if each.node.id not in working]
+            few = f"only {left}" if left else "none"
+            why = f"without {', '.join(ending)}, {few} of {len(voters)} voters would work"
+            found.setdefault(f"{why} ({', '.join(missing)})" if missing else why, []).append(f"`{group}`")
+    return [f"{', '.join(groups)} will reject all requests: {why}." for why, groups in found.items()]
+
+
+def _absence(member: ClusterMember) -> str:
+    if member.report:
+        return "is not ready"
+    return f"is {member.process.state}" if member.process.state in ("stopped", "dead") else "does not respond"
+
+
+def can_ask() -> bool:
+    """Returns True if a person can see a question and answer it."""
+    if not (sys.stdin and sys.stdin.isatty() and sys.stderr and sys.stderr.isatty()):
+        return False
+    try:
+        # A background job is suspended when it reads from its terminal.
+        return sys.platform == "win32" or os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    except OSError:
+        # This terminal does not control the process, so reading from it suspends nothing.
+        return True
