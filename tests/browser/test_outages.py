@@ -13,6 +13,7 @@ from playwright.sync_api import expect
 from mufakat_server.services.launcher.local import SERVE_COMMAND
 from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.version import VERSION
+from tests.browser.tools import error_of, replace_responses
 from tests.cluster.tools import ask
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
@@ -78,6 +79,19 @@ def test_the_page_outlives_the_node_that_served_it(page, site, fault):
     expect(page.get_by_role("row", name=re.compile("^node1"))).to_contain_text(re.compile("follower|leader"))
 
 
+def test_queues_view_explains_a_lost_majority_and_recovers(page, site):
+    page.goto("/#/queues")
+    expect(page.get_by_role("link", name="jobs", exact=True)).to_be_visible()
+
+    kill_nodes(site.surroundings, ("queue2", "queue3"))
+    try:
+        expect(page.get_by_role("alert")).to_contain_text(re.compile("majority.*keeps trying"), timeout=20_000)
+    finally:
+        site.start("queue2", "queue3")
+
+    expect(page.get_by_role("alert")).to_be_hidden(timeout=20_000)
+
+
 def test_try_view_links_to_another_node_if_the_api_description_is_unavailable(page):
     """The node that served the page may die before the page has loaded `/openapi.json`."""
     page.route("**/openapi.json", lambda route: route.abort())
@@ -91,20 +105,11 @@ def test_try_view_links_to_another_node_if_the_api_description_is_unavailable(pa
 def test_page_skips_a_node_that_does_not_support_a_field_yet(page, site):
     """This happens during a rolling upgrade."""
 
-    def connect(socket):
-        server = socket.connect_to_server()
-
-        def send(text):
-            [[number, operation, *_], *_] = json.loads(text)
-            if operation == "queue.list" and socket.url.endswith("node=queue1"):
-                socket.send(json.dumps([[number, 400, {"ok": False, "reason": "bad_request", "detail": "Unknown."}]]))
-            else:
-                server.send(text)
-
-        socket.on_message(send)
+    def respond(node, operation, body):
+        return error_of("bad_request") if (node, operation) == ("queue1", "queue.list") else None
 
     ask(site.port("queue1"), "/queue/push", {"queue": "upgraded", "payload": 1})
-    page.route_web_socket("**/stream*", connect)
+    replace_responses(page, respond)
 
     page.goto("/#/queues?contains=upgraded")
 

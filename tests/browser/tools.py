@@ -1,11 +1,15 @@
 """Helpers for browser tests, and the data that every view of the shared cluster shows."""
 
+import json
 from collections.abc import Callable
+from itertools import product
+from typing import Any
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Page
 
+from mufakat_server.services.api.errors import refused
 from tests.cluster.tools import ask
 
 #: A name that would run a script if the page treated it as HTML.
@@ -23,6 +27,17 @@ def accessibility_violations(page: Page) -> dict[str, list[str]]:
     return {each["id"]: [node["html"] for node in each["nodes"]] for each in found}
 
 
+def check_on_all_screens(page: Page) -> None:
+    """Checks the page as it is now at both widths, light and dark: it does not scroll sideways, and axe finds
+    nothing."""
+    for width, scheme in product((390, 1280), ("dark", "light")):
+        page.set_viewport_size({"width": width, "height": 800})
+        page.emulate_media(color_scheme=scheme)
+        # Charts adapt to a new width in the next frame.
+        page.wait_for_function(f"() => document.documentElement.scrollWidth === {width}", timeout=5_000)
+        assert accessibility_violations(page) == {}, (width, scheme)
+
+
 def press(page: Page, name: str, yes: str | None = None) -> None:
     """Clicks a button and confirms its dialog."""
     page.get_by_role("button", name=name).click()
@@ -36,6 +51,32 @@ def rewrite_responses(page: Page, rewrite: Callable[[str], str]) -> None:
         socket.connect_to_server().on_message(lambda text: socket.send(rewrite(text)))
 
     page.route_web_socket("**/stream*", connect)
+
+
+def replace_responses(page: Page, respond: Callable[[str, str, dict[str, Any]], tuple[int, Any] | None]) -> None:
+    """Calls `respond(node, operation, body)` for each request of the page. If it returns a status and a body, they
+    are the response, and the node does not get the request."""
+
+    def connect(socket):
+        server = socket.connect_to_server()
+
+        def send(text):
+            [[number, operation, body, _]] = json.loads(text)
+            response = respond(socket.url.partition("?node=")[2], operation, body)
+            if response is None:
+                server.send(text)
+            else:
+                socket.send(json.dumps([[number, *response]]))
+
+        socket.on_message(send)
+
+    page.route_web_socket("**/stream*", connect)
+
+
+def error_of(reason: str, detail: str | None = None) -> tuple[int, Any]:
+    """Returns the status and the body of a node's error response."""
+    error = refused(reason, detail)
+    return error.status, error.body
 
 
 def give_role(page: Page, role: str) -> None:

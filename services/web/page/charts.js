@@ -8,6 +8,8 @@ import { Problem } from "./parts.js";
 import { GROUPS, TITLES } from "./site.js";
 
 const HEIGHT = 170;
+/** Width of a time label. A label is centred on its time, so the last one can extend beyond the plot by half. */
+const LABEL_WIDTH = 64;
 /** Line colours of the nodes, in the order of their ids. The lines also have different dash patterns. */
 const COLOURS = ["--leader", "--m", "--e", "--warned", "--quiet"];
 const DASHES = [[], [7, 4], [2, 3], [10, 3, 2, 3], [1, 5]];
@@ -87,7 +89,7 @@ function Chart({ title, unit, names, data }) {
     });
     place.current.style.color = "";
     const drawn = new uPlot({
-      width: place.current.clientWidth, height: HEIGHT, legend: { live: true },
+      width: place.current.clientWidth, height: HEIGHT, legend: { live: true }, padding: [null, LABEL_WIDTH / 2, null, null],
       scales: { y: { range: (_, low, high) => [0, Math.max(high ?? 0, 1) * 1.1] } },
       axes: [{ ...axis, values: (_, times) => times.map((at) => timeOfDay(at * 1000)), space: 80, size: 30 }, { ...axis, size: 55 }],
       series: [{ value: (_, at) => (at ? timeOfDay(at * 1000) : "–") }, ...series],

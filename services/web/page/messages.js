@@ -1,6 +1,6 @@
 // The details of one queue: browse and search messages, redrive dead letters, and see consumers and settings.
 
-import { html, useState } from "../vendor/htm-preact/standalone.module.js";
+import { html, useRef, useState } from "../vendor/htm-preact/standalone.module.js";
 import { Actions, Purge } from "./actions.js";
 import { Consumers } from "./consumers.js";
 import { Details } from "./details.js";
@@ -25,11 +25,12 @@ export function toQueue(queue, state) {
 }
 
 export function Messages({ site, asked }) {
-  const { queue, state = "ready", text, from } = asked;
+  const { queue, text, from } = asked;
   const stats = useAnswer(site, "queue.stats", { queue }, { every: 1000 });
+  const state = useOpenState(asked.state, stats.answer);
   const isId = /^\d+$/.test(text ?? "");
   const sought = isId ? { msg_id: text } : { state, contains: text, after: from, limit: ROWS_MAX };
-  const peeked = useAnswer(site, state in OTHERS ? null : "queue.peek", withoutEmpty({ queue, ...sought }));
+  const peeked = useAnswer(site, !state || state in OTHERS ? null : "queue.peek", withoutEmpty({ queue, ...sought }));
   const [chosen, setChosen] = useState(new Set());
   const [told, setTold] = useState(null);
   const is = stats.answer;
@@ -90,12 +91,21 @@ export function Messages({ site, asked }) {
   <//>`;
 }
 
+/**
+ * Returns the state in the URL, or else the first state that has messages. The choice is made once, so that the tab
+ * does not change while the user reads it. Returns undefined until the statistics `is` have arrived.
+ */
+function useOpenState(named, is) {
+  const first = useRef();
+  if (is) first.current ??= ["ready", "dead", "in_flight", "delayed"].find((state) => is[state]) ?? "ready";
+  return named ?? first.current;
+}
+
 function Says({ is }) {
   const letters = is.settings.dead_letter_queue;
   return html`${bytes(is.bytes)}${is.settings.paused ? ", paused: nothing is delivered" : ""}${
     letters ? html`, dead letters go to <a href=${toQueue(letters)}><${Name} of=${letters} /></a>` : null}`;
 }
-
 
 function Table({ messages, state, at, chosen, setChosen, mayChoose }) {
   const turn = (ids, isIn) => {

@@ -3,6 +3,8 @@
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact/standalone.module.js";
 import { duration } from "./format.js";
 import { visible } from "./names.js";
+import { explain, isOutage } from "./problems.js";
+import { to } from "./route.js";
 
 /** Renders the component again whenever the site changes. */
 export function useSite(site) {
@@ -31,6 +33,7 @@ export function useAnswer(site, operation, body, { every = 2000, node, isKept } 
           const answer = await site.ask(operation, body, { node });
           if (!isOver) setFound({ answer, problem: null, asked, at: performance.now() });
         } catch (problem) {
+          problem.isPolled = every > 0;
           if (!isOver) setFound((before) => ({ answer: before.asked === asked ? before.answer : null, problem, asked }));
         }
       }
@@ -53,7 +56,9 @@ export function useAnswer(site, operation, body, { every = 2000, node, isKept } 
 }
 
 export function Problem({ error }) {
-  return error ? html`<p class="problem" role="alert">${visible(error.message)}</p>` : null;
+  if (!error) return null;
+  const link = error.isPolled && isOutage(error) ? html` <a href=${to("cluster")}>See which nodes are down</a>` : null;
+  return html`<p class="problem" role="alert"><${Said} text=${visible(explain(error))} />${link}</p>`;
 }
 
 /** Shows a text and renders its `backticked` parts as code. */

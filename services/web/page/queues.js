@@ -15,7 +15,7 @@ const COLUMNS = {
   name: "Queue", dead: "Dead letters", ready: "Ready", oldest: "Oldest", in_flight: "In flight", delayed: "Delayed",
 };
 
-/** Maps the sort order to the message state that opens first. The default is the ready messages. */
+/** Maps the sort order to the message state that opens first. The default is the first state with messages. */
 const OPENED = { dead: "dead", in_flight: "in_flight", delayed: "delayed" };
 
 export function Queues({ site, asked }) {
@@ -46,7 +46,7 @@ function List({ site, asked }) {
     <${Problem} error=${problem} />
     ${answer && !isOld && !answer.queues.length ? html`<p class="quiet">There is no queue${
       contains ? " with such a name" : " yet: the first message makes one"}.</p>` : null}
-    ${answer?.queues.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="All queues"><table>
+    ${answer?.queues.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="All queues"><table class="queues">
       <thead><tr>
         ${Object.entries(COLUMNS).map(([by, name]) => html`<${SortBy} by=${by} asked=${asked}>${name}<//>`)}
         <th scope="col" class="number">In</th>
