@@ -31,6 +31,7 @@ class History:
         self._sampled_ms = now_ms
         self._measures: list[tuple[tuple[str, ...], Measure]] = []
         self._columns: dict[str, deque[float | None]] = {}
+        self._followers: list[Callable[[float, int], None]] = []
 
     @property
     def due_ms(self) -> int:
@@ -41,6 +42,10 @@ class History:
         assert self._columns.keys().isdisjoint(names), names
         self._measures.append((names, measure))
         self._columns.update((name, deque(maxlen=SAMPLES_MAX)) for name in names)
+
+    def follow(self, take_sample: Callable[[float, int], None]) -> None:
+        """Calls `take_sample` after each sample, with the seconds and the intervals since the previous one."""
+        self._followers.append(take_sample)
 
     def take_sample(self, now_ms: int) -> None:
         """Takes a sample at about the end of the current interval. Records a gap if several intervals have passed."""
@@ -55,6 +60,8 @@ class History:
             for name, number in zip(names, measure(seconds), strict=True):
                 rounded = None if number is None else round(number, 2)
                 self._columns[name].extend([rounded] if passed == 1 else gap)
+        for take_sample in self._followers:
+            take_sample(seconds, passed)
 
     def columns(self, samples: int = SAMPLES_MAX) -> Mapping[str, list[float | None]]:
         """Returns the last `samples` values of each column, oldest first. All columns have the same length."""

@@ -119,6 +119,7 @@ class LinesQuery(Struct, forbid_unknown_fields=True):
     prefix: str = ""
     after: str = ""
     limit: Limit = 100
+    contains: Annotated[str, Meta(description="text that the key must contain; case-sensitive")] = ""
 
 
 class WatchQuery(Struct, forbid_unknown_fields=True):

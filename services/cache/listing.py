@@ -5,8 +5,9 @@ a version whose write has not been acknowledged yet. `pending` lists the nodes t
 Only the leader knows these nodes. One query fetches them for all rows, and `pending` is null if no leader replies.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
+from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.answers import Row
@@ -16,6 +17,10 @@ from mufakat_server.services.cache.local.invalidations import pending_of
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.node.context import NodeContext
+
+#: The number of keys that one batch reads, and the maximum number of keys that one page of a search reads.
+SLICE_SIZE = 500
+LOOKED_AT_MAX = 100_000
 
 
 async def row_of(call: Call, key: str) -> Row | None:
@@ -27,10 +32,30 @@ async def row_of(call: Call, key: str) -> Row | None:
 async def page_of(call: Call, query: LinesQuery) -> tuple[list[Row], str | None]:
     """Returns one page of rows, sorted by key, and the cursor of the next page."""
     machine = await call.linearizable()
-    page = machine.page(query.prefix, query.after, query.limit + 1)
-    rows = _rows(call.context, machine, page[: query.limit])
-    more = page[query.limit - 1] if len(page) > query.limit else None
-    return await _with_pending(call.context, rows), more
+    keys, more = await _matching(machine, query)
+    return await _with_pending(call.context, _rows(call.context, machine, keys)), more
+
+
+async def _matching(machine: CacheMachine, query: LinesQuery) -> tuple[list[str], str | None]:
+    """Returns the first matching keys, and the cursor of the next page (None on the last page)."""
+    found: list[str] = []
+    last, looked_at = query.after, 0
+    async for keys in in_slices(_keys(machine, query)):
+        for key in keys:
+            if len(found) == query.limit or looked_at == LOOKED_AT_MAX:
+                return found, last
+            last, looked_at = key, looked_at + 1
+            if query.contains in key:
+                found.append(key)
+    return found, None
+
+
+def _keys(machine: CacheMachine, query: LinesQuery) -> Iterator[list[str]]:
+    """Yields the keys that follow `after`, in batches. Keys may be added or removed between two batches."""
+    after, count = query.after, SLICE_SIZE if query.contains else query.limit + 1
+    while keys := machine.page(query.prefix, after, count):
+        yield keys
+        after = keys[-1]
 
 
 async def _with_pending(context: NodeContext, rows: list[Row]) -> list[Row]:

@@ -26,6 +26,7 @@ from mufakat_server.services.cache.listing import page_of, row_of
 from mufakat_server.services.cache.local.changes import Changes
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.filling import FillCoordinator
+from mufakat_server.services.cache.local.history import PrefixHistory
 from mufakat_server.services.cache.local.invalidations import Invalidations
 from mufakat_server.services.cache.local.lines import make_local_lines
 from mufakat_server.services.cache.reading import find, read_many, read_one
@@ -72,6 +73,8 @@ def _attach_parts(context: NodeContext, node: RaftNode, coherence: Coherence) ->
     metrics.cache_watching.watch(lambda: [((), len(changes))])
     hits, misses = metrics.cache_hit_total.labels(), metrics.cache_miss_total.labels()
     context.history.watch(("cache.hits_per_s", "cache.misses_per_s"), Rates(lambda: (hits.value, misses.value)))
+    history = context.parts[PrefixHistory] = PrefixHistory(node)
+    context.history.follow(history.take_sample)
 
     def on_invalidated(invalidated: InvalidatedLines) -> None:
         metrics.cache_invalidated_total.add(invalidated.lines)
@@ -217,6 +220,7 @@ async def lines(call: Call, body: bodies.LinesQuery) -> answers.Listed:
     """List lines.
 
     Expired and invalidated lines are skipped, so a page may have fewer than `limit` rows even if more pages follow.
+    A search with `contains` reads at most 100,000 keys per page.
     """
     rows, following = await page_of(call, body)
     return answers.Listed(lines=rows, next=following)

@@ -34,6 +34,7 @@ from mufakat_server.services.lock.answers import (
     in_seconds,
 )
 from mufakat_server.services.lock.local.deadlocks import Deadlocks
+from mufakat_server.services.lock.local.history import LockHistory
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.lock.replicated.commands import Acquire, Release, Renew
 from mufakat_server.services.node.context import NodeContext
@@ -70,6 +71,8 @@ def attach(context: NodeContext, node: RaftNode) -> None:
         return found.locks_held, found.waiters
 
     context.history.watch(("lock.held", "lock.waiting"), held_and_waiting)
+    history = context.parts[LockHistory] = LockHistory(node)
+    context.history.follow(history.take_sample)
 
 
 # Operations that write

@@ -15,6 +15,8 @@ from mufakat_server.services.lock.local.absent_nodes import drop_absent_waiters
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations import elections, history, limits, maintenance, members, scrape, status
+from mufakat_server.services.operations.backups import operations as backup_operations
+from mufakat_server.services.operations.item_history import operations as item_history_operations
 from mufakat_server.services.queue import operations as queue_operations
 from mufakat_server.services.queue.local.leader_tasks import run_leader_tasks
 from mufakat_server.services.queue.moves.operations import queue as queue_table
@@ -72,7 +74,9 @@ OPERATIONS = Table(
         *history.operations,
         *members.operations,
         *maintenance.operations,
+        *backup_operations,
         *limits.operations,
         *(each for service in SERVICES.values() for each in service.operations),
+        *item_history_operations,
     ]
 )

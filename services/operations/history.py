@@ -58,13 +58,18 @@ class ToldHistory(Answer, kw_only=True):
 async def history(call: Call, body: HistoryQuery) -> ToldHistory:
     """Get this node's request rates and latencies for the last 15 minutes."""
     context = call.context
-    ended_s_ago = (context.environment.clock_ms() - context.history.ended_ms) / 1000
     return ToldHistory(
         node=context.node_id,
         seconds=INTERVAL_SECONDS,
-        ends_at=round(context.environment.wall_us() / 1_000_000 - ended_s_ago, 3),
+        ends_at=last_sample_at(context),
         columns=context.history.columns(body.samples),
     )
+
+
+def last_sample_at(context: NodeContext) -> float:
+    """Returns the end of the newest interval, in seconds since 1970."""
+    ended_s_ago = (context.environment.clock_ms() - context.history.ended_ms) / 1000
+    return round(context.environment.wall_us() / 1_000_000 - ended_s_ago, 3)
 
 
 async def record_history(context: NodeContext, table: Table) -> None:

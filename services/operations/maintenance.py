@@ -24,6 +24,7 @@ from mufakat_server.services.api.operation import File, Operations, get, post
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.environment import Environment
 from mufakat_server.services.node.exit_reasons import describe
+from mufakat_server.services.node.last_backup import record_backup
 from mufakat_server.services.operations.groups import GroupQuery, OneGroup, single_group
 from mufakat_server.services.replicated.machine import VERSION_0_CHUNK, machine_of
 from mufakat_server.services.version import VERSION
@@ -82,7 +83,8 @@ async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
         node = call.node(group)
         await node.read_index()
         meta, chunks = _copy(node)
-        encoder = BackupEncoder(_head(call.context, group), meta)
+        head = _head(call.context, group)
+        encoder = BackupEncoder(head, meta)
         yield File(f"{group}-{meta.index}.backup", BACKUP_CONTENT_TYPE)
         yield encoder.begin()
         if machine_of(node).version == VERSION_0:
@@ -90,6 +92,7 @@ async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
         async for chunk in in_slices(chunks):
             yield encoder.chunk(chunk)
         yield encoder.end()
+    await record_backup(call.context, group, head.taken_ms)
     logger.info("backup taken", group=group, index=meta.index)
 
 

@@ -53,6 +53,7 @@ from mufakat_server.services.queue.answers import (
 from mufakat_server.services.queue.config_bodies import ConfigBody, configure_of
 from mufakat_server.services.queue.local.consuming import UndeliveredMessages, consume, consumer_args, store_of
 from mufakat_server.services.queue.local.dates import replicate_dated
+from mufakat_server.services.queue.local.history import QueueHistory
 from mufakat_server.services.queue.local.metrics import Deliveries, count_deliveries, count_enqueued, measure
 from mufakat_server.services.queue.local.subscribing import (
     AbandonedDeliveries,
@@ -92,6 +93,8 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     context.metrics.watch(read)
     columns = ("queue.depth", "queue.in_flight", "queue.dead")
     context.history.watch(columns, lambda seconds: queries.totals(store_of(node)))
+    history = context.parts[QueueHistory] = QueueHistory(node)
+    context.history.follow(history.take_sample)
 
 
 # Enqueuing

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.services.cache import reading
+from mufakat_server.services.cache import listing, reading
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit
 from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
@@ -236,6 +236,19 @@ async def test_lines_are_listed_in_pages(cluster):
     assert [row["key"] for row in rest["lines"]] == ["b4"]
     assert (first["next"], rest["next"]) == ("b3", None)
     assert (await cluster.get("/cache/lines?limit=0", status=400))["reason"] == "bad_request"
+
+
+async def test_search_for_a_part_of_a_key_reads_a_limited_number_of_keys_per_page(cluster, monkeypatch):
+    monkeypatch.setattr(listing, "SLICE_SIZE", 2)
+    monkeypatch.setattr(listing, "LOOKED_AT_MAX", 4)
+    for key in ("a1", "a2", "b1", "b2", "c1", "c2"):
+        await cluster.post("/cache/put", {"key": key, "val": 1})
+
+    first = await cluster.get("/cache/lines?contains=1")
+    rest = await cluster.get(f"/cache/lines?contains=1&after={first['next']}")
+
+    assert ([row["key"] for row in first["lines"]], first["next"]) == (["a1", "b1"], "b2")
+    assert ([row["key"] for row in rest["lines"]], rest["next"]) == (["c1"], None)
 
 
 async def test_metrics_count_reads_and_writes(cluster):

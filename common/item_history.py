@@ -1,0 +1,91 @@
+"""Keeps the last 15 minutes of single items, such as queues or locks, at the intervals of `common.history`.
+
+Clients can create millions of items, so only two bounded sets are recorded: the items that the service selects, and
+the items that somebody has asked for recently.
+"""
+
+from array import array
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Sequence
+from itertools import pairwise
+from math import isnan, nan
+
+from mufakat_server.common.history import SAMPLES_MAX
+
+#: Number of items per service that are recorded on request. Another one replaces the least recently requested item.
+REQUESTED_MAX = 32
+#: The recording of a requested item ends after this time without a request.
+REQUESTED_SECONDS = 86_400
+
+
+class ItemHistory:
+    """The samples of one service's items.
+
+    Args:
+        gauges: the names of the columns that are reported as they were read.
+        counters: the names of the columns that are read as totals and reported as rates per second.
+        read: returns the gauges and then the counters of an item.
+        is_current: returns False while the node replays its log, which would look like a burst of requests.
+        selected: returns the items to record without a request. Their number must be limited.
+        on_requested: called with all requested items whenever they change.
+    """
+
+    def __init__(
+        self, gauges: tuple[str, ...], counters: tuple[str, ...], read: Callable[[str], Sequence[float]], *,
+        is_current: Callable[[], bool], selected: Callable[[], Iterable[str]] = tuple,
+        on_requested: Callable[[Iterable[str]], None] = lambda names: None,
+    ) -> None:  # fmt: skip
+        self._gauges, self._counters = gauges, counters
+        self._read = read
+        self._is_current = is_current
+        self._selected = selected
+        self._on_requested = on_requested
+        #: A sample without values. A sample is the time followed by the result of `read`.
+        self._gap = (nan,) * (1 + len(gauges) + len(counters))
+        #: The samples of each item, concatenated. An array needs 8 bytes per number, and a list would need 40.
+        self._samples: dict[str, array[float]] = {}
+        #: The time of each item's last request, oldest first.
+        self._requested: OrderedDict[str, float] = OrderedDict()
+        #: The time of the last sample, in seconds since this object was created.
+        self._now_s = 0.0
+
+    def request(self, name: str) -> dict[str, list[float | None]]:
+        """Returns the columns of an item, oldest value first, and records the item from now on."""
+        is_new = name not in self._requested
+        self._requested[name] = self._now_s
+        self._requested.move_to_end(name)
+        if len(self._requested) > REQUESTED_MAX:
+            self._requested.popitem(last=False)
+        if is_new:
+            self._on_requested(self._requested)
+        return self._columns(self._samples.get(name, ()))
+
+    def take_sample(self, seconds: float, intervals: int) -> None:
+        """Samples all recorded items. Records a gap if several intervals have passed. See `History.follow`."""
+        self._now_s += seconds
+        for name in [name for name, at_s in self._requested.items() if self._now_s - at_s > REQUESTED_SECONDS]:
+            del self._requested[name]
+            self._on_requested(self._requested)
+        names = (*self._selected(), *self._requested)
+        self._samples = {name: self._samples.get(name) or array("d") for name in names}
+        gap = () if intervals == 1 and self._is_current() else self._gap * min(intervals, SAMPLES_MAX)
+        for name, samples in self._samples.items():
+            samples.extend(gap or (self._now_s, *self._read(name)))
+            del samples[: -SAMPLES_MAX * len(self._gap)]
+
+    def _columns(self, samples: Sequence[float]) -> dict[str, list[float | None]]:
+        width = len(self._gap)
+        times, *values = (samples[column::width] for column in range(width))
+        columns = dict(zip(self._gauges, values, strict=False))
+        for name, totals in zip(self._counters, values[len(self._gauges) :], strict=True):
+            columns[name] = _rates(times, totals)
+        return {name: [None if isnan(each) else round(each, 2) for each in found] for name, found in columns.items()}
+
+
+def _rates(times: Sequence[float], totals: Sequence[float]) -> list[float]:
+    """Returns the growth per second up to each sample. It is NaN for the first sample, next to a gap, and if the
+    total has decreased, as it does when a queue is deleted."""
+    return [
+        (total - before) / (at_s - before_s) if total >= before else nan
+        for (before_s, before), (at_s, total) in pairwise([(nan, nan), *zip(times, totals, strict=True)])
+    ]

@@ -1,0 +1,17 @@
+"""Records the recent history of single locks, for the charts of the web page."""
+
+from mufakat_server.common.item_history import ItemHistory
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.lock.replicated.machine import LockMachine
+
+
+class LockHistory(ItemHistory):
+    def __init__(self, node: RaftNode) -> None:
+        super().__init__(("holders", "waiting"), (), self._measure, is_current=lambda: node.is_current)
+        self._node = node
+
+    def _measure(self, key: str) -> tuple[int, int]:
+        machine: LockMachine = self._node.machine.inner
+        holders = sum(row["holder_count"] for row in machine.summaries([key]))
+        # A lock that is reserved for a waiter has no holder, and therefore no summary.
+        return holders, dict(machine.wait_list_lengths(key, "", 1)).get(key, 0)

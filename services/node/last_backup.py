@@ -1,0 +1,46 @@
+"""Records when this node last sent a complete backup of a group, in the file LAST_BACKUP of the group's folder.
+
+The file only informs operators. No release needs it to start, and releases that do not know it ignore it. It is
+next to the group's log, so it disappears when that data is restored or moved aside.
+"""
+
+import asyncio
+import re
+from pathlib import Path
+
+from mufakat_server.common.logs import get_logger
+from mufakat_server.raft.storage.errors import CorruptStorage
+from mufakat_server.raft.storage.incarnation import read_line, write_line
+from mufakat_server.services.node.context import NodeContext
+
+FILE_NAME = "LAST_BACKUP"
+#: The content: the time of the backup's state, in milliseconds since 1970.
+_TIME = re.compile(rb"[0-9]{1,15}")
+
+logger = get_logger("services.node.last_backup")
+
+
+class _Writing(asyncio.Lock):
+    """Serializes the writes, because they use the same temporary file."""
+
+
+async def record_backup(context: NodeContext, group: str, taken_ms: int) -> None:
+    """Stores the time of a backup. A disk error is only logged, because the backup itself is complete."""
+    try:
+        async with context.parts.setdefault(_Writing, _Writing()):
+            await asyncio.to_thread(write_line, context.environment.files, _path(context, group), str(taken_ms))
+    except OSError as error:
+        logger.warning("the time of the backup cannot be stored", group=group, error=str(error))
+
+
+async def last_backup_ms(context: NodeContext, group: str) -> int | None:
+    """Returns the stored time, or None if the file is missing or unreadable."""
+    try:
+        line = await asyncio.to_thread(read_line, context.environment.files, _path(context, group), _TIME)
+    except (CorruptStorage, OSError):
+        return None
+    return int(line) if line else None
+
+
+def _path(context: NodeContext, group: str) -> Path:
+    return Path(context.settings.data_dir) / group / FILE_NAME

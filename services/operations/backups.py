@@ -1,0 +1,103 @@
+"""Implements the backup operations of the web page: the time of the last backup, and a backup over the stream.
+
+A browser cannot add a token to a download link, and may reach a group's nodes only through the stream relay.
+"""
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing
+from dataclasses import replace
+from typing import cast
+
+from msgspec import Struct
+
+from mufakat_server.services.api.answers import Answer
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.errors import READ, refused
+from mufakat_server.services.api.operation import BY_STREAM, Event, File, Operations, get
+from mufakat_server.services.node.last_backup import last_backup_ms
+from mufakat_server.services.operations.groups import GroupQuery, OneGroup, requested_groups
+from mufakat_server.services.operations.maintenance import backup
+
+#: Maximum size of one part. In base64, it fits into one ordinary frame of the stream.
+PART_BYTES_MAX = 128 * 1024
+#: A backup is aborted if the client grants no credit for this long, to free the copy of the state.
+STALL_SECONDS_MAX = 30.0
+
+_of_node, _of_admins = Operations(), Operations()
+
+
+class LastBackup(Struct):
+    taken_at: float
+    age_s: float
+
+
+class LastBackups(Answer, kw_only=True):
+    """`groups` has the last backup that this node has sent completely, or null if it has recorded none. `taken_at`
+    is in seconds since 1970, and `age_s` is the time since then. Both use this node's clock."""
+
+    node: str
+    groups: dict[str, LastBackup | None]
+
+
+class BackupFile(Struct):
+    """The first event, with the suggested name of the file."""
+
+    name: str
+
+
+class BackupPart(Struct):
+    """The next bytes of the file."""
+
+    base64: bytes
+
+
+@_of_node.answers("node.backups", get("/backups"), example={"group": "lock"})
+async def last_backups(call: Call, body: GroupQuery) -> LastBackups:
+    """Get the time of the last backup that this node has served.
+
+    Other nodes of the group may have served a later one. The time survives a restart.
+    """
+    context = call.context
+    times_ms = {group: await last_backup_ms(context, group) for group in requested_groups(call, body.group)}
+    now_ms = context.environment.wall_ms()
+    groups = {
+        group: None if at_ms is None else LastBackup(at_ms / 1000, (now_ms - at_ms) / 1000)
+        for group, at_ms in times_ms.items()
+    }
+    return LastBackups(node=context.node_id, groups=groups)
+
+
+@_of_admins.events(
+    "admin.backup_parts",
+    BY_STREAM,
+    of={"file": BackupFile, "part": BackupPart},
+    refuses=(*READ, "not_ready", "too_slow"),
+    example={"group": "lock"},
+)
+async def backup_parts(call: Call, body: OneGroup) -> AsyncIterator[list[Event]]:
+    """Take a backup of a group's state, and send it in parts.
+
+    The parts form the same file as `GET /admin/backup`. The file is complete only if the request ends with status
+    200.
+    """
+    async with aclosing(cast(AsyncGenerator[File | bytes], backup(call, body))) as pieces:
+        async for piece in pieces:
+            for event in _events(piece):
+                try:
+                    async with asyncio.timeout(STALL_SECONDS_MAX):
+                        await call.wait_credit()
+                except TimeoutError:
+                    raise refused("too_slow", "The backup was aborted, because no credit was granted.") from None
+                yield [event]
+
+
+def _events(piece: File | bytes) -> list[Event]:
+    if isinstance(piece, File):
+        return [Event("file", BackupFile(piece.name))]
+    starts = range(0, len(piece), PART_BYTES_MAX)
+    return [Event("part", BackupPart(piece[start : start + PART_BYTES_MAX])) for start in starts]
+
+
+#: `Operations.events` has no parameter for the role.
+operations = (*_of_node, *(replace(each, right="admin") for each in _of_admins))

@@ -1,0 +1,35 @@
+"""Records the recent history of single queues, for the charts of the web page."""
+
+from itertools import islice
+
+from mufakat_server.common.item_history import ItemHistory
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.queue.replicated.store import QueueStore
+
+#: Number of queues that are recorded without a request. They are the oldest ones, so the selection is stable.
+QUEUES_RECORDED_MAX = 200
+
+_GAUGES = ("ready", "in_flight", "delayed", "dead")
+_COUNTERS = ("enqueued_per_s", "delivered_per_s", "acknowledged_per_s")
+
+
+class QueueHistory(ItemHistory):
+    def __init__(self, node: RaftNode) -> None:
+        super().__init__(
+            _GAUGES, _COUNTERS, self._measure, is_current=lambda: node.is_current,
+            selected=lambda: islice(self._store.queues, QUEUES_RECORDED_MAX),
+        )  # fmt: skip
+        self._node = node
+
+    @property
+    def _store(self) -> QueueStore:
+        store: QueueStore = self._node.machine.inner.store
+        return store
+
+    def _measure(self, name: str) -> tuple[int, ...]:
+        queue = self._store.queues.get(name)
+        if queue is None:
+            return (0,) * (len(_GAUGES) + len(_COUNTERS))
+        totals = queue.counters
+        counts = queue.ready, len(queue.in_flight), len(queue.delayed), len(queue.dead)
+        return *counts, totals.enqueued, totals.delivered, totals.acknowledged
