@@ -48,6 +48,19 @@ def _kill_leader(page: Page, site: Cluster) -> None:
     page.mouse.wheel(0, 1_000)
 
 
+def _ask_to_remove(page: Page, site: Cluster) -> None:
+    page.get_by_role("button", name="Remove").nth(1).click()
+
+
+def _use_queue(page: Page, site: Cluster) -> None:
+    """Sends messages for a minute, while the consumer pauses in the middle."""
+    for second in range(60):
+        ask(site.port("queue1"), "/queue/enq_batch", {"queue": "emails", "messages": [{"payload": second}] * 5})
+        for _ in range(0 if 15 < second < 35 else 8):
+            ask(site.port("queue1"), "/queue/pop", {"queue": "emails"})
+        page.wait_for_timeout(1_000)
+
+
 #: "election" must come last because it kills a node.
 PICTURES = {
     "page": Picture("cluster"),
@@ -56,6 +69,8 @@ PICTURES = {
     "queues": Picture("queues?sort=dead&queue=payments&state=dead", (1280, 560)),
     "cache": Picture("cache?key=user:3", dark=True),
     "try": Picture("try?operation=lock.acquire"),
+    "members": Picture("admin?show=members", (1280, 560), before=_ask_to_remove),
+    "history": Picture("queues?queue=emails&state=history", (1280, 780), before=_use_queue),
     "election": Picture("cluster", before=_kill_leader),
 }
 

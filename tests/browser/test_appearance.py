@@ -6,7 +6,7 @@ import re
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.tools import SCREENS, accessibility_violations, rewrite_responses
+from tests.browser.tools import SCREENS, accessibility_violations, check_on_all_screens, rewrite_responses
 from tests.cluster.tools import ask
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
@@ -64,6 +64,26 @@ def test_views_are_accessible_and_fit_the_screen(page, view, width):
         for nodes in page.locator("table.nodes").all():
             assert nodes.bounding_box()["width"] < width
     assert accessibility_violations(page) == {}
+
+
+@pytest.mark.parametrize(
+    ("view", "last_shown", "button"),
+    [
+        ("search?text=r", "user:1", None),
+        ("admin?show=limits", "fill_leases_max", "Change"),
+        ("admin?show=members", "cache3", "Add a member"),
+        ("admin?show=backups", "Download a backup", None),
+    ],
+)
+def test_search_and_admin_views_are_accessible_on_all_screens(page, view, last_shown, button):
+    """`button` opens the dialog of the view."""
+    page.goto(f"/#/{view}")
+    expect(page.get_by_text(last_shown).last).to_be_visible()
+
+    check_on_all_screens(page)
+    if button:
+        page.get_by_role("button", name=button).last.click()
+        check_on_all_screens(page)
 
 
 @SCREENS

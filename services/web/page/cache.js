@@ -1,10 +1,12 @@
 // The cache view: a live table of each key's MESI state on each node.
 
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact/standalone.module.js";
+import { Details } from "./details.js";
 import { bytes, count } from "./format.js";
 import { useHistories } from "./histories.js";
 import { escapedPrefix, Name } from "./names.js";
 import { Countdown, Pager, Problem, Search, useAnswer } from "./parts.js";
+import { Past } from "./past.js";
 import { change, to, withoutEmpty } from "./route.js";
 import { Value } from "./value.js";
 
@@ -23,7 +25,16 @@ export function Cache({ site, asked }) {
   return html`
     <div class="title"><h1>Cache</h1><${HitRate} site=${site} /></div>
     <${Grid} site=${site} asked=${asked} />
-    ${asked.key ? html`<${Value} key=${asked.key} site=${site} name=${asked.key} />` : null}`;
+    ${asked.key ? html`<${Value} key=${asked.key} site=${site} name=${asked.key} />`
+      : asked.history ? html`<${PrefixHistory} key=${asked.history} site=${site} pattern=${asked.history} />` : null}`;
+}
+
+/** `pattern` is the prefix followed by `*`, so that the URL can also name the empty prefix. */
+function PrefixHistory({ site, pattern }) {
+  const prefix = pattern.replace(/\*$/, "");
+  return html`<${Details} of=${`${prefix}*`} says=${prefix ? "all keys that begin so" : "all keys"} onClose=${() => change({ history: "" })}>
+    <${Past} site=${site} group="cache" item=${{ prefix }} />
+  <//>`;
 }
 
 /** Shows the hit rate of the last minute, over all nodes. */
@@ -51,6 +62,7 @@ function Grid({ site, asked }) {
         <select value=${asked.db ?? ""} onChange=${(event) => change({ db: event.target.value, after: "" })}>
           <option value="">${asked.prefix ? "0" : "all"}</option>${DATABASES.map((db) => html`<option value=${db}>${db}</option>`)}
         </select></label>
+      <a href=${to("cache", { ...asked, key: "", history: `${start}*` })}>History of these keys</a>
       <ul class="key" aria-label="What the letters mean">${Object.entries(STATES).map(([letter, word]) => html`
         <li><span class="mesi ${letter}">${letter}</span> ${word}</li>`)}</ul>
     </div>
@@ -62,7 +74,7 @@ function Grid({ site, asked }) {
         <th scope="col" class="number">Version</th><th scope="col" class="number">Size</th>
         <th scope="col" class="number">Ends in</th><th scope="col">Invalidations</th></tr></thead>
       <tbody>${lines.map((line) => html`<tr key=${line.key} class=${line.key === asked.key ? "chosen" : null}>
-        <th scope="row"><a href=${to("cache", { ...asked, key: line.key })}><${Name} of=${line.key} /></a></th>
+        <th scope="row"><a href=${to("cache", { ...asked, key: line.key, history: "" })}><${Name} of=${line.key} /></a></th>
         <td>${line.type ?? "string"}</td>
         ${nodes.map((id) => html`<td class="cell"><${Cell} state=${line.states[id] ?? "I"} /></td>`)}
         <td class="number">${count(line.version)}</td>

@@ -6,10 +6,10 @@ import { bytes, count, duration, plural } from "./format.js";
 import { useHistories } from "./histories.js";
 import { Tag } from "./parts.js";
 import { to } from "./route.js";
-import { GROUPS, ROLES_SECONDS, TITLES } from "./site.js";
+import { ROLES_SECONDS, TITLES } from "./site.js";
 
 export function Cluster({ site, asked }) {
-  const groups = GROUPS.filter((group) => site.of(group).length);
+  const { groups } = site;
   const { histories } = useHistories(site, 1);
   const warnings = new Set([...site.nodes.values()].flatMap((node) => node.status?.warnings ?? []));
   return html`
@@ -67,7 +67,7 @@ function Group({ site, group, histories }) {
       <${Trouble} group=${group} measured=${histories[leader]} />
     </div>
     <div class="scroll" tabindex="0" role="group" aria-label="Nodes of ${TITLES[group]}">
-      <table class="nodes">
+      <table class="nodes stacked">
         <thead><tr>
           <th scope="col">Node</th><th scope="col">Role</th><th scope="col" class="strip">Last two minutes</th>
           ${Object.keys(FACTS).map((name) => html`<th scope="col" class="number">${name}</th>`)}

@@ -41,6 +41,12 @@ export function timeOfDay(at, withMs = false) {
   return new Date(at).toLocaleTimeString("en", options);
 }
 
+/** Formats a date and time in the browser's time zone, as in `2026-12-28 08:00`. `at` is in milliseconds since 1970. */
+export function dateAndTime(at) {
+  const local = new Date(at - new Date(at).getTimezoneOffset() * 60_000);
+  return local.toISOString().slice(0, 16).replace("T", " ");
+}
+
 export function plural(number, one, many = `${one}s`) {
   return `${count(number)} ${Number(number) === 1 ? one : many}`;
 }

@@ -7,6 +7,7 @@ import { count, plural } from "./format.js";
 import { Graph } from "./graph.js";
 import { Name } from "./names.js";
 import { AskFirst, Countdown, Pager, Problem, Tag, useAnswer } from "./parts.js";
+import { Past } from "./past.js";
 import { change, to, withoutEmpty } from "./route.js";
 
 const ROWS_MAX = 50;
@@ -92,6 +93,8 @@ function Lock({ site, name }) {
         ["Gives up in", (each) => html`<${Countdown} seconds=${each.deadline_in_s} at=${at} />`],
       ]} />
     </div>` : null}
+    <h3 class="apart">History</h3>
+    <${Past} site=${site} group="lock" item=${{ key: name }} />
   <//>`;
 }
 

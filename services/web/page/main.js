@@ -1,6 +1,7 @@
 // Entry point of a node's web page. Renders the common layout and the selected view.
 
 import { html, render, useEffect, useMemo, useState } from "../vendor/htm-preact/standalone.module.js";
+import { Admin } from "./admin.js";
 import { Cache } from "./cache.js";
 import { Charts } from "./charts.js";
 import { Cluster } from "./cluster.js";
@@ -8,17 +9,20 @@ import { Locks } from "./locks.js";
 import { useSite } from "./parts.js";
 import { Queues } from "./queues.js";
 import { to, useRoute } from "./route.js";
+import { Results, SearchField } from "./search.js";
 import { Site } from "./site.js";
 import { TryIt, describe } from "./try.js";
 
-/** Maps the view name in the URL to [menu label, component]. */
+/** Maps the view name in the URL to [menu label, component]. The search has a field instead of a menu item. */
 const VIEWS = {
   cluster: ["Cluster", Cluster],
   locks: ["Locks", Locks],
   queues: ["Queues", Queues],
   cache: ["Cache", Cache],
   charts: ["Charts", Charts],
+  admin: ["Admin", Admin],
   try: ["Try it", TryIt],
+  search: ["Search", Results],
 };
 /** The token is kept only in session storage, so it is deleted when the tab closes. */
 const TOKEN = "mufakat.token";
@@ -49,9 +53,10 @@ function Page() {
       <a class="skip" href="#main" onClick=${skip}>Skip to the content</a>
       <a class="brand" href=${to("cluster")}><img src="web/page/logo.svg" alt="" width="26" height="26" />Mufakat</a>
       <nav aria-label="Views">
-        ${Object.entries(VIEWS).map(([name, [label, shown]]) => html`
+        ${Object.entries(VIEWS).filter(([name]) => name !== "search").map(([name, [label, shown]]) => html`
           <a href=${to(name)} aria-current=${shown === View ? "page" : null}>${label}</a>`)}
       </nav>
+      ${site.needsToken ? null : html`<${SearchField} text=${View === Results ? asked.text : ""} />`}
       <div class="tools">
         <${Freeze} site=${site} />
         <${Theme} />

@@ -7,7 +7,8 @@ import { Details } from "./details.js";
 import { bytes, count, duration, plural } from "./format.js";
 import { stringify } from "./json.js";
 import { Name } from "./names.js";
-import { AskFirst, Countdown, Pager, Problem, Search, useAnswer } from "./parts.js";
+import { AskFirst, Countdown, Done, Pager, Problem, Search, useAnswer } from "./parts.js";
+import { Past } from "./past.js";
 import { Returning } from "./returning.js";
 import { change, read, to, withoutEmpty } from "./route.js";
 import { Settings } from "./settings.js";
@@ -15,7 +16,7 @@ import { Settings } from "./settings.js";
 const ROWS_MAX = 20;
 const STATES = { ready: "Ready", in_flight: "In flight", delayed: "Delayed", dead: "Dead letters" };
 /** The tabs of a queue that are not message states. */
-const OTHERS = { consumers: "Consumers", settings: "Settings" };
+const OTHERS = { history: "History", consumers: "Consumers", settings: "Settings" };
 /** Longer payloads are collapsed. */
 const LETTERS_MAX = 160;
 
@@ -61,8 +62,9 @@ export function Messages({ site, asked }) {
       <a href=${to("queues", { ...asked, state: name, from: "" })} aria-current=${name === state ? "page" : null}>${label}
         ${name in STATES ? html`<span class="quiet"> ${count(is?.[name])}</span>` : null}</a>`)}</nav>
     <${Problem} error=${stats.problem ?? peeked.problem} />
-    ${told ? html`<p class="done" role="status">${told}</p>` : null}
-    ${state === "consumers" ? html`<${Consumers} site=${site} asked=${asked} />`
+    <${Done} text=${told} />
+    ${state === "history" ? html`<${Past} site=${site} group="queue" item=${{ queue }} />`
+      : state === "consumers" ? html`<${Consumers} site=${site} asked=${asked} />`
       : state === "settings" ? is && html`<${Settings} site=${site} queue=${queue} are=${is.settings} tell=${tell} />`
       : html`
       <div class="title">

@@ -17,7 +17,7 @@ export function useSite(site) {
  * until a new one arrives. With `isKept`, it is also kept when the request changes, so the focused element stays;
  * `isOld` is then true. If `operation` is null, no request is sent.
  */
-export function useAnswer(site, operation, body, { every = 2000, node, isKept } = {}) {
+export function useAnswer(site, operation, body, { every = 2000, node, group, isKept } = {}) {
   const [found, setFound] = useState({ answer: null, problem: null });
   const asked = JSON.stringify([operation, body, node]);
   const [round, setRound] = useState(0);
@@ -30,7 +30,7 @@ export function useAnswer(site, operation, body, { every = 2000, node, isKept } 
       if (isFirst || !(document.hidden || site.isFrozen)) {
         isFirst = false;
         try {
-          const answer = await site.ask(operation, body, { node });
+          const answer = await site.ask(operation, body, { node, group });
           if (!isOver) setFound({ answer, problem: null, asked, at: performance.now() });
         } catch (problem) {
           problem.isPolled = every > 0;
@@ -53,6 +53,39 @@ export function useAnswer(site, operation, body, { every = 2000, node, isKept } 
     at: found.at,
     again: () => setRound((before) => before + 1),
   };
+}
+
+/**
+ * Polls an operation at each connected node of `nodes`. Returns `{answers, problems, again}`, each by node id. A node
+ * is in neither until it has responded. The last response of a node that fails is dropped.
+ */
+export function useAnswers(site, nodes, operation, body, every = 5000) {
+  const [found, setFound] = useState({});
+  const [round, setRound] = useState(0);
+  const asked = JSON.stringify([operation, body]);
+  const ids = nodes.filter(({ stream }) => stream).map(({ id }) => id);
+  useEffect(() => {
+    let isOver = false;
+    const ask = () => ids.forEach(async (node) => {
+      const result = await site.ask(operation, body, { node }).then(
+        (answer) => ({ answer }), (problem) => ({ problem: Object.assign(problem, { isPolled: true }) }));
+      if (!isOver) setFound((before) => ({ ...before, [node]: { ...result, asked } }));
+    });
+    ask();
+    const timer = setInterval(() => document.hidden || site.isFrozen || ask(), every);
+    return () => {
+      isOver = true;
+      clearInterval(timer);
+    };
+  }, [site, asked, ids.join(), round]);
+  const all = (field) => Object.fromEntries(
+    ids.filter((id) => found[id]?.asked === asked && found[id][field]).map((id) => [id, found[id][field]]));
+  return { answers: all("answer"), problems: all("problem"), again: () => setRound((before) => before + 1) };
+}
+
+/** The message about a completed action. */
+export function Done({ text }) {
+  return text ? html`<p class="done" role="status"><${Said} text=${text} /></p>` : null;
 }
 
 export function Problem({ error }) {
@@ -105,10 +138,14 @@ export function Pager({ after, next, onGo, label = "Pages" }) {
 }
 
 /** Button for a destructive action. It shows `children` in a confirmation dialog, then calls `onYes`. */
-export function AskFirst({ name, yes = name, onYes, isDangerous, disabled, children }) {
+export function AskFirst({ name, title = `${name}?`, yes = name, onYes, onClose, isDangerous, disabled, children }) {
   const [isAsking, setAsking] = useState(false);
+  const close = () => {
+    setAsking(false);
+    onClose?.();
+  };
   return html`<button class=${isDangerous ? "danger" : null} disabled=${disabled} onClick=${() => setAsking(true)}>${name}</button>
-    ${isAsking ? html`<${Question} title="${name}?" yes=${yes} onYes=${onYes} onClose=${() => setAsking(false)}>${children}<//>` : null}`;
+    ${isAsking ? html`<${Question} title=${title} yes=${yes} onYes=${onYes} onClose=${close}>${children}<//>` : null}`;
 }
 
 /** The confirmation dialog. If `onYes` returns a promise that rejects, the dialog shows the error. */

@@ -27,6 +27,8 @@ class Node {
     this.groups = [];
     /** The last response of `/status`. It is kept while the node is unreachable. */
     this.status = null;
+    /** The time at which `status` arrived, in milliseconds since 1970. */
+    this.statusAt = 0;
     /** Role history by group, oldest first: `{role, from, to}`, in milliseconds since 1970. */
     this.roles = {};
     /** The elections that the node reported, by group. */
@@ -39,6 +41,11 @@ class Node {
   /** True while the page is still waiting for the node's status. */
   get isAsked() {
     return !this.isGone && !(this.stream && this.status);
+  }
+
+  /** False if the node has reported that it cannot serve the group, for example because it was removed. */
+  isReady(group) {
+    return !this.status?.not_ready[group];
   }
 }
 
@@ -93,6 +100,11 @@ export class Site {
     return ranks.indexOf(this.role) >= ranks.indexOf(right);
   }
 
+  /** The groups that have a known node. */
+  get groups() {
+    return GROUPS.filter((group) => this.of(group).length);
+  }
+
   /** Returns the nodes of a group, sorted by id. Includes unreached nodes that other nodes report as members. */
   of(group) {
     const nodes = [...this.nodes.values()];
@@ -103,32 +115,47 @@ export class Site {
   }
 
   /**
-   * Runs an operation on `node`, or on any node of the operation's group. All attempts of a write use the same
-   * idempotency key, so it is applied only once. Rejects with `Refused` or `Lost`.
+   * Runs an operation on `node`, or on any node of `group`, which defaults to the operation's group. All attempts of
+   * a write use the same idempotency key, so it is applied only once. Rejects with `Refused` or `Lost`.
    */
-  async ask(operation, body = {}, { node, wait } = {}) {
+  ask(operation, body = {}, { node, wait, group = operation.split(".")[0] } = {}) {
     const key = randomKey();
-    const group = operation.split(".")[0];
+    return this.atAnyNode(group, ({ stream }) => stream.ask(operation, body, { key, wait }), node);
+  }
+
+  /** Calls `attempt` with one node of the group after another, until it succeeds or another node would not help. */
+  async atAnyNode(group, attempt, node) {
     let problem = new Lost(node ? `${node} cannot be reached.` : `No node of the group ${group} can be reached.`);
     for (const each of await this.#able(group, node)) {
       try {
-        return await each.stream.ask(operation, body, { key, wait });
+        return await attempt(each);
       } catch (error) {
-        // A 400 is also retried, because during an upgrade another node may support the field.
-        const isElsewhere = error instanceof Lost || [400, 503, 504].includes(error.status);
+        // A 400 or 404 is also retried, because during an upgrade another node may support the field or operation.
+        const isElsewhere = error instanceof Lost || [400, 404, 503, 504].includes(error.status);
         if (!isElsewhere) throw error;
-        problem = error;
+        // An old node's 404 must not hide the error of a node that knows the operation.
+        if (error.status !== 404 || !(problem instanceof Refused)) problem = error;
       }
     }
     throw problem;
   }
 
-  /** Returns the connected nodes. Waits for the first connection if the page has just loaded. */
+  /** Opens a further stream to a node, for a transfer that would delay the status requests. The caller closes it. */
+  async connect(node) {
+    const [stream] = await this.#open(this.#urlOf(node));
+    return stream;
+  }
+
+  #urlOf(node) {
+    return `${this.doorUrl}?node=${encodeURIComponent(node.id)}`;
+  }
+
+  /** Returns the connected nodes, ready ones first. Waits for the first connection if the page has just loaded. */
   async #able(group, node) {
     for (let left = FIRST_MS_MAX; left > 0; left -= FIRST_MS_MAX / 50) {
       const able = node ? [this.nodes.get(node)] : this.of(group);
       const found = able.filter((each) => each?.stream);
-      if (found.length) return found;
+      if (found.length) return found.sort((a, b) => b.isReady(group) - a.isReady(group));
       await pause(FIRST_MS_MAX / 50);
     }
     return [];
@@ -228,7 +255,9 @@ export class Site {
 
   /** Returns true if the other members of the node's groups no longer list it. */
   #isRemoved(node) {
-    const others = node.groups.map((group) => this.of(group).filter((each) => each !== node && each.stream && each.status));
+    // A member that was added but never reached has not named its groups.
+    const groups = node.groups.length ? node.groups : Object.keys(node.roles);
+    const others = groups.map((group) => this.of(group).filter((each) => each !== node && each.stream && each.status));
     return others.length > 0 && others.every((those) => those.length && those.every((each) => !(node.id in each.status.members)));
   }
 
@@ -239,7 +268,7 @@ export class Site {
         continue;
       }
       try {
-        const [stream, greeting] = await this.#open(`${this.doorUrl}?node=${encodeURIComponent(node.id)}`);
+        const [stream, greeting] = await this.#open(this.#urlOf(node));
         node.stream = stream;
         node.isGone = false;
         node.groups = greeting.groups;
@@ -269,6 +298,7 @@ export class Site {
     while (stream.isOpen && !this.#isOver) {
       if (!this.isFrozen && !document.hidden) {
         node.status = await stream.ask("node.status", {}, { within: LOOK_MS_MAX });
+        node.statusAt = Date.now();
         Object.keys(node.status.members).forEach((id) => this.#add(id));
         await this.#learnElections(node);
         this.#note(node);

@@ -1,0 +1,29 @@
+// The administration view, which has a tab for each task of an operator.
+
+import { html } from "../vendor/htm-preact/standalone.module.js";
+import { Backups } from "./backups.js";
+import { Limits } from "./limits.js";
+import { Members } from "./members.js";
+import { Nodes } from "./nodes.js";
+import { to } from "./route.js";
+
+/** Maps the tab name in the URL to [label, component, the role that may see it]. */
+const TABS = {
+  nodes: ["Nodes", Nodes, "reader"],
+  members: ["Members", Members, "reader"],
+  limits: ["Limits", Limits, "admin"],
+  backups: ["Backups", Backups, "reader"],
+};
+
+export function Admin({ site, asked }) {
+  const shown = Object.hasOwn(TABS, asked.show) ? asked.show : "nodes";
+  const [, Tab, right] = TABS[shown];
+  return html`
+    <div class="title">
+      <h1>Admin</h1>
+      <nav class="tabs" aria-label="Parts of the administration">${Object.entries(TABS).map(([show, [label]]) => html`
+        <a href=${to("admin", { show })} aria-current=${show === shown ? "page" : null}>${label}</a>`)}</nav>
+    </div>
+    ${site.may(right) ? html`<${Tab} site=${site} asked=${asked} />`
+      : html`<p class="card">This tab needs a token with the role ${right}. Your token has the role ${site.role}.</p>`}`;
+}

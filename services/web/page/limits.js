@@ -1,0 +1,81 @@
+// Shows the limits of each group and their usage, and changes a limit.
+
+import { html, useState } from "../vendor/htm-preact/standalone.module.js";
+import { bytes, count } from "./format.js";
+import { AskFirst, Done, Problem, Said, useAnswer } from "./parts.js";
+import { TITLES } from "./site.js";
+
+/** A usage above this share of the limit is highlighted. */
+const HIGH_PERCENT = 80;
+const UNITS = { GiB: 2 ** 30, MiB: 2 ** 20, KiB: 2 ** 10, B: 1 };
+
+export function Limits({ site }) {
+  return site.groups.map((group) => html`<${Group} key=${group} site=${site} group=${group} />`);
+}
+
+function Group({ site, group }) {
+  const { answer, problem, again } = useAnswer(site, "admin.limits", { group }, { group });
+  const [told, setTold] = useState(null);
+  const set = async (name, value) => {
+    const { limits } = await site.ask("admin.set_limits", { group, limits: { [name]: value } }, { group });
+    setTold(`The limit \`${name}\` is now ${formatOf(name)(limits[name])}.`);
+    again();
+  };
+  return html`<section class="card" aria-labelledby="limits-${group}">
+    <div class="title"><h2 id="limits-${group}">${TITLES[group]}</h2></div>
+    <${Problem} error=${problem} />
+    <${Done} text=${told} />
+    ${answer ? html`<table class="limits stacked">
+      <thead><tr><th scope="col">Name</th><th scope="col">Used</th><th scope="col" class="number">Limit</th>
+        <th scope="col" class="number">Default</th><td></td></tr></thead>
+      <tbody>${Object.entries(answer.groups[group]).map(([name, limit]) => html`<tr key=${name}>
+        <th scope="row"><code>${name}</code><div class="quiet"><${Said} text=${limit.what} /></div></th>
+        <td class="wide" data-name="Used"><${Usage} limit=${limit} say=${formatOf(name)} /></td>
+        <td class="number" data-name="Limit">${formatOf(name)(limit.value)}</td>
+        <td class="number quiet" data-name="Default">${formatOf(name)(limit.default)}</td>
+        <td class="action"><${Change} group=${group} name=${name} limit=${limit} onSet=${set} /></td>
+      </tr>`)}</tbody>
+    </table>` : null}
+  </section>`;
+}
+
+function formatOf(name) {
+  return name.includes("bytes") ? bytes : count;
+}
+
+function Usage({ limit: { used, value }, say }) {
+  if (used === null) return html`<span class="quiet">not measured</span>`;
+  const percent = value ? Math.floor((100 * used) / value) : 100;
+  return html`${say(used)} <span class="quiet">(${used && !percent ? "under 1" : count(percent)} %)</span>
+    <svg class="usage ${percent >= HIGH_PERCENT ? "high" : ""}" viewBox="0 0 100 1" preserveAspectRatio="none" aria-hidden="true">
+      <rect width=${Math.min(percent, 100)} height="1" /></svg>`;
+}
+
+function Change({ group, name, limit, onSet }) {
+  const say = formatOf(name);
+  const [typed, setTyped] = useState({});
+  const exact = say === bytes ? Object.keys(UNITS).find((each) => limit.value % UNITS[each] === 0) : "B";
+  const { text = String(limit.value / UNITS[exact]), unit = exact } = typed;
+  const value = text === "" ? limit.default : Math.round(Number(text) * UNITS[unit]);
+  const range = `from ${say(limit.least)} to ${say(limit.most)}`;
+  const save = async () => {
+    if (!(value >= limit.least && value <= limit.most)) throw new Error(`The limit must be ${range}.`);
+    await onSet(name, text === "" ? null : value);
+  };
+  return html`<${AskFirst} name="Change" title="Change ${name} of ${TITLES[group]}?" yes="Change limit" onYes=${save}
+      onClose=${() => setTyped({})}>
+    <p><${Said} text=${limit.what} /></p>
+    <div class="fields">
+      <label><span>New limit</span>
+        <input type="number" min="0" step=${say === bytes ? "any" : 1} value=${text}
+          onInput=${(event) => setTyped({ text: event.target.value, unit })} />
+        <span class="quiet">Allowed ${range}. Leave it empty for the default.</span></label>
+      ${say === bytes ? html`<label><span>Unit</span>
+        <select value=${unit} onChange=${(event) => setTyped({ text, unit: event.target.value })}>
+          ${Object.keys(UNITS).map((each) => html`<option value=${each}>${each}</option>`)}</select></label>` : null}
+    </div>
+    <p>On all nodes of the group, at once: ${say(limit.value)} → <strong>${say(value)}</strong>.</p>
+    ${limit.used > value ? html`<p class="caution">The current usage, ${say(limit.used)}, is above this limit.${
+      " New items will be rejected, or the oldest will be dropped."}</p>` : null}
+  <//>`;
+}

@@ -1,0 +1,62 @@
+// Searches the names of locks, queues and cache keys at once.
+
+import { html } from "../vendor/htm-preact/standalone.module.js";
+import { bytes, count, plural } from "./format.js";
+import { Name } from "./names.js";
+import { Pager, Problem, Search, useAnswer } from "./parts.js";
+import { change, read, to, withoutEmpty } from "./route.js";
+import { TITLES } from "./site.js";
+
+const ROWS_MAX = 20;
+/** A search may read 100,000 names, so it is repeated less often than other requests. */
+const AGAIN_MS = 10_000;
+
+/** For each group: the operation, the list in its response, and a function that returns [name, link, summary]. */
+const SOURCES = {
+  lock: ["lock.list", "locks", ({ key, holder_count: holders, queue_length: waiting }) => [
+    key, to("locks", { key }), `${plural(holders, "holder")}, ${count(waiting)} waiting`]],
+  queue: ["queue.list", "queues", ({ queue, ready, in_flight: inFlight, dead }) => [
+    queue, to("queues", { queue }), `${count(ready)} ready, ${count(inFlight)} in flight, ${plural(dead, "dead letter")}`]],
+  cache: ["cache.lines", "lines", ({ key, type, bytes: size }) => [key, to("cache", { key }), `${type ?? "string"}, ${bytes(size)}`]],
+};
+const NOTHING = { lock: "No held lock", queue: "No queue", cache: "No key" };
+
+/** The field in the header. The first input opens the results, and further input replaces them. */
+export function SearchField({ text }) {
+  const search = (typed) => {
+    if (read().view === "search") change({ text: typed, lock: "", queue: "", cache: "" }, { replace: true });
+    else location.hash = to("search", { text: typed });
+  };
+  return html`<div class="finder" role="search">
+    <${Search} label="Search locks, queues and keys" placeholder="Search all names" value=${text} onChange=${search} /></div>`;
+}
+
+export function Results({ site, asked }) {
+  const { text } = asked;
+  return html`
+    <div class="title"><h1>Search</h1>
+      <p>${text ? html`names that contain <strong><${Name} of=${text} /></strong>; upper and lower case differ`
+        : "Type a part of a name into the search field."}</p></div>
+    ${text ? site.groups.map((group) => html`<${Found} key=${group} site=${site} group=${group} text=${text} after=${asked[group]} />`) : null}`;
+}
+
+function Found({ site, group, text, after }) {
+  const [operation, list, describe] = SOURCES[group];
+  const page = withoutEmpty({ after, limit: ROWS_MAX });
+  const anywhere = useAnswer(site, operation, { ...page, contains: text }, { every: AGAIN_MS });
+  // An older release rejects `contains`, but can search by prefix.
+  const isOld = anywhere.problem?.status === 400;
+  const atStart = useAnswer(site, isOld ? operation : null, { ...page, prefix: text }, { every: AGAIN_MS });
+  const { answer, problem } = isOld ? atStart : anywhere;
+  const rows = answer?.[list].map(describe) ?? [];
+  return html`<section class="card" aria-labelledby="found-${group}">
+    <div class="title"><h2 id="found-${group}">${TITLES[group]}</h2>
+      ${isOld ? html`<p>only names that begin so, because these nodes run an older release</p>` : null}</div>
+    <${Problem} error=${problem} />
+    ${answer && !rows.length ? html`<p class="quiet">${answer.next ? "Nothing was found so far; go on with the next page."
+      : `${NOTHING[group]} has such a name.`}</p>` : null}
+    ${rows.length ? html`<ol class="plain results">${rows.map(([name, link, summary]) => html`
+      <li key=${name}><a href=${link}><${Name} of=${name} /></a><span class="quiet">${summary}</span></li>`)}</ol>` : null}
+    <${Pager} after=${after} next=${answer?.next} onGo=${(next) => change({ [group]: next })} label="Pages of ${TITLES[group]}" />
+  </section>`;
+}

@@ -1,0 +1,55 @@
+"""Tests the search across locks, queues and cache keys."""
+
+import pytest
+from playwright.sync_api import expect
+
+from tests.browser.tools import SCRIPT, error_of, replace_responses
+from tests.cluster.tools import ask
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+#: A text that is special in HTML and in URLs.
+SOUGHT = f"?&#{SCRIPT}"
+
+
+def test_one_field_finds_locks_queues_and_keys_and_its_url_can_be_shared(page, site):
+    ask(site.port("node1"), "/lock/acquire", {"key": f"lock{SOUGHT}", "client_id": "host-a"})
+    ask(site.port("queue1"), "/queue/push", {"queue": f"queue{SOUGHT}", "payload": 1})
+    ask(site.port("cache1"), "/cache/put", {"key": f"key{SOUGHT}", "val": 1})
+    page.goto("/#/charts")
+
+    page.get_by_role("searchbox", name="Search locks, queues and keys").fill(SOUGHT)
+
+    expect(page.get_by_role("main").get_by_role("link")).to_have_count(3)
+    page.reload()
+    expect(page.get_by_role("searchbox")).to_have_value(SOUGHT)
+    for name in (f"lock{SOUGHT}", f"queue{SOUGHT}", f"key{SOUGHT}"):
+        page.get_by_role("link", name=name).click()
+        expect(page.get_by_role("heading", name=name)).to_be_visible()
+        page.go_back()
+    assert "taken" not in page.title()
+
+
+@pytest.mark.nightly
+def test_many_results_have_pages(page, site):
+    ask(site.port("cache1"), "/cache/mput", {"items": [{"key": f"{n:02}-paged", "val": 1} for n in range(21)]})
+    page.goto("/#/search?text=-paged")
+    expect(page.get_by_text("No queue has such a name.")).to_be_visible()
+
+    page.get_by_role("button", name="Next page").click()
+
+    expect(page.get_by_role("main").get_by_role("link")).to_have_text(["20-paged"])
+
+
+def test_search_continues_if_one_service_refuses_and_another_is_too_old(page):
+    def respond(node, operation, body):
+        if operation == "cache.lines" and "contains" in body:
+            return error_of("bad_request")
+        return error_of("forbidden") if operation == "lock.list" else None
+
+    replace_responses(page, respond)
+    page.goto("/#/search?text=user:1")
+
+    expect(page.get_by_role("alert")).to_contain_text("Your token does not allow this.")
+    expect(page.get_by_role("link", name="user:1", exact=True)).to_be_visible()
+    expect(page.get_by_role("region", name="Cache")).to_contain_text("only names that begin so")
