@@ -26,12 +26,12 @@ from mufakat_server.common.parsers import (
     parse_list,
     parse_node_id,
     parse_site,
-    parse_tokens,
     read,
 )
 from mufakat_server.common.parsers import Setting as Setting
 from mufakat_server.common.parsers import SettingsError as SettingsError
 from mufakat_server.common.parsers import setting as _setting
+from mufakat_server.common.tokens import Token, parse_tokens
 
 VARIABLE_PREFIX = "MUFAKAT_"
 
@@ -217,12 +217,16 @@ class Settings:
     log_file: str = _setting("", "File to log to instead of stderr. Its directory must exist.")
     log_file_bytes_max: int = _setting(
         16 << 20,
-        "Size at which the log file is renamed to FILE.1, replacing the previous FILE.1.",
+        "Size at which the log file or the audit log is renamed to FILE.1, replacing the previous FILE.1.",
         bounds=(4_096, 1 << 40),
     )
-    auth_tokens: tuple[tuple[str, str], ...] = _setting(
+    audit_file: str = _setting(
+        "", "File for the audit log. Empty: FILE.audit for the log file FILE, or else audit.log in data_dir."
+    )
+    auth_tokens: tuple[Token, ...] = _setting(
         (),
-        "Access tokens as role:token,... with the roles reader, client and admin. Empty: authentication is off.",
+        "Access tokens as role:token,... with the roles reader, client and admin. `name=NAME` and `prefix=PREFIX` "
+        "may follow a token, after spaces. Empty: authentication is off.",
         parse_tokens,
         secret=True,
     )
@@ -398,7 +402,8 @@ def _complete(settings: Settings) -> Settings:
             "MUFAKAT_CLUSTER",
             f"names {', '.join(sorted(cluster))} but not this node, {settings.node_id} (MUFAKAT_NODE_ID)",
         )
-    port = cluster[settings.node_id][1]
+    port, data_dir = cluster[settings.node_id][1], settings.data_dir or f".mufakat/{settings.node_id}"
+    default_audit_file = f"{settings.log_file}.audit" if settings.log_file else f"{data_dir}/audit.log"
     return replace(
         settings,
         cluster=cluster,
@@ -407,7 +412,8 @@ def _complete(settings: Settings) -> Settings:
         peer_port=settings.peer_port or port + settings.peer_port_offset,
         redis_port=settings.redis_port if "cache" in settings.groups else 0,
         peer_listen_host=settings.peer_listen_host or settings.listen_host,
-        data_dir=settings.data_dir or f".mufakat/{settings.node_id}",
+        data_dir=data_dir,
+        audit_file=settings.audit_file or default_audit_file,
         **{
             name: getattr(settings, name).replace(NODE_PLACEHOLDER, settings.node_id)
             for name in ("tls_cert", "tls_key", "peer_tls_cert", "peer_tls_key")

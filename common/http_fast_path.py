@@ -22,7 +22,9 @@ from aiohttp import hdrs
 from aiohttp.http import HttpVersion11, RawRequestMessage
 from aiohttp.streams import StreamReader
 from aiohttp.web_protocol import RequestHandler
-from multidict import istr
+from multidict import CIMultiDictProxy, istr
+
+from mufakat_server.common.usage import Usage
 
 #: Larger bodies take the normal path, which enforces a minimum transfer rate.
 SMALL_BODY_BYTES_MAX = 64 << 10
@@ -46,7 +48,7 @@ Find = Callable[[RawRequestMessage, int], Answer | None]
 class DirectHandler(RequestHandler):
     """Serves one connection, on the fast path when possible."""
 
-    __slots__ = ("_answering", "_find", "_head", "_parked_waiter", "_parsed_bytes")
+    __slots__ = ("_answering", "_find", "_head", "_parked_waiter", "_parsed_bytes", "last_headers", "usage")
 
     def __init__(self, *arguments: Any, find: Find | None = None, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -55,6 +57,8 @@ class DirectHandler(RequestHandler):
         # counts one request too many. So lower the handler's limit by one, or the parser would never resume.
         self._max_msg_queue_size -= 1
         self._find = find
+        self.usage = Usage("http", self._loop.time())
+        self.last_headers: CIMultiDictProxy[str] | None = None
         #: The future that aiohttp's request loop waits on. Set only while the fast path controls the connection.
         self._parked_waiter: asyncio.Future[None] | None = None
         #: The task of the current fast-path request.
@@ -135,6 +139,8 @@ class DirectHandler(RequestHandler):
 
     def _begin(self, answer: Answer, message: RawRequestMessage, body: bytes) -> None:
         self._request_in_progress = True
+        self.usage.requests += 1
+        self.last_headers = message.headers
         self._answering = self._loop.create_task(self._answer(answer, message, body))
 
     def leave_to_aiohttp(self) -> None:
@@ -203,6 +209,11 @@ class DirectHandler(RequestHandler):
         super().connection_lost(exc)
         if self._parked_waiter is not None:
             self._parked_waiter.cancel()
+
+
+def usage_of(connection: RequestHandler) -> Usage:
+    """Returns the record of a connection. aiohttp's own server, as in `adev runserver`, keeps no records."""
+    return connection.usage if isinstance(connection, DirectHandler) else Usage("http", 0.0)
 
 
 def _length_of(message: RawRequestMessage) -> int:

@@ -12,7 +12,7 @@ client waits for a response or receives a stream.
 import asyncio
 import contextlib
 import ipaddress
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Collection, Iterator
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any, cast
@@ -95,6 +95,9 @@ class ListenerRunner(web.AppRunner):
         self._count_refused = count_refused
         self._find = find
 
+    def open_connections(self) -> Collection["HttpConnection"]:
+        return self.server.open_connections if isinstance(self.server, Listener) else ()
+
     async def _make_server(self) -> "Listener":
         made = await super()._make_server()
         return Listener(made, self._limits, self._count_refused, self._find)
@@ -127,8 +130,8 @@ class Listener(web.Server):
         self._timer: asyncio.Handle = self._loop.call_later(self._check_seconds, self._check_all)
 
     @property
-    def connection_count(self) -> int:
-        return len(self._open)
+    def open_connections(self) -> Collection["HttpConnection"]:
+        return self._open.keys()
 
     def __call__(self) -> "HttpConnection":
         return HttpConnection(self, loop=self._loop, find=self._find, **self._kwargs)
@@ -176,6 +179,8 @@ class Listener(web.Server):
         """Runs the checks that precede the application for every request on the normal path."""
         connection, headers = request.protocol, request.headers
         assert isinstance(connection, HttpConnection)
+        connection.usage.requests += 1
+        connection.last_headers = headers
         if connection._close:
             # The node is stopping. `shutdown` calls `stop_reading` too early for a request that starts only now.
             connection.stop_reading()
@@ -217,6 +222,7 @@ class Listener(web.Server):
         some = tuple(islice(rest, CONNECTIONS_PER_ITERATION))
         for connection in some:
             connection.check_progress(self._watched_s)
+            connection.usage.measure(self._checked_at)
         if len(some) == CONNECTIONS_PER_ITERATION:
             self._timer = self._loop.call_soon(self._check_batch, rest)
         else:
@@ -238,7 +244,8 @@ class HttpConnection(DirectHandler):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        self.address = counted_address(transport.get_extra_info("peername"))
+        self.usage.peer = transport.get_extra_info("peername")
+        self.address = counted_address(self.usage.peer)
         super().connection_made(transport)
         # aiohttp has one timer, for the idle timeout. Restart it, because the header timeout applies before the
         # first request. Use the shorter of the two timeouts: aiohttp postpones a timer that fires too early, but
@@ -249,6 +256,13 @@ class HttpConnection(DirectHandler):
         self._next_keepalive_close_time = now + limits.header_timeout_s
         first = now + min(limits.header_timeout_s, limits.idle_timeout_s)
         self._keepalive_handle = self._loop.call_at(first, self._process_keepalive)
+
+    def client_name(self) -> str:
+        return "" if self.last_headers is None else self.last_headers.get(hdrs.USER_AGENT, "")
+
+    def abort(self) -> None:
+        if self._transport is not None:
+            self._transport.abort()
 
     def answer_only(self, paths: frozenset[str], refusal: ApiError) -> None:
         """Serves only `paths`, rejects other requests with `refusal`, and closes after one response."""
@@ -278,8 +292,8 @@ class HttpConnection(DirectHandler):
         if isinstance(subject, web.BaseRequest):
             detail = f"The body arrived too slowly: under {limits.bytes_per_second_min} bytes a second. Not done."
             self._fail_body(subject, ApiError(408, "too_slow", detail, headers=_CLOSE))
-        elif self._transport is not None:
-            self._transport.abort()
+        else:
+            self.abort()
 
     def stop_reading(self) -> None:
         """Fails a request with an incomplete body, because aiohttp discards all input during shutdown."""

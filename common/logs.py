@@ -7,7 +7,7 @@ secrets, tokens or client values.
 
 import logging
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from time import monotonic
 from typing import Any, TextIO
 
@@ -19,6 +19,9 @@ from mufakat_server.common.log_file import LogFile, LogStream
 SPARSE_SECONDS = 10.0
 #: Maximum number of (event, kind) pairs that `SparseLog` tracks. At this number, it forgets all of them.
 SPARSE_KINDS_MAX = 256
+
+#: The logger of `services.api.audit`.
+AUDIT_LOGGER = "audit"
 
 #: Processors for all records, including those of other libraries.
 _SHARED = (
@@ -59,20 +62,7 @@ def configure_logs(
         wrapper_class=structlog.stdlib.BoundLogger,
         cache_logger_on_first_use=False,
     )
-
-    def add_fields(_logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:
-        return {**fields, **event}
-
-    handler.setFormatter(
-        structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=_SHARED,
-            processors=[
-                structlog.stdlib.ProcessorFormatter.remove_processors_meta,
-                add_fields,
-                *_renderers(as_text=as_text, colors=as_text and on_terminal),
-            ],
-        )
-    )
+    handler.setFormatter(_formatter(fields, as_text=as_text, colors=as_text and on_terminal))
     root = logging.getLogger()
     root.handlers[:] = [handler]
     root.setLevel(level.upper())
@@ -80,10 +70,38 @@ def configure_logs(
     logging.getLogger("aiohttp.access").setLevel(logging.WARNING)
 
 
+def configure_audit_log(file: str, *, file_bytes_max: int, **fields: Any) -> None:
+    """Sends the audit log to `file`, always as JSON and whatever the level of the other logs is.
+
+    Raises:
+        OSError: the file cannot be opened.
+    """
+    handler = LogFile(file, bytes_max=file_bytes_max)
+    handler.setFormatter(_formatter(fields, as_text=False, colors=False))
+    audit = logging.getLogger(AUDIT_LOGGER)
+    audit.handlers[:], audit.propagate = [handler], False
+    audit.setLevel(logging.INFO)
+
+
+def _formatter(fields: Mapping[str, Any], *, as_text: bool, colors: bool) -> logging.Formatter:
+    def add_fields(_logger: Any, _method: str, event: structlog.typing.EventDict) -> structlog.typing.EventDict:
+        return {**fields, **event}
+
+    return structlog.stdlib.ProcessorFormatter(
+        foreign_pre_chain=_SHARED,
+        processors=[
+            structlog.stdlib.ProcessorFormatter.remove_processors_meta,
+            add_fields,
+            *_renderers(as_text=as_text, colors=colors),
+        ],
+    )
+
+
 def reopen_log_file() -> None:
-    """Reopens the log file. `logrotate` requests this with SIGHUP after it renames the file."""
+    """Reopens the log file and the audit log. `logrotate` requests this with SIGHUP after it renames a file."""
     log = get_logger("common.logs")
-    files = [handler for handler in logging.getLogger().handlers if isinstance(handler, LogFile)]
+    handlers = (*logging.getLogger().handlers, *logging.getLogger(AUDIT_LOGGER).handlers)
+    files = [handler for handler in handlers if isinstance(handler, LogFile)]
     try:
         for file in files:
             file.reopen()

@@ -11,13 +11,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 GROUPS = ("lock", "queue", "cache")
-ROLES = ("reader", "client", "admin")
 LOG_LEVELS = ("debug", "info", "warning", "error")
 LOG_FORMATS = ("auto", "json", "text")
 #: Eviction policies for the cache entries that a node keeps in memory.
 CACHE_POLICIES = ("lru", "w-tinylfu")
 
-TOKEN_LENGTH_MIN = 8
 CLUSTER_ID_LENGTH_MAX = 60
 
 _NODE_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}", re.ASCII)
@@ -25,9 +23,6 @@ _CLUSTER_ID = re.compile(rf"[A-Za-z0-9._-]{{1,{CLUSTER_ID_LENGTH_MAX}}}", re.ASC
 #: An RFC 1123 label. Underscores are also allowed, because container names use them.
 _LABEL = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"
 _HOST = re.compile(rf"(?=.{{1,253}}$){_LABEL}(\.{_LABEL})*\.?", re.ASCII)
-_TOKEN = re.compile(r"[!-+\--~]+", re.ASCII)
-#: Detects tokens that are separated by a semicolon. They would otherwise be read as one long token.
-_RUN_TOGETHER = re.compile(rf";\s*({'|'.join(ROLES)}):", re.IGNORECASE)
 
 #: Host and client port of a node.
 Address = tuple[str, int]
@@ -181,26 +176,6 @@ def parse_site(text: str) -> dict[str, tuple[str, ...]]:
             raise ValueError(f"{group} is named twice")
         site[group] = tuple(join_address(*parse_address(address)) for address in parse_list(addresses))
     return site
-
-
-def parse_tokens(text: str) -> tuple[tuple[str, str], ...]:
-    # The text is secret, so error messages may quote only the role.
-    if found := _RUN_TOGETHER.search(text):
-        raise ValueError(f"separate tokens with a comma; there is a semicolon before {found[1]}:")
-    tokens = []
-    for number, part in enumerate(parse_list(text), 1):
-        role, colon, token = part.partition(":")
-        if not colon or role not in ROLES:
-            raise ValueError(f"entry {number} must look like role:token, with a role of {', '.join(ROLES)}")
-        if len(token) < TOKEN_LENGTH_MIN or not _TOKEN.fullmatch(token):
-            raise ValueError(
-                f"the token of entry {number} must have at least {TOKEN_LENGTH_MIN} printable ASCII characters, "
-                "without spaces and commas"
-            )
-        tokens.append((role, token))
-    if len({token for _, token in tokens}) != len(tokens):
-        raise ValueError("the same token is given twice")
-    return tuple(tokens)
 
 
 def parse_choice(*choices: str) -> Callable[[str], str]:

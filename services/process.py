@@ -13,7 +13,7 @@ from pathlib import Path
 
 from mufakat_server.common.config import Settings, SettingsError
 from mufakat_server.common.fatal_signals import on_fatal_signals
-from mufakat_server.common.logs import configure_logs, get_logger, reopen_log_file
+from mufakat_server.common.logs import configure_audit_log, configure_logs, get_logger, reopen_log_file
 from mufakat_server.common.runtime import freeze_garbage, on_hangup, on_stop_signals, run
 from mufakat_server.common.start_mark import start_mark
 from mufakat_server.common.threads import on_thread_error
@@ -106,6 +106,7 @@ class Process:
         on_closed = reopen_log_file if self._settings.log_file else partial(stop_because, "its terminal was closed")
         on_hangup(reopen_log_file, on_closed=on_closed)
         lock = self._take_directory()
+        self._open_audit_log()
         tasks = {"watch the data directory": partial(_watch_directory, lock), "watch the threads": _watch_threads}
         with contextlib.ExitStack() as start:
             start.enter_context(gc_paused())
@@ -127,6 +128,13 @@ class Process:
         lock.note(self._settings.node_id)
         note_release(directory, self._known, VERSION)
         return lock
+
+    def _open_audit_log(self) -> None:
+        file, bytes_max = self._settings.audit_file, self._settings.log_file_bytes_max
+        try:
+            configure_audit_log(file, file_bytes_max=bytes_max, node=self._settings.node_id)
+        except OSError as error:
+            raise SettingsError("MUFAKAT_AUDIT_FILE", describe(error)) from error
 
     def _on_fatal_signal(self, name: str, number: int) -> None:
         code, reason = SIGNAL_CODE_BASE + number, f"it received {name}"

@@ -17,6 +17,7 @@ from mufakat_server.services.http.routes import CONTEXT, FAST_PATH, FastPath, ro
 from mufakat_server.services.http.stream.route import PATH as STREAM_PATH
 from mufakat_server.services.http.stream.route import Streams
 from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.operations.restrictions import restricted
 from mufakat_server.services.sqs import route as sqs
 
 #: The node's WebSocket streams, over which clients send requests.
@@ -29,6 +30,7 @@ def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_
     `relays_max` limits the number of client streams that this node forwards to other nodes.
     """
     settings = context.settings
+    table = restricted(table, settings.auth_tokens)
     guard = Guard(settings, table, pages=(*pages.PAGES, pages.FILES, openapi.PATH), self_checking=sqs.ROUTES)
     middleware = request_middleware(
         context.metrics,

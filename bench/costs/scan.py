@@ -12,7 +12,7 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.cache.replicated.checksum_order import ChecksumOrder
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.cache.replicated.machine import CacheMachine
-from mufakat_server.services.redis.commands.keyspace import scan_page
+from mufakat_server.services.redis.commands.keyspace import ranges_of, scan_page
 
 #: Prefixes that only some of the keys have, and the number of these keys.
 RARE = {"tiny": 10, "few": 1_000, "some": 2_000}
@@ -41,7 +41,7 @@ def measure_scans(names: list[str], prefixes: Iterable[str]) -> None:
         cursor = calls = keys = 0
         started = process_time()
         while cursor or not calls:
-            cursor, page = scan_page(store, 0, prefix.encode(), cursor, count)
+            cursor, page = scan_page(store, ranges_of(0, (b"",), prefix.encode()), cursor, count)
             calls, keys = calls + 1, keys + len(page)
         each_ms = (process_time() - started) * 1000 / calls
         print(f"MATCH {prefix + '*':5} COUNT {count:<6}: {keys:9,} keys in {calls:7,} calls of {each_ms:5.2f} ms")

@@ -18,6 +18,7 @@ from collections.abc import Callable, Coroutine
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from mufakat_server.common.api_error import bad_request
+from mufakat_server.common.tokens import ALL_NAMES, Prefixes, Token
 from mufakat_server.services.replicated.envelope import Command, fingerprint, propose
 from mufakat_server.services.replicated.machine import machine_of
 
@@ -34,13 +35,17 @@ _KEY = re.compile(r"[\x20-\x7e]{1,128}")
 class Call(ABC):
     """One request: its client, its idempotency key, and access to the Raft groups of this node."""
 
-    __slots__ = ("context", "group", "on_undelivered", "undo")
+    __slots__ = ("context", "group", "on_undelivered", "token", "undo")
 
+    #: The protocol's name in the audit log.
+    protocol: ClassVar[str] = "http"
     #: True if the client stays connected after this call has ended.
     stays_connected: ClassVar[bool] = False
 
-    def __init__(self, context: "NodeContext", group: str) -> None:
+    def __init__(self, context: "NodeContext", group: str, token: Token | None = None) -> None:
         self.context = context
+        #: The client's access token. None if authentication is off, or if the request needs no token and has none.
+        self.token = token
         #: The Raft group of the operation. Empty for an operation that every node serves.
         self.group = group
         #: An operation sets this callback to undo its effect if the response cannot be delivered.
@@ -54,9 +59,9 @@ class Call(ABC):
         """The idempotency key as the client sent it, not validated."""
 
     @property
-    @abstractmethod
-    def role(self) -> str | None:
-        """The role of the client's access token. None if the client has no token or tokens are disabled."""
+    def prefixes(self) -> Prefixes:
+        """The beginnings of the names that the client may see."""
+        return ALL_NAMES if self.token is None else self.token.prefixes
 
     @property
     @abstractmethod
@@ -105,6 +110,9 @@ class Call(ABC):
         key = self.given_key
         if key is not None and not _KEY.fullmatch(key):
             raise bad_request("Idempotency-Key must be 1 to 128 printable ASCII characters")
+        if key is not None and self.token is not None and self.token.is_limited:
+            # Teams choose their keys independently, so each has its own. A client's key has no control character.
+            return f"{self.token.name}\1{key}"
         return key
 
     def node(self, group: str = "") -> "RaftNode":

@@ -121,6 +121,11 @@ class Operation:
     carry_out: Callable[[Any, Any], Any]
 
     @property
+    def is_audited(self) -> bool:
+        """True for an administrative operation that changes something or hands out data."""
+        return self.right == "admin" and (self.at.method != GET or self.kind is Kind.FILE)
+
+    @property
     def paths(self) -> tuple[str, ...]:
         return (self.at.path, *self.at.aliases) if self.at.path else ()
 
@@ -153,11 +158,11 @@ class Operations:
 
     def events(
         self, name: str, at: Path, *, of: Mapping[str, type[Struct]], example: Mapping[str, Any],
-        refuses: Iterable[str] = (),
+        refuses: Iterable[str] = (), right: Right | None = None,
     ) -> Callable[[Streaming], Streaming]:  # fmt: skip
         """Registers an async generator as a streaming operation. If the operation has an HTTP path, its body needs
         the field `since`: the cursor after which a reconnecting client resumes."""
-        return self._row(name, at, Kind.EVENTS, example, refuses, events=of)
+        return self._row(name, at, Kind.EVENTS, example, refuses, right, events=of)
 
     def file(
         self, name: str, at: Path, *, media_type: str, example: Mapping[str, Any], refuses: Iterable[str] = (),

@@ -6,6 +6,7 @@ so an escaped name never equals a key that another client has chosen.
 """
 
 import re
+from functools import cache
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 DATABASES = 16
@@ -37,6 +38,14 @@ def key_in(name: str) -> tuple[int, bytes]:
     """Returns the database and the Redis key for a cache key."""
     found = _ESCAPED.fullmatch(name)
     return (0, name.encode()) if found is None else (int(found[1]), unquote_to_bytes(found[2]))
+
+
+@cache
+def stored_prefixes(prefixes: tuple[str, ...]) -> tuple[str, ...]:
+    """Returns the sorted beginnings of the cache keys whose Redis key, in any database, has one of a token's
+    prefixes. The empty prefix already covers all keys."""
+    in_databases = [escaped(number, each.encode()) for each in prefixes if each for number in range(DATABASES)]
+    return tuple(sorted([*prefixes, *in_databases]))
 
 
 def is_escaped(name: str, bytes_max: int) -> bool:

@@ -7,11 +7,13 @@ Only the leader knows these nodes. One query fetches them for all rows, and `pen
 
 from collections.abc import Iterable, Iterator
 
+from mufakat_server.common.tokens import Prefixes, narrowed, page_in
 from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.answers import Row
 from mufakat_server.services.cache.bodies import LinesQuery
+from mufakat_server.services.cache.databases import stored_prefixes
 from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.local.invalidations import pending_of
 from mufakat_server.services.cache.replicated.line import Line
@@ -32,15 +34,15 @@ async def row_of(call: Call, key: str) -> Row | None:
 async def page_of(call: Call, query: LinesQuery) -> tuple[list[Row], str | None]:
     """Returns one page of rows, sorted by key, and the cursor of the next page."""
     machine = await call.linearizable()
-    keys, more = await _matching(machine, query)
+    keys, more = await _matching(machine, query, narrowed(stored_prefixes(call.prefixes), query.prefix))
     return await _with_pending(call.context, _rows(call.context, machine, keys)), more
 
 
-async def _matching(machine: CacheMachine, query: LinesQuery) -> tuple[list[str], str | None]:
+async def _matching(machine: CacheMachine, query: LinesQuery, prefixes: Prefixes) -> tuple[list[str], str | None]:
     """Returns the first matching keys, and the cursor of the next page (None on the last page)."""
     found: list[str] = []
     last, looked_at = query.after, 0
-    async for keys in in_slices(_keys(machine, query)):
+    async for keys in in_slices(_keys(machine, query, prefixes)):
         for key in keys:
             if len(found) == query.limit or looked_at == LOOKED_AT_MAX:
                 return found, last
@@ -50,10 +52,10 @@ async def _matching(machine: CacheMachine, query: LinesQuery) -> tuple[list[str]
     return found, None
 
 
-def _keys(machine: CacheMachine, query: LinesQuery) -> Iterator[list[str]]:
+def _keys(machine: CacheMachine, query: LinesQuery, prefixes: Prefixes) -> Iterator[list[str]]:
     """Yields the keys that follow `after`, in batches. Keys may be added or removed between two batches."""
     after, count = query.after, SLICE_SIZE if query.contains else query.limit + 1
-    while keys := machine.page(query.prefix, after, count):
+    while keys := page_in(prefixes, machine.page, after, count):
         yield keys
         after = keys[-1]
 

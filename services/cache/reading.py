@@ -169,7 +169,7 @@ def _check_lease_read(call: Call, asked: ReadBody) -> None:
     call.check_same_origin()
     if asked.stale_ok:
         raise bad_request("The field `stale_ok` cannot be combined with `wait` or `lease_ttl`.")
-    if call.role == "reader":
+    if call.token is not None and call.token.role == "reader":
         # Reject the role `reader`. It cannot write the value, so its lease would only block other clients.
         raise refused("forbidden", "A fill lease requires a token with the role `client`; read without `wait`.")
 

@@ -1,7 +1,7 @@
 """Checks access tokens and their roles, and blocks requests from web pages of other sites.
 
 Each API operation declares the role that it requires. Other API paths also require a token, so that no route is
-public by accident. Tokens are compared by digest, so timing reveals nothing about them.
+public by accident.
 
 A page of another site must not reach a node through a visitor's browser, even if authentication is off. Three
 headers are checked: `Origin` blocks cross-origin requests, `Host` blocks DNS rebinding, and `Sec-Fetch-Site` blocks
@@ -12,7 +12,6 @@ import binascii
 import ipaddress
 from base64 import urlsafe_b64decode
 from collections.abc import Collection
-from hashlib import sha256
 from urllib.parse import urlsplit
 
 from aiohttp import hdrs, web
@@ -20,13 +19,15 @@ from multidict import CIMultiDictProxy, istr
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.config import Settings
+from mufakat_server.common.http_fast_path import usage_of
 from mufakat_server.common.middleware import WHOLE_SERVER_PATHS
 from mufakat_server.common.parsers import parse_address
+from mufakat_server.common.tokens import Token, Tokens
+from mufakat_server.services.api.access import check_role
+from mufakat_server.services.api.audit import AuditEntry
 from mufakat_server.services.api.errors import refused
-from mufakat_server.services.api.operation import GET, Right, default_role
+from mufakat_server.services.api.operation import GET, Operation, Right, default_role
 from mufakat_server.services.api.table import Table
-
-_RANKS = {"reader": 1, "client": 2, "admin": 3}
 
 #: Maximum number of valid `Host` values to cache.
 _HOSTS_KEPT_MAX = 256
@@ -66,7 +67,7 @@ class Guard:
         self._table = table
         self._pages = frozenset(pages)
         self._self_checking = frozenset(self_checking)
-        self._role_by_digest = {_digest(token): role for role, token in settings.auth_tokens}
+        self._tokens = Tokens(settings.auth_tokens) if settings.auth_tokens else None
         self._names = frozenset(
             name.lower()
             for name in (
@@ -85,15 +86,32 @@ class Guard:
         if resource is not None and resource.canonical in self._pages:
             self._check_names(request.headers)
         elif resource is None or resource.canonical not in self._self_checking:
-            self.check(request.headers, self._required_role(request))
+            self._check_request(request)
+
+    def _check_request(self, request: web.Request) -> None:
+        operation = self._operation_of(request)
+        token = None if self._tokens is None else token_of(request.headers, self._tokens)
+        if token is not None:
+            usage_of(request.protocol).user = token.name
+        try:
+            self.check(request.headers, _default_role(request) if operation is None else operation.right)
+        except ApiError as error:
+            if token is not None and operation is not None and operation.is_audited:
+                AuditEntry(token, request.remote, "http", operation.name, result=error.reason).write()
+            raise
 
     def check(self, headers: CIMultiDictProxy[str], needed: Right) -> None:
         """Checks the headers of an API request that requires the role `needed`. Raises a 401 or 403 `ApiError`."""
         self._check_names(headers)
         if headers.get(_SEC_FETCH_SITE) == "cross-site":
             raise _foreign_page()
-        if self._role_by_digest:
-            self._check_role(headers, needed)
+        if self._tokens is not None and needed != "public":
+            token = token_of(headers, self._tokens)
+            if token is None:
+                error = refused("unauthenticated")
+                error.headers[hdrs.WWW_AUTHENTICATE] = 'Bearer realm="mufakat"'
+                raise error
+            check_role(token, needed)
 
     def _check_names(self, headers: CIMultiDictProxy[str]) -> None:
         host = headers.get(_HOST)
@@ -125,33 +143,18 @@ class Guard:
         address = _ip_address(name)
         return address is not None and address.is_loopback
 
-    def _check_role(self, headers: CIMultiDictProxy[str], needed: Right) -> None:
-        if needed == "public":
-            return
-        role = self._role_by_digest.get(_digest(_token_of(headers)))
-        if role is None:
-            error = refused("unauthenticated")
-            error.headers[hdrs.WWW_AUTHENTICATE] = 'Bearer realm="mufakat"'
-            raise error
-        check_right(role, needed)
-
-    def _required_role(self, request: web.Request) -> Right:
-        """Returns the lowest role that may send this request."""
-        if request.method == hdrs.METH_OPTIONS and request.path in WHOLE_SERVER_PATHS:
-            return "public"
+    def _operation_of(self, request: web.Request) -> Operation | None:
         resource, method = request.match_info.route.resource, request.method
         if resource is None:
-            return "reader"
-        operation = self._table.by_path.get((GET if method == hdrs.METH_HEAD else method, resource.canonical))
-        if operation is None:
-            return default_role(method)
-        return operation.right
+            return None
+        return self._table.by_path.get((GET if method == hdrs.METH_HEAD else method, resource.canonical))
 
 
-def check_right(role: str, needed: Right) -> None:
-    """Raises a 403 `ApiError` if `role` is lower than `needed`."""
-    if needed != "public" and _RANKS[role] < _RANKS[needed]:
-        raise refused("forbidden", f"This needs a token of the role `{needed}`; yours has the role `{role}`.")
+def _default_role(request: web.Request) -> Right:
+    """Returns the lowest role that may send a request that is not an operation."""
+    if request.method == hdrs.METH_OPTIONS and request.path in WHOLE_SERVER_PATHS:
+        return "public"
+    return "reader" if request.match_info.route.resource is None else default_role(request.method)
 
 
 def check_own_page(headers: CIMultiDictProxy[str]) -> None:
@@ -163,21 +166,13 @@ def check_own_page(headers: CIMultiDictProxy[str]) -> None:
         raise _foreign_page()
 
 
-def role_of(headers: CIMultiDictProxy[str], settings: Settings) -> str | None:
-    """Returns the role of the request's token, or None if there is no valid token or authentication is off.
-    Handlers use it when the required role depends on more than the route.
-    """
-    return role_of_token(_token_of(headers), settings)
+def token_of(headers: CIMultiDictProxy[str], tokens: Tokens) -> Token | None:
+    """Returns the access token of a request, or None if it has no valid one."""
+    return tokens.find(_secret_of(headers))
 
 
-def role_of_token(token: str, settings: Settings) -> str | None:
-    """Returns the role of the token, or None if the token is unknown."""
-    role_by_digest = {_digest(known): role for role, known in settings.auth_tokens}
-    return role_by_digest.get(_digest(token))
-
-
-def _token_of(headers: CIMultiDictProxy[str]) -> str:
-    """Returns the token of a request, or an empty string."""
+def _secret_of(headers: CIMultiDictProxy[str]) -> str:
+    """Returns the secret that a request presents, or an empty string."""
     scheme, _, token = headers.get(_AUTHORIZATION, "").partition(" ")
     if scheme.lower() == "bearer":
         return token.strip()
@@ -217,7 +212,3 @@ def _foreign(header: str, value: str) -> ApiError:
 def _foreign_page() -> ApiError:
     detail = "This request comes from a page of another site (Sec-Fetch-Site); use this node's own pages."
     return refused("forbidden", detail)
-
-
-def _digest(token: str) -> bytes:
-    return sha256(token.encode("utf-8", "surrogateescape")).digest()

@@ -11,7 +11,7 @@ from aiohttp import web
 
 from mufakat_server.common import descriptors
 from mufakat_server.common.config import Settings
-from mufakat_server.common.listener import Limits, Listener, ListenerRunner, probe_silence
+from mufakat_server.common.listener import Limits, ListenerRunner, probe_silence
 from mufakat_server.common.logs import get_logger
 from mufakat_server.common.parsers import join_address
 from mufakat_server.common.tls import Tls
@@ -69,6 +69,7 @@ def client_runner(
     )
     runner = _runner(app, app, "clients", limits, handler_cancellation=True, find=app[FAST_PATH], **options)
     app.on_shutdown.insert(0, partial(_close_idle_connections, runner))
+    app[CONTEXT].connections.append(runner.open_connections)
     return runner
 
 
@@ -170,10 +171,5 @@ def _runner(
         metrics.http_refused_total.labels(name, reason).add()
 
     runner = ListenerRunner(served, limits, count_refused=count_refused, **options)
-
-    def count() -> list[tuple[tuple[str], int]]:
-        listener = runner.server
-        return [((name,), listener.connection_count)] if isinstance(listener, Listener) else []
-
-    metrics.http_connections.watch(count)
+    metrics.http_connections.watch(lambda: [((name,), len(runner.open_connections()))])
     return runner

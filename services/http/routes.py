@@ -46,7 +46,7 @@ from mufakat_server.services.api.errors import from_raft
 from mufakat_server.services.api.operation import GET, File, Kind, Operation, Text
 from mufakat_server.services.api.table import Table
 from mufakat_server.services.http.events import LAST_EVENT_ID, stream_events
-from mufakat_server.services.http.guard import Guard, check_own_page, role_of
+from mufakat_server.services.http.guard import Guard, check_own_page, token_of
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import Command
 
@@ -75,7 +75,7 @@ class HttpCall(Call):
         self, context: NodeContext, group: str, method: str, headers: CIMultiDictProxy[str],
         connection: RequestHandler,
     ) -> None:  # fmt: skip
-        super().__init__(context, group)
+        super().__init__(context, group, token_of(headers, context.tokens) if context.settings.auth_tokens else None)
         self._method = method
         self._headers = headers
         self._connection = connection
@@ -83,10 +83,6 @@ class HttpCall(Call):
     @property
     def given_key(self) -> str | None:
         return self._headers.get(_IDEMPOTENCY_KEY)
-
-    @property
-    def role(self) -> str | None:
-        return role_of(self._headers, self.context.settings)
 
     @property
     def asked_from(self) -> str | None:
@@ -278,6 +274,8 @@ class _Operation:
                 await self._context.body_budget.wait(len(body))
             asked = self._read(message, body)
             call = HttpCall(context, operation.group, message.method, message.headers, connection)
+            if call.token is not None:
+                connection.usage.user = call.token.name
             done, content = await execute(operation, call, asked)
             answer = _response_bytes(200, content)
             if call.undo is not None:

@@ -108,7 +108,7 @@ def access(settings: Mapping[str, str]) -> Access:
         tokens = load_settings({"MUFAKAT_AUTH_TOKENS": text}).auth_tokens
     except SettingsError as error:
         raise UsageError(f"{error}.") from error
-    token = next((token for role, token in tokens if role == "admin"), None)
+    token = next((each.secret for each in tokens if each.role == "admin" and not each.is_limited), None)
     is_encrypted, ca = bool(settings.get("MUFAKAT_TLS_CERT")), settings.get("MUFAKAT_TLS_CA", "")
     return Access(token, is_encrypted, ca, parse_flag(settings.get("MUFAKAT_TLS_OPTIONAL") or "false"))
 

@@ -46,6 +46,7 @@ OWN_VARIABLES = frozenset(
         "MUFAKAT_JOIN",
         "MUFAKAT_JOIN_AS",
         "MUFAKAT_LOG_FILE",
+        "MUFAKAT_AUDIT_FILE",
     }
 )
 #: The id and the secret are stored separately from the other settings.
@@ -161,9 +162,9 @@ def _check(settings: Mapping[str, str]) -> None:
         tokens = load_settings(settings).auth_tokens
     except SettingsError as error:
         raise UsageError(f"{error}.") from error
-    if tokens and not any(role == "admin" for role, _ in tokens):
+    if tokens and not any(each.role == "admin" and not each.is_limited for each in tokens):
         raise UsageError(
-            "MUFAKAT_AUTH_TOKENS: one must be admin:token, because the cluster commands need an admin token."
+            "MUFAKAT_AUTH_TOKENS: one must be admin:token without a prefix, because the cluster commands need it."
         )
 
 

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 import msgspec
 from msgspec import UNSET
 
+from mufakat_server.common.tokens import Prefixes, narrowed, page_in
 from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.ranking import Cursor, first_after, format_cursor, parse_cursor
@@ -24,11 +25,12 @@ LOOKED_AT_MAX = 100_000
 async def page_of(call: Call, asked: ListQuery) -> Listed:
     """Returns the requested page. Raises `ApiError` (400) if `after` is not a valid cursor."""
     cursor = None if asked.sort == "name" else parse_cursor(asked.after)
+    prefixes = narrowed(call.prefixes, asked.prefix)
     machine: LockMachine = await call.linearizable()
     if cursor is None:
-        keys, after = await _by_key(machine, asked)
+        keys, after = await _by_key(machine, asked, prefixes)
     else:
-        first = await first_after(cursor, _sort_keys(machine, asked), asked.limit + 1)
+        first = await first_after(cursor, _sort_keys(machine, asked, prefixes), asked.limit + 1)
         keys = [key for _, key in first[: asked.limit]]
         after = format_cursor(first[asked.limit - 1]) if len(first) > asked.limit else None
     now_ms = call.node().cluster_time_ms()
@@ -42,11 +44,11 @@ async def page_of(call: Call, asked: ListQuery) -> Listed:
     )
 
 
-async def _by_key(machine: LockMachine, asked: ListQuery) -> tuple[list[str], str | None]:
+async def _by_key(machine: LockMachine, asked: ListQuery, prefixes: Prefixes) -> tuple[list[str], str | None]:
     """Returns the first matching keys, and the cursor of the next page (None on the last page)."""
     found: list[str] = []
     last, looked_at = asked.after, 0
-    async for keys in in_slices(_keys(machine, asked)):
+    async for keys in in_slices(_keys(machine, asked, prefixes)):
         for key in keys:
             if len(found) == asked.limit or looked_at == LOOKED_AT_MAX:
                 return found, last
@@ -56,17 +58,17 @@ async def _by_key(machine: LockMachine, asked: ListQuery) -> tuple[list[str], st
     return found, None
 
 
-def _keys(machine: LockMachine, asked: ListQuery) -> Iterator[list[str]]:
+def _keys(machine: LockMachine, asked: ListQuery, prefixes: Prefixes) -> Iterator[list[str]]:
     """Yields the keys that follow `after`, in batches. Locks may be added or removed between two batches."""
     after, count = asked.after, SLICE_SIZE if asked.contains else asked.limit + 1
-    while keys := machine.page(asked.prefix, after, count):
+    while keys := page_in(prefixes, machine.page, after, count):
         yield keys
         after = keys[-1]
 
 
-def _sort_keys(machine: LockMachine, asked: ListQuery) -> Iterator[list[Cursor]]:
+def _sort_keys(machine: LockMachine, asked: ListQuery, prefixes: Prefixes) -> Iterator[list[Cursor]]:
     """Yields the sort key of each matching lock that has waiters, in batches."""
     after = ""
-    while lengths := machine.wait_list_lengths(asked.prefix, after, SLICE_SIZE):
+    while lengths := page_in(prefixes, machine.wait_list_lengths, after, SLICE_SIZE):
         yield [(-length, key) for key, length in lengths if asked.contains in key]
         after = lengths[-1][0]

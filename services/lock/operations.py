@@ -33,7 +33,7 @@ from mufakat_server.services.lock.answers import (
     Valid,
     in_seconds,
 )
-from mufakat_server.services.lock.local.deadlocks import Deadlocks
+from mufakat_server.services.lock.local.deadlocks import Deadlocks, visible_steps
 from mufakat_server.services.lock.local.history import LockHistory
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.lock.replicated.commands import Acquire, Release, Renew
@@ -95,7 +95,7 @@ async def acquire(call: Call, body: bodies.AcquireBody) -> Granted | NotGranted 
     if result["ok"]:
         context.metrics.served.locks_acquired += 1
     else:
-        result = _failed(context, result)
+        result = _failed(call, result)
     return to_answer(in_seconds(result, _now_ms(call)), Granted, NotGranted)
 
 
@@ -116,18 +116,19 @@ async def acquire_many(call: Call, body: bodies.AcquireManyBody) -> GrantedAll |
     if result["ok"]:
         context.metrics.served.locks_acquired += len(body.locks)
     else:
-        result = _failed(context, result)
+        result = _failed(call, result)
     if isinstance(command, Acquire):
         check(result)
         result = {"key": command.key, "locks": [{"key": command.key, **result}], **result}
     return to_answer(in_seconds(result, _now_ms(call)), GrantedAll, NoneGranted)
 
 
-def _failed(context: NodeContext, result: dict[str, Any]) -> dict[str, Any]:
+def _failed(call: Call, result: dict[str, Any]) -> dict[str, Any]:
     """Counts a failed acquire. If a limit caused the failure, adds advice for the client to the result."""
-    context.metrics.served.locks_failed += 1
+    call.context.metrics.served.locks_failed += 1
     if result["reason"] == "deadlock":
-        context.metrics.lock_deadlocks_total.add()
+        call.context.metrics.lock_deadlocks_total.add()
+        return {**result, "cycle": visible_steps(result["cycle"], call.prefixes)}
     return {**result, "detail": _LIMIT_DETAILS[result["limit"]]} if "limit" in result else result
 
 
@@ -240,11 +241,11 @@ async def graph(call: Call, body: bodies.GraphQuery) -> Graph:
     key, owner = bodies.centre_of(body, call.context)
     machine = await call.linearizable()
     if key or owner:
-        result = machine.around(key, owner, body.limit)
+        result = machine.around(key, owner, body.limit, call.prefixes)
     else:
-        result = machine.waited_for(body.after, body.limit)
+        result = machine.waited_for(body.after, body.limit, call.prefixes)
     now_ms = _now_ms(call)
-    deadlocks = call.context.parts[Deadlocks].to_answer(now_ms)
+    deadlocks = call.context.parts[Deadlocks].to_answer(now_ms, call.prefixes)
     return msgspec.convert({**in_seconds(result, now_ms), "deadlocks": deadlocks}, Graph)
 
 

@@ -1,7 +1,7 @@
 """Defines `NodeContext`, through which operations reach the node's groups, settings, metrics and environment."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from itertools import count
 from typing import TYPE_CHECKING, Any
@@ -12,6 +12,8 @@ from mufakat_server.common.history import History
 from mufakat_server.common.loop_budget import BODY_BUDGET_BYTES, LoopBudget
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.common.runtime import Background
+from mufakat_server.common.tokens import Tokens
+from mufakat_server.common.usage import OpenConnection
 from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.flow_control import NodeQuotas
 from mufakat_server.services.node.encryption import Encryption
@@ -47,7 +49,10 @@ class NodeContext:
     cluster: ClusterId = field(default_factory=ClusterId)
     #: The local (not replicated) state of each service, keyed by its class.
     parts: dict[type, Any] = field(default_factory=dict)
+    #: For each client port, a function that returns its open connections.
+    connections: list[Callable[[], Iterable[OpenConnection]]] = field(default_factory=list)
     node_id: str = field(init=False)
+    tokens: Tokens = field(init=False)
     #: Samples of this node's metrics from the last minutes.
     history: History = field(init=False)
     #: The state that the per-client limits on pending writes share (`raft.flow_control`).
@@ -60,6 +65,7 @@ class NodeContext:
 
     def __post_init__(self) -> None:
         self.node_id = self.settings.node_id
+        self.tokens = Tokens(self.settings.auth_tokens)
         self.history = History(self.environment.clock_ms())
         self.sharing = NodeQuotas(self.settings.proposals_max, self.settings.proposals_bytes_max)
 

@@ -6,7 +6,6 @@ A browser cannot add a token to a download link, and may reach a group's nodes o
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing
-from dataclasses import replace
 from typing import cast
 
 from msgspec import Struct
@@ -24,7 +23,7 @@ PART_BYTES_MAX = 128 * 1024
 #: A backup is aborted if the client grants no credit for this long, to free the copy of the state.
 STALL_SECONDS_MAX = 30.0
 
-_of_node, _of_admins = Operations(), Operations()
+operations = Operations()
 
 
 class LastBackup(Struct):
@@ -52,7 +51,7 @@ class BackupPart(Struct):
     base64: bytes
 
 
-@_of_node.answers("node.backups", get("/backups"), example={"group": "lock"})
+@operations.answers("node.backups", get("/backups"), example={"group": "lock"})
 async def last_backups(call: Call, body: GroupQuery) -> LastBackups:
     """Get the time of the last backup that this node has served.
 
@@ -68,11 +67,12 @@ async def last_backups(call: Call, body: GroupQuery) -> LastBackups:
     return LastBackups(node=context.node_id, groups=groups)
 
 
-@_of_admins.events(
+@operations.events(
     "admin.backup_parts",
     BY_STREAM,
     of={"file": BackupFile, "part": BackupPart},
     refuses=(*READ, "not_ready", "too_slow"),
+    right="admin",
     example={"group": "lock"},
 )
 async def backup_parts(call: Call, body: OneGroup) -> AsyncIterator[list[Event]]:
@@ -97,7 +97,3 @@ def _events(piece: File | bytes) -> list[Event]:
         return [Event("file", BackupFile(piece.name))]
     starts = range(0, len(piece), PART_BYTES_MAX)
     return [Event("part", BackupPart(piece[start : start + PART_BYTES_MAX])) for start in starts]
-
-
-#: `Operations.events` has no parameter for the role.
-operations = (*_of_node, *(replace(each, right="admin") for each in _of_admins))

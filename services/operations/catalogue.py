@@ -16,6 +16,7 @@ from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations import elections, history, limits, maintenance, members, scrape, status
 from mufakat_server.services.operations.backups import operations as backup_operations
+from mufakat_server.services.operations.connections import operations as connection_operations
 from mufakat_server.services.operations.item_history import operations as item_history_operations
 from mufakat_server.services.queue import operations as queue_operations
 from mufakat_server.services.queue.local.leader_tasks import run_leader_tasks
@@ -76,6 +77,7 @@ OPERATIONS = Table(
         *maintenance.operations,
         *backup_operations,
         *limits.operations,
+        *connection_operations,
         *(each for service in SERVICES.values() for each in service.operations),
         *item_history_operations,
     ]

@@ -9,6 +9,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import UNSET, Meta, Struct
 
+from mufakat_server.common.tokens import Prefixes, narrowed
 from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.ranking import Cursor, first_after, format_cursor, parse_cursor
@@ -52,7 +53,8 @@ async def page_of(call: Call, query: ListQuery) -> Listed:
     after = (0, query.after) if is_by_name else parse_cursor(query.after, is_most_first=query.sort != "oldest")
     store: QueueStore = (await call.linearizable()).store
     totals = Totals()
-    first = await first_after(after, _sort_keys(store, query, totals), query.limit + 1)
+    sort_keys = _sort_keys(store, query, narrowed(call.prefixes, query.prefix), totals)
+    first = await first_after(after, sort_keys, query.limit + 1)
     shown = _limit_size(store, first[: query.limit])
     rows = queries.rows(store, [name for _, name in shown], call.node().cluster_time_ms())
     last = shown[-1] if len(first) > len(shown) else None
@@ -74,7 +76,7 @@ def _limit_size(store: QueueStore, keys: list[Cursor]) -> list[Cursor]:
     return keys
 
 
-def _sort_keys(store: QueueStore, query: ListQuery, totals: Totals) -> Iterator[list[Cursor]]:
+def _sort_keys(store: QueueStore, query: ListQuery, prefixes: Prefixes, totals: Totals) -> Iterator[list[Cursor]]:
     """Yields the sort key and name of each matching queue, in slices. Also adds the queues to `totals`."""
     number_of = _NUMBERS[query.sort]
     queues = list(store.queues.values())
@@ -82,7 +84,7 @@ def _sort_keys(store: QueueStore, query: ListQuery, totals: Totals) -> Iterator[
         found = [
             queue
             for queue in queues[begin : begin + SLICE_SIZE]
-            if query.contains in queue.name and queue.name.startswith(query.prefix)
+            if query.contains in queue.name and queue.name.startswith(prefixes)
         ]
         if query.totals:
             _add(totals, found)

@@ -118,11 +118,11 @@ class Batches:
             staged.long_run = LongRun()
             return await staged.long_run.run(partial(run, staged)), staged.versions
 
-    def peek(self, database: int, *, is_current: bool) -> StagedChanges:
+    def peek(self, call: RedisCall, database: int, *, is_current: bool) -> StagedChanges:
         """Returns a view of this node's replica, whose changes are never committed. Pass `is_current` right after a
         linearizable read."""
         staged = self._stage(None, is_partial=not is_current)
-        staged.database = database
+        staged.call, staged.database = call, database
         return staged
 
     def _stage(self, find: Callable[[str], Row | None] | None, *, is_partial: bool = False) -> StagedChanges:

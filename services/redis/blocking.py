@@ -62,10 +62,10 @@ def pops(kind: str, parse: Callable[[Arguments], tuple[Arguments, bytes]]) -> De
 async def _describe(describe: Describe, session: Session, arguments: Arguments) -> Wait | None:
     await session.call.context.wait_started(GROUP)
     try:
-        return describe(session.batches.peek(session.database, is_current=False), arguments)
+        return describe(session.batches.peek(session.call, session.database, is_current=False), arguments)
     except RowNotRead:
         await session.call.linearizable()
-        return describe(session.batches.peek(session.database, is_current=True), arguments)
+        return describe(session.batches.peek(session.call, session.database, is_current=True), arguments)
 
 
 async def _block(describe: Describe, command: Command, session: Session, arguments: Arguments) -> Any:

@@ -5,34 +5,70 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, ClassVar
 
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.tokens import Token
+from mufakat_server.services.api.access import check_role, name_refused, out_of_bounds
+from mufakat_server.services.api.audit import AuditEntry
 from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.operation import Right
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.redis.errors import from_api, text_of
 from mufakat_server.services.replicated.envelope import Command
 from mufakat_server.services.replicated.machine import RAISED_TOPIC
 from mufakat_server.services.replicated.versions import newest, since
 
+#: The audit log records this many words of a command. A valid administrative command has no more.
+AUDITED_WORDS_MAX = 3
+
 
 class RedisCall(Call):
-    """One `Call` for all commands of a connection. Its role changes when the client authenticates."""
+    """One `Call` for all commands of a connection. Its token changes when the client authenticates."""
 
-    __slots__ = ("_asked_from", "is_gone", "token_role")
+    __slots__ = ("_asked_from", "is_gone", "is_limited", "key_prefixes")
 
+    protocol: ClassVar[str] = "redis"
     stays_connected: ClassVar[bool] = True
 
     def __init__(self, context: NodeContext, asked_from: str) -> None:
         super().__init__(context, GROUP)
         self._asked_from = asked_from
-        self.token_role: str | None = None
         self.is_gone = False
+        self.use_token(None)
+
+    def use_token(self, token: Token | None) -> None:
+        self.token = token
+        self.is_limited = token is not None and token.is_limited
+        #: The beginnings of the keys and channels that the client may use, in every database.
+        self.key_prefixes = tuple(map(str.encode, self.prefixes))
+
+    def check_role(self, needed: Right, arguments: list[bytes]) -> None:
+        """Raises `RedisError` if the token's role does not permit the command."""
+        try:
+            check_role(self.token, needed)
+        except ApiError as error:
+            if needed == "admin":
+                self.audit_entry(arguments, error.reason).write()
+            raise from_api(error) from None
+
+    def check_key(self, key: bytes) -> None:
+        """Raises `RedisError` if a key or channel has none of the token's prefixes."""
+        if self.token is not None and not key.startswith(self.key_prefixes):
+            raise from_api(name_refused(self.token, text_of(key)))
+
+    def check_unlimited(self, what: str) -> None:
+        """Raises `RedisError` if the token has prefixes."""
+        if self.token is not None and self.is_limited:
+            raise from_api(out_of_bounds(self.token, what))
+
+    def audit_entry(self, arguments: list[bytes], result: str = "ok", database: int | None = None) -> AuditEntry:
+        name, *words = map(text_of, arguments[:AUDITED_WORDS_MAX])
+        request = None if database is None else {"database": database, "arguments": words}
+        return AuditEntry(self.token, self.asked_from, self.protocol, name.upper(), request, result)
 
     @property
     def given_key(self) -> str | None:
         return None
-
-    @property
-    def role(self) -> str | None:
-        return self.token_role
 
     @property
     def asked_from(self) -> str | None:

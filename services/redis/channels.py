@@ -228,6 +228,8 @@ class Channels:
         for head, sessions in receivers:
             encoded: dict[int, bytes] = {}
             for session in sessions or ():
+                if session.call.is_limited and not _is_visible(message, session.call.key_prefixes):
+                    continue
                 if session.protocol not in encoded:
                     encoded[session.protocol] = encode(Push([*head, channel, payload]), session.protocol)
                 yield session, encoded[session.protocol]
@@ -263,6 +265,15 @@ class Channels:
         others = [sessions for kind, name, sessions in rows if not is_local(kind, name) and name != but]
         for session in {session: None for sessions in others for session in sessions}:
             self._disconnect(session, why)
+
+
+def _is_visible(message: Message, prefixes: tuple[bytes, ...]) -> bool:
+    """Returns True if a client whose token has these prefixes may receive the message."""
+    kind, channel, payload = message
+    if kind != _KEY_EVENT:
+        return channel.startswith(prefixes) or channel in SENTINEL_CHANNELS
+    key = channel.partition(b":")[2] if channel.startswith(b"__keyspace") else payload
+    return key.startswith(prefixes)
 
 
 def _bytes_of(message: Message) -> int:

@@ -18,9 +18,10 @@ from typing import Any, cast
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.runtime import settle
+from mufakat_server.common.usage import Usage
 from mufakat_server.raft.errors import OutcomeUnknown
 from mufakat_server.services.api.errors import from_raft, refused
-from mufakat_server.services.cache.databases import name_in
+from mufakat_server.services.cache.databases import name_in, stored_prefixes
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.redis.errors import code_of, from_api
@@ -90,7 +91,7 @@ class RedisConnection(asyncio.Protocol):
         self._next_push: Callable[[], Any] | None = None
         #: Set by `finish`.
         self._finisher: Finisher | None = None
-        self._opened_s = asyncio.get_running_loop().time()
+        self.usage = Usage("redis", asyncio.get_running_loop().time())
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast(asyncio.Transport, transport)
@@ -101,6 +102,7 @@ class RedisConnection(asyncio.Protocol):
             self.transport.close()
             return
         self.session = session
+        self._call = session.call
         self._send: Callable[[bytes], None] = self.transport.write
         context = session.call.context
         self._requests = Requests(context.settings.body_bytes_max)
@@ -221,7 +223,8 @@ class RedisConnection(asyncio.Protocol):
         session, transport = self.session, self.transport
         assert session is not None and transport is not None
         if self._finisher is None:
-            self._finisher = Finisher(session, transport, self._requests, lambda: self._is_serving, self._opened_s)
+            opened_s = self.usage.opened_s
+            self._finisher = Finisher(session, transport, self._requests, lambda: self._is_serving, opened_s)
             self._send, self._is_fast_path_open = self._finisher.write, False
         self._end_wait()
         session.is_ending |= not may_continue
@@ -239,6 +242,10 @@ class RedisConnection(asyncio.Protocol):
     def abort(self) -> None:
         if self.transport is not None:
             self.transport.abort()
+
+    def client_name(self) -> str:
+        session = self.session
+        return "" if session is None else (session.name or session.library.get("LIB-NAME", b"")).decode()
 
     def progress(self) -> tuple[object, int] | None:
         """Returns `(activity, counter)` for slow-client detection, or None if the server is not waiting for the
@@ -275,12 +282,15 @@ class RedisConnection(asyncio.Protocol):
 
     def _local_reply(self, key: str) -> bytes | None:
         """Returns the encoded reply to a `GET` if this node may serve the key from memory (a local hit), or None."""
+        if self._call.is_limited and not key.startswith(stored_prefixes(self._call.prefixes)):
+            return None
         held = self._hit(key)
         if held is None or held.line is None or not isinstance(value := held.line.value, bytes):
             return None
         self._served.cache_reads += 1
         self._hits.value += 1
         self._gets.value += 1
+        self.usage.requests += 1
         return held.redis_answer or held.keep("redis_answer", encode(from_json(value), 2))
 
     def _reply_local_hits(self, session: Session, arguments: Arguments | None) -> Arguments | None:
@@ -465,6 +475,7 @@ class RedisConnection(asyncio.Protocol):
         self._reply_bytes += len(encoded)
         self._turn_commands += 1
         self._turn_bytes += len(encoded)
+        self.usage.requests += 1
 
     def _write(self) -> None:
         if self._replies and self.transport is not None:

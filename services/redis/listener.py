@@ -80,6 +80,7 @@ class RedisListener:
         self._is_leaving = self._is_closed = False
         self._progress: dict[RedisConnection, Progress] = {}
         context.metrics.redis_connections.watch(lambda: [((), len(self._open))])
+        context.connections.append(self._open.keys)
 
     def __call__(self) -> RedisConnection:
         return RedisConnection(self._on_open, self._on_close)
@@ -156,7 +157,8 @@ class RedisListener:
                 connection.leave(may_continue=True)
 
     def _on_open(self, connection: RedisConnection, transport: asyncio.Transport) -> Session:
-        address = counted_address(transport.get_extra_info("peername"))
+        connection.usage.peer = transport.get_extra_info("peername")
+        address = counted_address(connection.usage.peer)
         self._open[connection] = address
         self._by_address[address] += 1
         if self._is_closed:
@@ -190,6 +192,7 @@ class RedisListener:
             del self._by_address[address]
 
     def _look_at(self, connection: RedisConnection, now: float) -> None:
+        connection.usage.measure(now)
         seen, is_too_slow = check_rate(self._progress.pop(connection, None), connection.progress(), now, self.limits)
         if seen is not None:
             self._progress[connection] = seen

@@ -7,15 +7,13 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any, Protocol
 
-from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.parsers import Address
-from mufakat_server.services.api.operation import Right
+from mufakat_server.common.tokens import Token
+from mufakat_server.common.usage import Usage
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
-from mufakat_server.services.http.guard import check_right
 from mufakat_server.services.redis.batch_builder import Run
 from mufakat_server.services.redis.batches import Batches
 from mufakat_server.services.redis.call import RedisCall
-from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE
 from mufakat_server.services.redis.staging import RowNotRead, StagedChanges, TooMuchWork, name_of
@@ -39,6 +37,8 @@ ZADD_FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 
 class ClientConnection(Protocol):
     """The part of `services.redis.connection.RedisConnection` that commands use."""
+
+    usage: Usage
 
     def send(self, encoded: bytes) -> None: ...
 
@@ -103,13 +103,14 @@ class Session:
             self.queue is None
             and self.tracked is None
             and not self.subscriptions
-            and (not self.has_tokens or self.call.token_role is not None)
+            and (not self.has_tokens or self.call.token is not None)
         )
 
     @property
     def can_write_directly(self) -> bool:
         """True if writes may bypass `answer`, too, because the client's role permits them."""
-        return self.can_read_directly and (not self.has_tokens or self.call.token_role in ("client", "admin"))
+        token = self.call.token
+        return self.can_read_directly and (token is None or token.role != "reader")
 
     async def answer(self, arguments: Arguments) -> Any:
         """Runs one command and returns its reply.
@@ -125,7 +126,8 @@ class Session:
                 body_bytes_max = self.call.context.settings.body_bytes_max
                 raise RedisError(f"ERR the command is too large; at most {body_bytes_max} bytes are allowed")
             command = find(arguments)
-            self.check_right(command.right)
+            if self.has_tokens and command.right != "public":
+                self._check_access(command, arguments)
             if self.is_subscribed and command.name not in _WHILE_SUBSCRIBED:
                 raise RedisError(
                     f"ERR Can't execute '{command.name}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / "
@@ -137,6 +139,9 @@ class Session:
             self.is_aborted = self.queue is not None
             raise
         if command.on_session is not None:
+            if command.right == "admin":
+                with self.call.audit_entry(arguments, database=self.database).recording():
+                    return await command.on_session(self, arguments)
             reply = command.on_session(self, arguments)
             return await reply if isawaitable(reply) else reply
         return await self.run_command(command, arguments)
@@ -206,16 +211,19 @@ class Session:
         if self.tracked is not None and self.tracked.keeps:
             self.call.context.parts[Tracking].note(self.tracked, versions)
 
-    def check_right(self, needed: Right) -> None:
-        """Raises `RedisError` if the client's role does not permit the command."""
-        if not self.has_tokens or needed == "public":
-            return
-        if self.call.token_role is None:
+    def _check_access(self, command: Command, arguments: Arguments) -> None:
+        """Raises `RedisError` if the client's token does not permit the command or the keys that it names."""
+        if self.call.token is None:
             raise RedisError("NOAUTH Authentication required.")
-        try:
-            check_right(self.call.token_role, needed)
-        except ApiError as error:
-            raise from_api(error) from None
+        self.call.check_role(command.right, arguments)
+        if self.call.is_limited:
+            # `StagedChanges` checks each key again. This check rejects a transaction or a long `DEL` as a whole.
+            for key in command.keys_of(arguments):
+                self.call.check_key(key)
+
+    def use_token(self, token: Token | None) -> None:
+        self.call.use_token(token)
+        self.connection.usage.user = None if token is None else token.name
 
     def uses(self, *libraries: bytes) -> bool:
         """Returns True if the client has named one of these libraries, given in lower case, in `CLIENT SETINFO`."""
@@ -224,7 +232,7 @@ class Session:
     def reset(self) -> None:
         self.end_transaction()
         self.protocol, self.database, self.name = 2, 0, b""
-        self.call.token_role = None
+        self.use_token(None)
 
     def end_transaction(self) -> None:
         if self.queued_bytes:
@@ -260,5 +268,5 @@ class Sessions(dict[Session, None]):
 
 def run_one(session: Session, command: Command, arguments: Arguments, staged: StagedChanges) -> Any:
     assert command.on_staged is not None, "the command runs on keys"
-    staged.database = session.database
+    staged.call, staged.database = session.call, session.database
     return command.on_staged(staged, arguments)

@@ -21,6 +21,7 @@ from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_
 from mufakat_server.services.cache.replicated.scripts import FLUSH, digest_of
 from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.drafts import Draft
 from mufakat_server.services.redis.errors import wrong_type
 from mufakat_server.services.redis.long_runs import LongRun, NeedsLongRun
@@ -137,6 +138,8 @@ class StagedChanges:
         self.uses_reserve = True
         # The remaining attributes describe the current command, transaction or script.
         self.database = 0
+        #: The client whose permissions apply. None for a step of a command whose keys were checked before.
+        self.call: RedisCall | None = None
         #: Versions of the rows that the command has read.
         self.versions: dict[str, int] = {}
         #: Steps that the command's scripts took (`services.redis.scripts.lua`), and steps of its work.
@@ -155,7 +158,15 @@ class StagedChanges:
         self._values_bytes_max = VALUES_BYTES_MAX
 
     def name(self, key: bytes) -> str:
+        """Returns the cache key for a Redis key. Every read and write uses this method, so its check also covers
+        the keys that a script or a `SORT` pattern computes."""
+        if self.call is not None and self.call.is_limited:
+            self.call.check_key(key)
         return name_of(key, self._name_bytes_max, self.database)
+
+    @property
+    def key_prefixes(self) -> tuple[bytes, ...]:
+        return (b"",) if self.call is None else self.call.key_prefixes
 
     @contextmanager
     def selecting(self, database: int) -> Iterator[None]:
@@ -169,7 +180,7 @@ class StagedChanges:
 
     def begin(self) -> None:
         """Starts the next command, transaction or script."""
-        self.versions = {}
+        self.versions, self.call = {}, None
         self.script_steps = self.work_steps = self._elements = 0
         self._pause_steps = SLICE_STEPS
         self.misses_script = self.reads_replica = self.consumes = self._has_spliced = False

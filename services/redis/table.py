@@ -79,14 +79,15 @@ def data(
     keys: KeyPositions = ONE_KEY,
     *,
     writes: bool = False,
+    is_admin: bool = False,
     item_words: int = 0,
     subcommands: Mapping[bytes, int] | None = None,
 ) -> Callable[[OnStaged], OnStaged]:
     """Registers a command on keys. It runs on a `StagedChanges`, so it also works in pipelines, `MULTI` and
-    scripts."""
+    scripts. With `is_admin`, it affects whole databases, and its `connection` variant must be a coroutine."""
 
     def add(run: OnStaged) -> OnStaged:
-        right: Right = "client" if writes else "reader"
+        right: Right = "admin" if is_admin else "client" if writes else "reader"
         COMMANDS[name.upper().encode()] = Command(
             name, arity, right, keys, run, item_words=item_words, subcommands=subcommands, family=_family_of(run)
         )

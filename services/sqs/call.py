@@ -2,11 +2,12 @@
 
 import re
 from collections.abc import Coroutine
-from typing import Any
+from typing import Any, ClassVar
 
 from aiohttp import web
 from multidict import istr
 
+from mufakat_server.common.tokens import Token
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.http.routes import HttpCall
 from mufakat_server.services.node.context import NodeContext
@@ -31,12 +32,14 @@ _SCHEME = istr("X-Forwarded-Proto")
 class SqsCall(HttpCall):
     """An SQS request. The SDK's invocation id is the idempotency key, so a retry does not enqueue a message twice."""
 
-    __slots__ = ("_role", "fingerprinted", "is_unfinished", "key", "origin")
+    __slots__ = ("fingerprinted", "is_unfinished", "key", "origin")
 
-    def __init__(self, context: NodeContext, request: web.Request, role: str | None) -> None:
+    protocol: ClassVar[str] = "sqs"
+
+    def __init__(self, context: NodeContext, request: web.Request, token: Token | None) -> None:
         headers = request.headers
         super().__init__(context, GROUP, request.method, headers, request.protocol)
-        self._role = role
+        self.token = token
         #: The idempotency key. An operation may replace it or set it to None.
         self.key = headers.get(_INVOCATION) or headers.get(_INVOCATION_OF_PHP) or headers.get(_KEY_OF_PROXY)
         #: If set, the fingerprint is computed from this command. A retry may then have other parameters.
@@ -46,10 +49,6 @@ class SqsCall(HttpCall):
         scheme = "https" if headers.get(_SCHEME, "").startswith("https") else request.scheme
         #: The address at which the client reached this node or its TLS proxy.
         self.origin = f"{scheme}://{request.host}"
-
-    @property
-    def role(self) -> str | None:
-        return self._role
 
     @property
     def given_key(self) -> str | None:

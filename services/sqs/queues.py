@@ -4,6 +4,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
+from mufakat_server.common.tokens import narrowed
 from mufakat_server.services.api.answers import check
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.local.sweeping import run_sweep
@@ -133,8 +134,8 @@ async def get_queue_url(call: SqsCall, params: shapes.GetQueueUrl) -> shapes.Get
 
 
 async def list_queues(call: SqsCall, params: shapes.ListQueues) -> shapes.ListQueuesResult:
-    prefix = params.queue_name_prefix or ""
-    names = [name for name in (await call.linearizable()).store.queues if name.startswith(prefix)]
+    prefixes = narrowed(call.prefixes, params.queue_name_prefix or "")
+    names = [name for name in (await call.linearizable()).store.queues if name.startswith(prefixes)]
     urls, token = _page(call, names, params.next_token, params.max_results)
     return shapes.ListQueuesResult(queue_urls=urls or None, next_token=token)
 
@@ -144,7 +145,8 @@ async def list_dead_letter_source_queues(
 ) -> shapes.ListDeadLetterSourceQueuesResult:
     name = (await find_queue(call, params.queue_url)).name
     queues = (await call.linearizable()).store.queues.values()
-    names = [each.name for each in queues if each.settings.dead_letter_queue == name]
+    sources = (each.name for each in queues if each.settings.dead_letter_queue == name)
+    names = [source for source in sources if source.startswith(call.prefixes)]
     urls, token = _page(call, names, params.next_token, params.max_results)
     return shapes.ListDeadLetterSourceQueuesResult(queue_urls=urls, next_token=token)
 

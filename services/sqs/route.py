@@ -6,23 +6,28 @@ protocol of the request, with a status or a code that tells an SDK whether to re
 
 import asyncio
 import re
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from math import inf
 
 from aiohttp import hdrs, web
 from multidict import istr
 
+from mufakat_server.common.http_fast_path import usage_of
 from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
 from mufakat_server.common.middleware import unexpected_error
+from mufakat_server.common.tokens import Token
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
-from mufakat_server.services.http.guard import Guard, check_right, role_of
+from mufakat_server.services.api.access import check_role
+from mufakat_server.services.api.audit import AuditEntry
+from mufakat_server.services.http.guard import Guard, token_of
 from mufakat_server.services.http.routes import deliver, write
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue import GROUP
 from mufakat_server.services.sqs.call import SqsCall
 from mufakat_server.services.sqs.errors import SHOWN_MAX, SqsError, as_sqs, from_api
 from mufakat_server.services.sqs.json_protocol import TARGET, JsonRequest
+from mufakat_server.services.sqs.prefix_rules import check_request
 from mufakat_server.services.sqs.query_protocol import QueryRequest
 from mufakat_server.services.sqs.sending import CONTENT_BYTES_MAX
 from mufakat_server.services.sqs.shapes import Shape
@@ -96,17 +101,25 @@ class SqsResource(web.DynamicResource):
         if protocol is QueryRequest and request.path == "/" and b"Action=" not in body:
             # Reject a form that is not an SQS request. curl, for example, labels any body as a form by default.
             raise web.HTTPMethodNotAllowed(request.method, {hdrs.METH_GET})
-        role = self._role_of(request, body)
+        usage = usage_of(request.protocol)
+        usage.protocol = "sqs"
+        token = self._token_of(request, body)
+        usage.user = None if token is None else token.name
         asked = protocol(request.headers.get(_TARGET, request.rel_url.raw_path), body)
         row = self._find(asked.operation)
         if len(body) > request.client_max_size and asked.operation not in _SENDS:
             raise _too_large(asked.operation, request.client_max_size)
-        if role is not None:
-            check_right(role, row.right)
-        await self._context.wait_started(GROUP)
-        call = SqsCall(self._context, request, role)
+        call = SqsCall(self._context, request, token)
+        entry = AuditEntry(token, call.asked_from, call.protocol, asked.operation) if row.right == "admin" else None
         try:
-            result = await self._carry_out(row, call, asked.read(row.asked))
+            with nullcontext() if entry is None else entry.recording():
+                check_role(token, row.right)
+                await self._context.wait_started(GROUP)
+                params = asked.read(row.asked)
+                if entry is not None:
+                    entry.request = params
+                await check_request(call, params)
+                result = await self._carry_out(row, call, params)
             if call.is_unfinished:
                 headers |= _ASK_AGAIN
             response = web.Response(body=asked.answer(result, request_id), headers=headers)
@@ -152,13 +165,13 @@ class SqsResource(web.DynamicResource):
             await self._context.body_budget.wait(len(body))
         return body
 
-    def _role_of(self, request: web.Request, body: bytes) -> str | None:
-        """Authenticates the request and returns its role, or None if authentication is off."""
+    def _token_of(self, request: web.Request, body: bytes) -> Token | None:
+        """Authenticates the request and returns its token, or None if authentication is off."""
         settings, now_s = self._context.settings, self._context.environment.wall_us() / 1_000_000
         if not settings.auth_tokens:
             return None
         signed = Signed(request.method, request.raw_path, request.headers, body)
-        return role_of(request.headers, settings) or signer(signed, settings.auth_tokens, now_s)
+        return token_of(request.headers, self._context.tokens) or signer(signed, settings.auth_tokens, now_s)
 
     def _find(self, operation: str) -> Row:
         settings = self._context.settings

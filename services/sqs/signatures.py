@@ -1,6 +1,6 @@
 """Verifies AWS Signature Version 4 in the `Authorization` header.
 
-The access key is the name of a role, and the secret is one of that role's tokens in the settings. The signature
+The access key is the role or the name of a token, and the secret key is that token's secret. The signature
 covers the method, the path and query, some headers and the body. So a proxy must not change the path or `Host`.
 """
 
@@ -16,6 +16,7 @@ from urllib.parse import quote
 
 from multidict import CIMultiDictProxy
 
+from mufakat_server.common.tokens import Token
 from mufakat_server.services.sqs.errors import SqsError
 
 ALGORITHM = "AWS4-HMAC-SHA256"
@@ -34,8 +35,8 @@ class Signed(NamedTuple):
     body: bytes
 
 
-def signer(request: Signed, tokens: Sequence[tuple[str, str]], now_s: float) -> str:
-    """Returns the role of the token that signed the request. `tokens` has the configured (role, token) pairs.
+def signer(request: Signed, tokens: Sequence[Token], now_s: float) -> Token:
+    """Returns the token that signed the request.
 
     Raises:
         SqsError: the signature is missing, invalid or expired.
@@ -56,16 +57,17 @@ def signer(request: Signed, tokens: Sequence[tuple[str, str]], now_s: float) -> 
     if not is_whole or not authorization.isascii():
         raise _incomplete("Authorization needs Credential, SignedHeaders with host, and Signature.")
     _check_moment(moment, scope[0], now_s)
-    secrets = [token for role, token in tokens if role == key_id]
-    if not secrets:
+    candidates = [token for token in tokens if key_id in (token.role, token.name)]
+    if not candidates:
         raise SqsError("InvalidClientTokenId", "There is no such access key; it is a role: reader, client or admin.")
     to_sign = "\n".join((ALGORITHM, moment, "/".join(scope), _digest_of(request, signed)))
-    if not any(compare_digest(_signature(secret, scope, to_sign), parts["Signature"].encode()) for secret in secrets):
-        raise SqsError(
-            "SignatureDoesNotMatch",
-            "The signature is not that of this request; check the secret, and that no proxy changes path or Host.",
-        )
-    return key_id
+    for token in candidates:
+        if compare_digest(_signature(token.secret, scope, to_sign), parts["Signature"].encode()):
+            return token
+    raise SqsError(
+        "SignatureDoesNotMatch",
+        "The signature is not that of this request; check the secret, and that no proxy changes path or Host.",
+    )
 
 
 def _check_moment(moment: str, day: str, now_s: float) -> None:

@@ -95,7 +95,7 @@ async def raw(client: TestClient) -> AsyncIterator[Raw]:
 
 
 def open_connections(client: TestClient) -> int:
-    return client.server.runner.server.connection_count
+    return len(client.server.runner.open_connections())
 
 
 # Compressed bodies

@@ -14,7 +14,15 @@ from types import SimpleNamespace
 import pytest
 
 from mufakat_server.common.log_file import LogFile
-from mufakat_server.common.logs import SPARSE_KINDS_MAX, SparseLog, configure_logs, get_logger, reopen_log_file
+from mufakat_server.common.logs import (
+    AUDIT_LOGGER,
+    SPARSE_KINDS_MAX,
+    SparseLog,
+    configure_audit_log,
+    configure_logs,
+    get_logger,
+    reopen_log_file,
+)
 from tests.helpers import ManualClock
 
 
@@ -118,6 +126,24 @@ def test_the_log_rotates_and_keeps_one_older_file(tmp_path: Path) -> None:
     assert all(0 < each.stat().st_size <= 4_096 for each in (older, newer))
     numbers = [json.loads(line)["number"] for each in (older, newer) for line in each.read_text().splitlines()]
     assert numbers == list(range(numbers[0], 200))
+
+
+def test_the_audit_log_is_separate_json_and_rotates_like_the_log(tmp_path: Path, monkeypatch) -> None:
+    for name, value in (("handlers", []), ("propagate", True), ("level", 0)):
+        monkeypatch.setattr(logging.getLogger(AUDIT_LOGGER), name, value)
+    log, audit = tmp_path / "node.log", tmp_path / "audit"
+    configure_logs(level="error", format="text", file=str(log))
+    configure_audit_log(str(audit), file_bytes_max=4_096, node="node1")
+
+    for number in range(60):
+        get_logger(AUDIT_LOGGER).info("audit", number=number)
+    audit.rename(tmp_path / "moved")
+    reopen_log_file()
+    get_logger(AUDIT_LOGGER).info("audit", number=60)
+
+    lines = [line for name in ("audit.1", "moved", "audit") for line in (tmp_path / name).read_text().splitlines()]
+    assert [json.loads(line)["number"] for line in lines] == list(range(61))
+    assert (log.read_text(), len(audit.read_text().splitlines())) == ("", 1)
 
 
 def test_a_file_that_cannot_be_opened_fails_immediately(tmp_path: Path) -> None:

@@ -18,10 +18,6 @@ class FakeCall(Call):
         return self._key
 
     @property
-    def role(self) -> str | None:
-        return None
-
-    @property
     def asked_from(self) -> str | None:
         return "127.0.0.1"
 

@@ -60,9 +60,9 @@ class TransientMessage:
 
     def __init__(self, mailbox: Mailbox, id: str, payload: Any) -> None:
         self.queue: str = mailbox.queue
-        self.id = id
-        self.payload = payload
-        self.delivery = 1
+        self.id: str = id
+        self.payload: Any = payload
+        self.delivery: int = 1
         self._mailbox = mailbox
 
     async def ack(self) -> bool:

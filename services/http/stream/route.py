@@ -11,11 +11,15 @@ from aiohttp import hdrs, web
 from msgspec import Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
+from mufakat_server.common.http_fast_path import usage_of
+from mufakat_server.common.tokens import Token
+from mufakat_server.services.api.access import check_role
+from mufakat_server.services.api.audit import AuditEntry
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.api.operation import Kind, Operation
 from mufakat_server.services.api.other_nodes import elsewhere, nodes_of, site_of
 from mufakat_server.services.api.table import Table
-from mufakat_server.services.http.guard import check_right, role_of
+from mufakat_server.services.http.guard import token_of
 from mufakat_server.services.http.stream.outbox import UNREAD_BYTES_MAX
 from mufakat_server.services.http.stream.relay import Relays, verified
 from mufakat_server.services.http.stream.stream import CLOSE_SECONDS_MAX, REQUESTS_MAX, Stream
@@ -53,6 +57,8 @@ class Greeting(Struct):
     nodes: tuple[str, ...]
     #: The role of the client's token, or None if authentication is off.
     role: str | None
+    #: The beginnings of the names that the token may use, or None if it may use all names.
+    prefixes: tuple[str, ...] | None
     limits: StreamLimits
 
 
@@ -73,6 +79,7 @@ class Streams:
 
     async def serve(self, request: web.Request) -> web.StreamResponse:
         """Serves one stream from the handshake until it closes."""
+        usage_of(request.protocol).protocol = "stream"
         node_id = request.query.get("node", self._context.node_id)
         if node_id != self._context.node_id:
             address = nodes_of(self._context).get(node_id)
@@ -84,20 +91,23 @@ class Streams:
             return socket
         socket = self._socket(request)
         await socket.prepare(request)
-        role = role_of(request.headers, self._context.settings)
+        token = token_of(request.headers, self._context.tokens)
         asked_from = verified(request, self._context.settings.cluster_secret) or request.remote
-        stream = Stream(self._context, request, socket, role, self._find, asked_from)
+        stream = Stream(self._context, request, socket, token, self._find, asked_from)
         self._streams[stream] = None
         try:
-            await stream.run(self._greeting(role))
+            await stream.run(self._greeting(token))
         finally:
             del self._streams[stream]
         return socket
 
-    def _greeting(self, role: str | None) -> Greeting:
+    def _greeting(self, token: Token | None) -> Greeting:
         settings = self._context.settings
         nodes = tuple(nodes_of(self._context))
-        return Greeting(settings.node_id, settings.groups, VERSION, site_of(settings), nodes, role, self._limits)
+        role = None if token is None else token.role
+        prefixes = token.prefixes if token is not None and token.is_limited else None
+        site = site_of(settings)
+        return Greeting(settings.node_id, settings.groups, VERSION, site, nodes, role, prefixes, self._limits)
 
     def _socket(self, request: web.Request, *, autoping: bool = True) -> web.WebSocketResponse:
         """Returns an unprepared WebSocket. Raises `ApiError` if the request is not a valid handshake."""
@@ -126,14 +136,19 @@ class Streams:
         self._relays.leave()
         await asyncio.gather(*(each.leave() for each in self._streams))
 
-    def _find(self, name: str, role: str | None) -> Operation:
-        """Returns the named operation. Raises `ApiError` if this node does not serve it, if `role` may not use it,
-        or if it returns a file."""
+    def _find(self, name: str, stream: Stream) -> Operation:
+        """Returns the named operation. Raises `ApiError` if this node does not serve it, if the stream's token may
+        not use it, or if it returns a file."""
         operation = self._hosted.get(name)
         if operation is None:
             raise self._not_hosted(name)
-        if self._context.settings.auth_tokens:
-            check_right(role or "", operation.right)
+        if stream.token is not None:
+            try:
+                check_role(stream.token, operation.right)
+            except ApiError as error:
+                if operation.is_audited:
+                    AuditEntry(stream.token, stream.asked_from, "stream", name, result=error.reason).write()
+                raise
         if operation.kind is Kind.FILE:
             where = f"{operation.at.method} {operation.at.path}"
             raise bad_request(f"`{name}` returns a file; request it over HTTP: `{where}`.")

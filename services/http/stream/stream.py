@@ -21,8 +21,10 @@ from aiohttp import WSCloseCode, WSMsgType, web
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request, internal_error
+from mufakat_server.common.http_fast_path import usage_of
 from mufakat_server.common.keepalive import set_tcp_options
 from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.tokens import Token
 from mufakat_server.common.web import decode_body, has_hung_up
 from mufakat_server.raft.errors import NoLeader, NoQuorum
 from mufakat_server.raft.flow_control import ClientActivity, ClientQuota
@@ -62,7 +64,7 @@ SILENCE_MS = 60_000
 #: Control operations, which the stream handles itself.
 CANCEL, CREDIT = "$cancel", "$credit"
 
-Find = Callable[[str, str | None], Operation]
+Find = Callable[[str, "Stream"], Operation]
 
 log = SparseLog(get_logger("services.http.stream"))
 
@@ -84,10 +86,11 @@ class StreamCall(Call):
 
     __slots__ = ("_asked", "_stream", "credit", "is_over")
 
+    protocol: ClassVar[str] = "stream"
     stays_connected: ClassVar[bool] = True
 
     def __init__(self, stream: "Stream", group: str, asked: StreamRequest) -> None:
-        super().__init__(stream.context, group)
+        super().__init__(stream.context, group, stream.token)
         self._stream = stream
         self._asked = asked
         #: Set only for a streaming operation.
@@ -98,10 +101,6 @@ class StreamCall(Call):
     @property
     def given_key(self) -> str | None:
         return self._asked.options.idempotency_key
-
-    @property
-    def role(self) -> str | None:
-        return self._stream.role
 
     @property
     def asked_from(self) -> str | None:
@@ -161,19 +160,20 @@ class Stream:
 
     Args:
         socket: a prepared WebSocket.
-        role: the role of the token from the handshake.
-        find: returns the operation for a name and a role, or raises `ApiError`.
+        token: the access token from the handshake.
+        find: returns the operation that the stream names, or raises `ApiError`.
         asked_from: the address of the client.
     """
 
     def __init__(
-        self, context: NodeContext, request: web.Request, socket: web.WebSocketResponse, role: str | None, find: Find,
-        asked_from: str | None,
+        self, context: NodeContext, request: web.Request, socket: web.WebSocketResponse, token: Token | None,
+        find: Find, asked_from: str | None,
     ) -> None:  # fmt: skip
         self.context = context
-        self.role = role
+        self.token = token
         self.asked_from = asked_from
         self._request = request
+        self._usage = usage_of(request.protocol)
         self._socket = socket
         self._find = find
         self._outbox = Outbox(socket, self.is_disconnected, self._on_overflow)
@@ -295,13 +295,14 @@ class Stream:
             self._begin(asked)
 
     def _begin(self, asked: StreamRequest) -> None:
+        self._usage.requests += 1
         try:
             if asked.operation.startswith("$"):
                 self._handle_control(asked)
                 return
             if len(self._tasks) >= REQUESTS_MAX:
                 raise refused("overloaded", f"{REQUESTS_MAX} requests of this stream are in progress. Not done.")
-            operation = self._find(asked.operation, self.role)
+            operation = self._find(asked.operation, self)
         except ApiError as error:
             self._outbox.send(encode_error(asked.id, error))
             return

@@ -4,8 +4,10 @@ The list is not replicated, and a restart clears it. A node that catches up from
 """
 
 from collections import deque
+from collections.abc import Iterable
 from typing import Any
 
+from mufakat_server.common.tokens import Prefixes
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.lock.replicated.graph import DEADLOCK_TOPIC, Deadlock
 
@@ -19,15 +21,21 @@ class Deadlocks:
         self._last: deque[Deadlock] = deque(maxlen=REMEMBERED_MAX)
         node.subscribe(DEADLOCK_TOPIC, self._last.appendleft)
 
-    def to_answer(self, now_ms: int) -> list[dict[str, Any]]:
-        """Returns the deadlocks, newest first. `now_ms` is cluster time."""
+    def to_answer(self, now_ms: int, prefixes: Prefixes) -> list[dict[str, Any]]:
+        """Returns the deadlocks of the locks with these prefixes, newest first. `now_ms` is cluster time."""
         return [
             {
                 "ago_s": max(0, now_ms - each.time_ms) / 1000,
                 "owner": each.owner,
                 "key": each.key,
-                "cycle": each.cycle,
+                "cycle": visible_steps(each.cycle, prefixes),
                 "cycle_length": each.cycle_length,
             }
             for each in self._last
+            if each.key.startswith(prefixes)
         ]
+
+
+def visible_steps(cycle: Iterable[dict[str, str]], prefixes: Prefixes) -> list[dict[str, str]]:
+    """Omits the steps of a cycle that would reveal a lock outside a token's prefixes."""
+    return [step for step in cycle if step["waits_for_key"].startswith(prefixes)]

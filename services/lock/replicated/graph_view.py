@@ -23,12 +23,12 @@ SHOWN_PER_LOCK_MAX = 16
 VISITED_MAX = 20_000
 
 
-def page(tables: LockTables, after: str, edges_max: int) -> Answer:
+def page(tables: LockTables, after: str, edges_max: int, prefixes: tuple[str, ...]) -> Answer:
     """Returns the locks that have waiters, in key order, starting after the key `after`. Adds whole locks until the
     page has at least `edges_max` edges. `next` in the result is the cursor of the next page."""
-    builder = GraphBuilder(tables, edges_max)
+    builder = GraphBuilder(tables, edges_max, prefixes)
     last = after
-    for key in tables.contended.after(after):
+    for key in chain.from_iterable(tables.contended.begins_with(prefix, after) for prefix in prefixes):
         if builder.is_full:
             return builder.answer(following=last)
         builder.add(key)
@@ -36,10 +36,10 @@ def page(tables: LockTables, after: str, edges_max: int) -> Answer:
     return builder.answer()
 
 
-def around(tables: LockTables, key: str, owner: str, edges_max: int) -> Answer:
+def around(tables: LockTables, key: str, owner: str, edges_max: int, prefixes: tuple[str, ...]) -> Answer:
     """Returns the part of the graph around a lock or an owner, nearest first, up to about `edges_max` edges. A lock
     without waiters is included only if it is `key`, or if `owner` holds it."""
-    builder = GraphBuilder(tables, edges_max)
+    builder = GraphBuilder(tables, edges_max, prefixes)
     pending = deque([owner] if owner else builder.add(key))
     while pending:
         reached = pending.popleft()
@@ -52,9 +52,10 @@ def around(tables: LockTables, key: str, owner: str, edges_max: int) -> Answer:
 
 
 class GraphBuilder:
-    """Collects the nodes and edges of a result, one lock at a time."""
+    """Collects the nodes and edges of a result, one lock at a time. It omits locks without one of `prefixes`."""
 
-    def __init__(self, tables: LockTables, edges_max: int) -> None:
+    def __init__(self, tables: LockTables, edges_max: int, prefixes: tuple[str, ...]) -> None:
+        self._prefixes = prefixes
         self._tables = tables
         self._edges_max = edges_max
         self._locks: dict[str, Answer] = {}
@@ -86,7 +87,8 @@ class GraphBuilder:
                 self.left_out = True
                 return
             self._visited += 1
-            if key not in self._locks and self._has_edge(owner, key, all_held=all_held):
+            is_wanted = key not in self._locks and key.startswith(self._prefixes)
+            if is_wanted and self._has_edge(owner, key, all_held=all_held):
                 yield key
 
     def _has_edge(self, owner: str, key: str, *, all_held: bool) -> bool:

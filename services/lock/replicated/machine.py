@@ -391,11 +391,11 @@ class LockMachine(MultiLock):
         locks = ((key, self._seen(key)) for key in keys)
         return [queries.summary(key, lock) for key, lock in locks if lock is not None and lock.first is not None]
 
-    def waited_for(self, after: str, edges_max: int) -> Answer:
-        return graph_view.page(self._tables, after, edges_max)
+    def waited_for(self, after: str, edges_max: int, prefixes: tuple[str, ...] = ("",)) -> Answer:
+        return graph_view.page(self._tables, after, edges_max, prefixes)
 
-    def around(self, key: str, owner: str, edges_max: int) -> Answer:
-        return graph_view.around(self._tables, key, owner, edges_max)
+    def around(self, key: str, owner: str, edges_max: int, prefixes: tuple[str, ...] = ("",)) -> Answer:
+        return graph_view.around(self._tables, key, owner, edges_max, prefixes)
 
     def validate(self, key: str, token: int) -> Answer:
         """Checks whether `token` belongs to a current hold of `key`. See `queries.verdict`."""

@@ -4,6 +4,7 @@ from msgspec import Raw
 
 from mufakat_server.common.clock import Moment
 from mufakat_server.common.names import check_name
+from mufakat_server.common.tokens import narrowed
 from mufakat_server.services.api.answers import NotKept, done_of
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import LATER, READ, WRITE
@@ -57,7 +58,8 @@ async def schedules(call: Call, body: bodies.SchedulesQuery) -> Schedules:
     machine = await call.linearizable()
     shown: list[Schedule] = []
     size = 0
-    for each in machine.store.schedules.named(body.prefix, body.after):
+    named = machine.store.schedules.named
+    for each in (each for prefix in narrowed(call.prefixes, body.prefix) for each in named(prefix, body.after)):
         if len(shown) >= body.limit or size >= DELIVERY_BYTES_MAX:
             return Schedules(schedules=shown, next=shown[-1].name)
         shown.append(_shown(each))

@@ -28,7 +28,9 @@ def track(session: Session, arguments: Arguments) -> Any:
     choice = _choice(flags)
     _check(tracked if session.tracked else None, flags, choice, prefixes)
     if b"BCAST" in flags:
-        prefixes = prefixes or [b""]
+        prefixes = prefixes or [*session.call.key_prefixes]
+    for prefix in prefixes:
+        session.call.check_key(prefix)
     session.call.context.parts[Tracking].begin(tracked, tuple(dict.fromkeys((*tracked.prefixes, *prefixes))))
     tracked.choice, tracked.skips_own = choice, b"NOLOOP" in flags
     session.tracked = tracked

@@ -5,7 +5,6 @@ from typing import Any
 
 from mufakat_server.services.cache.databases import DATABASES
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
-from mufakat_server.services.http.guard import role_of_token
 from mufakat_server.services.redis.channels import Channels
 from mufakat_server.services.redis.commands.client_tracking import TRACKING_SUBCOMMANDS, forget
 from mufakat_server.services.redis.commands.keyspace import count_keys
@@ -100,11 +99,11 @@ def auth(session: Session, arguments: Arguments) -> Any:
     return OK
 
 
-def _show_token(session: Session, token: bytes) -> None:
-    role = role_of_token(token.decode("utf-8", "replace"), session.call.context.settings)
-    if role is None:
+def _show_token(session: Session, secret: bytes) -> None:
+    token = session.call.context.tokens.find(secret.decode("utf-8", "replace"))
+    if token is None:
         raise RedisError(_WRONG_PASSWORD)
-    session.call.token_role = role
+    session.use_token(token)
 
 
 @connection("hello", -1, right="public")
@@ -126,7 +125,7 @@ def hello(session: Session, arguments: Arguments) -> Any:
             name = _name_of_client(rest.pop(0))
         else:
             raise RedisError(f"ERR Syntax error in HELLO option '{option.decode('utf-8', 'replace')}'")
-    if session.has_tokens and session.call.token_role is None:
+    if session.has_tokens and session.call.token is None:
         raise RedisError(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH "
             "<user> <pass> option can be used to authenticate the client and select the RESP protocol version at "
@@ -174,6 +173,8 @@ def client(session: Session, arguments: Arguments) -> Any:
         return _described(session)
     if subcommand == b"LIST":
         sessions = session.call.context.parts[Sessions]
+        if session.call.is_limited:
+            sessions = [each for each in sessions if each.connection.usage.user == session.connection.usage.user]
         if rest[:1] and rest[0].upper() == b"ID":
             wanted = {*map(integer, rest[1:])}
             sessions = [each for each in sessions if each.id in wanted]
@@ -228,7 +229,7 @@ def command(session: Session, arguments: Arguments) -> Any:
 
 
 def _row(each: Command) -> list[Any]:
-    flags = ["write" if each.right == "client" else "readonly"] if each.on_staged is not None else ["fast"]
+    flags = ["readonly" if each.right == "reader" else "write"] if each.on_staged is not None else ["fast"]
     return [each.name.encode(), each.arity, flags, *each.keys, [], [], [], []]
 
 
@@ -238,7 +239,8 @@ def info(session: Session, arguments: Arguments) -> Any:
     context = session.call.context
     clients = context.metrics.redis_connections.rows().get((), 0)
     store = context.nodes[session.call.group].machine.inner
-    found, counts = store.statistics(), [count_keys(store, database) for database in range(DATABASES)]
+    found = store.statistics()
+    counts = [count_keys(store, database, session.call.key_prefixes) for database in range(DATABASES)]
     sentinel = context.parts[Sentinel]
     sections: dict[str, dict[str, Any]] = {
         "Server": {

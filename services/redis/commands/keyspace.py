@@ -3,14 +3,17 @@
 Each iteration of the event loop handles one page of keys. Keys are listed in a fixed order, so a listing returns
 every key that exists during the whole listing. `SCAN` orders them by checksum, and the other commands by name. In a
 transaction or script, a command gets only one page.
+
+A client whose token has prefixes sees, counts and deletes only the keys with these prefixes.
 """
 
 import asyncio
 from collections.abc import AsyncIterator, Iterable
 from functools import partial
 from math import inf
-from typing import Any
+from typing import Any, NamedTuple
 
+from mufakat_server.common.tokens import narrowed, page_in
 from mufakat_server.services.cache.databases import DATABASES, ESCAPE, escaped, key_in
 from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.local.coherence import Coherence
@@ -43,63 +46,72 @@ SWAPPED_BYTES_MAX = 1 << 20
 _ESCAPED_END = chr(ord(ESCAPE) + 1)
 
 
-def _plain_prefix(database: int, prefix: bytes) -> str | None:
-    """Returns how the names that are not escaped begin, for the keys with this prefix. None if all are escaped."""
-    if database or ESCAPE.encode() in prefix:
-        return None
-    return prefix.decode("utf-8", "replace").partition("\ufffd")[0]
+class NameRanges(NamedTuple):
+    """The sorted beginnings of the stored names of some keys of one database."""
+
+    escaped: tuple[str, ...]
+    plain: tuple[str, ...]
 
 
-def _page(store: LineStore, database: int, prefix: bytes, after: str, count: int) -> list[str]:
-    """Returns the names of a database's next keys. They include all keys with this prefix, and perhaps others."""
-    names = store.page(escaped(database, prefix), after, count)
-    if (plain := _plain_prefix(database, prefix)) is not None:
-        names += store.page(plain, max(after, _ESCAPED_END), count - len(names))
-    return names
+def ranges_of(database: int, allowed: tuple[bytes, ...], prefix: bytes = b"") -> NameRanges:
+    """Returns ranges with all keys that begin with `prefix`, and perhaps others. All begin with one of `allowed`."""
+    prefixes = narrowed(allowed, prefix)
+    plain = [each for each in prefixes if not database and ESCAPE.encode() not in each]
+    return NameRanges(
+        tuple(sorted(escaped(database, each) for each in prefixes)),
+        tuple(each.decode("utf-8", "replace").partition("\ufffd")[0] for each in plain),
+    )
 
 
-def scan_page(store: LineStore, database: int, prefix: bytes, cursor: int, count: int) -> tuple[int, list[str]]:
+def _page(store: LineStore, ranges: NameRanges, after: str, count: int) -> list[str]:
+    """Returns the next names in the ranges."""
+    names = page_in(ranges.escaped, store.page, after, count)
+    return names + page_in(ranges.plain, store.page, max(after, _ESCAPED_END), count - len(names))
+
+
+def scan_page(store: LineStore, ranges: NameRanges, cursor: int, count: int) -> tuple[int, list[str]]:
     """Returns the next cursor, and about `count` of the names that `_page` lists. May return none before the end."""
     first = cursor - CURSOR_BASE if 0 <= cursor - CURSOR_BASE < CHECKSUMS else 0
     few = max(count, ORDERED_MAX)
-    names = _page(store, database, prefix, "", few + 1)
+    names = _page(store, ranges, "", few + 1)
     ordered = in_order(names, first) if len(names) <= few else store.by_checksum.starting_at(first)
-    following, names = _take(ordered, escaped(database, prefix), _plain_prefix(database, prefix), count)
+    following, names = _take(ordered, ranges, count)
     return (0 if following is None else CURSOR_BASE + following), sorted(names)
 
 
-def _take(
-    ordered: Iterable[tuple[int, str]], escaped_prefix: str, plain: str | None, count: int
-) -> tuple[int | None, list[str]]:
-    """Collects the names with one of the prefixes, until it has `count` or has examined `SCANNED_MAX`. Returns the
-    checksum of the first name that remains, or None if there is none, and the collected names."""
+def _take(ordered: Iterable[tuple[int, str]], ranges: NameRanges, count: int) -> tuple[int | None, list[str]]:
+    """Collects the names in the ranges, until it has `count` or has examined `SCANNED_MAX`. Returns the checksum of
+    the first name that remains, or None if there is none, and the collected names."""
     found: list[str] = []
-    prefixes = escaped_prefix if plain is None else (escaped_prefix, plain)
     previous = None
     for examined, (checksum, name) in enumerate(ordered):
         # A cursor cannot separate names with the same checksum, so they belong to one page.
         if (len(found) >= count or examined >= SCANNED_MAX) and checksum != previous:
             return checksum, found
         previous = checksum
-        if name.startswith(prefixes) and (name > _ESCAPED_END or name.startswith(escaped_prefix)):
+        if name.startswith(ranges.plain if name > _ESCAPED_END else ranges.escaped):
             found.append(name)
     return None, found
 
 
-def count_keys(store: LineStore, database: int) -> int:
-    """Counts the keys of a database. May include keys that have just expired."""
-    first = escaped(database, b"")
-    count = store.count_between(first, first + "\x7f")
-    return count if database else count + store.statistics().lines - store.count_between("", _ESCAPED_END)
+def count_keys(store: LineStore, database: int, allowed: tuple[bytes, ...]) -> int:
+    """Counts the keys of a database that begin with one of `allowed`. May include keys that have just expired."""
+    ranges = ranges_of(database, allowed)
+    return sum(
+        store.count_between(prefix, prefix[:-1] + chr(ord(prefix[-1]) + 1))
+        if prefix
+        else store.statistics().lines - store.count_between("", _ESCAPED_END)
+        for prefix in (*ranges.escaped, *ranges.plain)
+    )
 
 
 async def _pages(session: Session, database: int, prefix: bytes = b"") -> AsyncIterator[list[bytes]]:
     """Yields all keys with this prefix, page by page."""
     await session.call.linearizable()
     coherence: Coherence = session.call.context.parts[Coherence]
-    after = ""
+    ranges, after = ranges_of(database, session.call.key_prefixes, prefix), ""
     while True:
-        page = _page(coherence.machine, database, prefix, after, KEYS_MAX)
+        page = _page(coherence.machine, ranges, after, KEYS_MAX)
         yield [key_in(name)[1] for name in await existing_keys(session.call, page)]
         if len(page) < KEYS_MAX:
             return
@@ -110,14 +122,21 @@ async def _pages(session: Session, database: int, prefix: bytes = b"") -> AsyncI
 def _staged_keys(staged: StagedChanges, database: int, pattern: bytes = b"*") -> list[bytes]:
     """Returns the matching keys for a transaction or script, including the keys that it has created."""
     store = staged.replica()
-    names = _page(store, database, prefix_of(pattern), "", SCANNED_MAX + 1)
+    names = _page(store, ranges_of(database, staged.key_prefixes, prefix_of(pattern)), "", SCANNED_MAX + 1)
     if len(names) > SCANNED_MAX:
         raise RedisError(f"ERR a transaction or script lists at most {SCANNED_MAX} keys; send the command separately")
     staged.spend(FIND_STEPS * (len(names) + len(staged.changes)) // 2)
     lines = [store.line(name) for name in names if name not in staged.changes]
     names = [line.key for line in lines if line is not None and line.is_live(staged.now_ms)]
     names += [name for name, change in staged.changes.items() if change[1] is not None]
-    return [key for number, key in map(key_in, names) if number == database and matches(staged, pattern, key)]
+    return [key for key in _keys_in(staged, database, names).values() if matches(staged, pattern, key)]
+
+
+def _keys_in(staged: StagedChanges, database: int, names: Iterable[str]) -> dict[str, bytes]:
+    """Returns the Redis keys for those names that are in the database and that the client may see."""
+    allowed = staged.key_prefixes
+    found = ((name, *key_in(name)) for name in names)
+    return {name: key for name, number, key in found if number == database and key.startswith(allowed)}
 
 
 async def _all_keys(session: Session, database: int, pattern: bytes = b"*") -> list[bytes]:
@@ -162,7 +181,8 @@ async def scan(session: Session, arguments: Arguments) -> Any:
     cursor, count, pattern, wanted = _scan_options(arguments)
     fits = glob(pattern).fullmatch
     store = await session.call.linearizable()
-    following, names = scan_page(store, session.database, prefix_of(pattern), cursor, count)
+    ranges = ranges_of(session.database, session.call.key_prefixes, prefix_of(pattern))
+    following, names = scan_page(store, ranges, cursor, count)
     names = await existing_keys(session.call, names)
     if wanted is not None:
         names = [line.key for line in map(store.line, names) if line is not None and type_of(line.value) == wanted]
@@ -178,11 +198,11 @@ def randomkey_staged(staged: StagedChanges, arguments: Arguments) -> Any:
 @connection("randomkey", 1)
 async def randomkey(session: Session, arguments: Arguments) -> Any:
     store, database = await session.call.linearizable(), session.database
-    random = session.call.context.environment.random
+    random, allowed = session.call.context.environment.random, session.call.key_prefixes
     # If there are many keys, start at a random position. If no key follows it, start at the first key.
-    start = chr(random.randrange(0x20, 0x7F)) if count_keys(store, database) > KEYS_MAX else ""
+    start = chr(random.randrange(0x20, 0x7F)) if count_keys(store, database, allowed) > KEYS_MAX else ""
     for after in (escaped(database, start.encode()) if database and start else start, ""):
-        existing = await existing_keys(session.call, _page(store, database, b"", after, KEYS_MAX))
+        existing = await existing_keys(session.call, _page(store, ranges_of(database, allowed), after, KEYS_MAX))
         if existing:
             return key_in(random.choice(existing))[1]
     return None
@@ -192,8 +212,9 @@ async def randomkey(session: Session, arguments: Arguments) -> Any:
 def dbsize(staged: StagedChanges, arguments: Arguments) -> Any:
     store = staged.replica()
     staged.spend(FIND_STEPS * len(staged.changes))
-    changed = [(name, change) for name, change in staged.changes.items() if key_in(name)[0] == staged.database]
-    return count_keys(store, staged.database) + sum((each[1] is not None) - store.has(name) for name, each in changed)
+    changed = _keys_in(staged, staged.database, staged.changes)
+    added = sum((staged.changes[name][1] is not None) - store.has(name) for name in changed)
+    return count_keys(store, staged.database, staged.key_prefixes) + added
 
 
 def _flushed(arguments: Arguments, database: int) -> range:
@@ -207,8 +228,8 @@ def _remove(database: int, found: list[bytes], staged: StagedChanges) -> None:
             staged.remove(key, is_deletion=False)
 
 
-@data("flushdb", -1, NO_KEYS, writes=True)
-@data("flushall", -1, NO_KEYS, writes=True)
+@data("flushdb", -1, NO_KEYS, is_admin=True)
+@data("flushall", -1, NO_KEYS, is_admin=True)
 def flush_staged(staged: StagedChanges, arguments: Arguments) -> Any:
     for database in _flushed(arguments, staged.database):
         _remove(database, _staged_keys(staged, database), staged)
@@ -249,7 +270,7 @@ def _swap(databases: tuple[int, int], found: list[bytes], bytes_max: float, stag
     return len(found)
 
 
-@data("swapdb", 3, NO_KEYS, writes=True)
+@data("swapdb", 3, NO_KEYS, is_admin=True)
 def swapdb_staged(staged: StagedChanges, arguments: Arguments) -> Any:
     databases = _swapped(arguments)
     _swap(databases, sorted({key for database in databases for key in _staged_keys(staged, database)}), inf, staged)

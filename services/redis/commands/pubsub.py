@@ -3,7 +3,14 @@
 from typing import Any
 
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SHARD
-from mufakat_server.services.redis.channels import ALL, NAME_BYTES_MAX, SENTINEL_CHANNELS, Channels, is_local
+from mufakat_server.services.redis.channels import (
+    ALL,
+    KEY_EVENTS_PREFIX,
+    NAME_BYTES_MAX,
+    SENTINEL_CHANNELS,
+    Channels,
+    is_local,
+)
 from mufakat_server.services.redis.containers import matches
 from mufakat_server.services.redis.errors import misused_subcommand
 from mufakat_server.services.redis.registry import Registry
@@ -34,6 +41,10 @@ def _is_local(kind: int, names: Arguments) -> bool:
 async def subscribe(session: Session, arguments: Arguments) -> Any:
     word, names, parts = arguments[0].lower(), arguments[1:], session.call.context.parts
     kind = _KINDS[word]
+    for name in names:
+        # A pattern or a key event can concern any name, so `Channels` checks each of its messages instead.
+        if kind != PATTERN and not is_local(kind, name) and not name.startswith(KEY_EVENTS_PREFIX):
+            session.call.check_key(name)
     is_counted = not _is_local(kind, names) and await parts[Channels].catch_up()
     if not (is_counted or _is_local(kind, names) or names == [ALL]):
         # Close the connection. Libraries subscribe again after they reconnect, but not after an error.
@@ -88,6 +99,8 @@ def publish(staged: StagedChanges, arguments: Arguments) -> Any:
         raise RedisError(f"ERR a channel has at most {NAME_BYTES_MAX} bytes")
     if channel in SENTINEL_CHANNELS:
         raise RedisError("ERR this channel belongs to Sentinel, which announces failovers on it")
+    if staged.call is not None and staged.call.is_limited:
+        staged.call.check_key(channel)
     staged.publish((kind, channel, payload))
     count = sum(rows.get(channel, 0) for rows in _rows(staged, kind))
     for rows in _rows(staged, PATTERN) if kind == CHANNEL else ():
@@ -102,10 +115,13 @@ def pubsub(staged: StagedChanges, arguments: Arguments) -> Any:
         return [name.decode() for name in _PUBSUB]
     staged.replica()
     tables = _rows(staged, PATTERN if subcommand == b"NUMPAT" else SHARD if b"SHARD" in subcommand else CHANNEL)
+    prefixes = staged.key_prefixes
     if subcommand.endswith(b"NUMSUB"):
-        return [each for name in names for each in (name, sum(rows.get(name, 0) for rows in tables))]
+        counts = (sum(rows.get(name, 0) for rows in tables if name.startswith(prefixes)) for name in names)
+        return [each for pair in zip(names, counts, strict=True) for each in pair]
     if len(names) > 1:
         raise misused_subcommand(arguments)
     staged.spend(ELEMENT_STEPS * sum(map(len, tables)))
-    found = {name: None for rows in tables for name in rows if not names or matches(staged, names[0], name)}
+    visible = (name for rows in tables for name in rows if name.startswith(prefixes))
+    found = {name: None for name in visible if not names or matches(staged, names[0], name)}
     return len(found) if subcommand == b"NUMPAT" else [*found]

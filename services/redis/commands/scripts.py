@@ -90,6 +90,8 @@ def script(staged: StagedChanges, arguments: Arguments) -> Any:
     if subcommand == b"FLUSH":
         if [word.upper() for word in rest] not in ([], [b"SYNC"], [b"ASYNC"]):
             raise RedisError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+        if staged.call is not None:
+            staged.call.check_unlimited("SCRIPT FLUSH, which affects all clients")
         staged.flush_scripts()
         return OK
     if subcommand == b"KILL":

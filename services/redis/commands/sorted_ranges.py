@@ -84,7 +84,7 @@ async def zremrange_in_parts(session: Session, arguments: Arguments) -> Any:
     """These commands have no `LIMIT`, so a periodic cleanup could never get past a range that is too large."""
 
     def remove(count_max: int | None, staged: StagedChanges) -> int:
-        staged.database = session.database
+        staged.call, staged.database = session.call, session.database
         return _remove(arguments, count_max, staged)
 
     with suppress(TooMuchWork):

@@ -3,6 +3,7 @@
 from functools import partial
 from typing import Any
 
+from mufakat_server.services.api.audit import result_of
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.reading import read_rows
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
@@ -18,7 +19,7 @@ def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: Watch 
     if watch is not None and not session.call.context.parts[Watches].is_unchanged(watch, staged):
         return NO_ARRAY
     replies: list[Any] = []
-    staged.database = session.database
+    staged.call, staged.database = session.call, session.database
     for command, arguments in queue:
         mark = staged.mark()
         try:
@@ -64,6 +65,9 @@ async def execute(session: Session, arguments: Arguments) -> Any:
         if is_aborted:
             raise RedisError("EXECABORT Transaction discarded because of previous errors.")
         replies = await session.run_alone(partial(_run, session, queue, watch), is_read=True)
+    except BaseException as error:
+        _audit(session, queue, [error] * len(queue))
+        raise
     finally:
         if watch is not None:
             session.call.context.parts[Watches].end(watch)
@@ -71,7 +75,16 @@ async def execute(session: Session, arguments: Arguments) -> Any:
     for (command, words), reply in zip(queue, () if replies is NO_ARRAY else replies, strict=False):
         if command.name == "select" and reply is OK:
             session.database = int(words[1])
+        elif command.right == "admin":
+            _audit(session, [(command, words)], [reply])
     return replies
+
+
+def _audit(session: Session, queue: list[tuple[Command, Arguments]], outcomes: list[Any]) -> None:
+    for (command, words), outcome in zip(queue, outcomes, strict=True):
+        if command.right == "admin":
+            result = result_of(outcome) if isinstance(outcome, BaseException) else "ok"
+            session.call.audit_entry(words, result, session.database).write()
 
 
 @connection("watch", -2)
@@ -79,6 +92,8 @@ async def watch(session: Session, arguments: Arguments) -> Any:
     if session.queue is not None:
         raise RedisError("ERR WATCH inside MULTI is not allowed")
     context, watched = session.call.context, session.watch or Watch()
+    for key in arguments[1:]:
+        session.call.check_key(key)
     names = {name_of(key, context.settings.name_bytes_max, session.database) for key in arguments[1:]}
     names -= watched.versions.keys()
     if len(names) + len(watched.versions) > KEYS_MAX:

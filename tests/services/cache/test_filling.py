@@ -4,6 +4,7 @@ import asyncio
 from typing import Any
 
 from mufakat_server.common.config import load_settings
+from mufakat_server.common.tokens import Tokens
 from mufakat_server.raft.errors import NoLeader
 from mufakat_server.services.cache.local import filling
 from mufakat_server.services.cache.replicated.commands import Fill
@@ -185,7 +186,9 @@ async def test_waiting_callers_and_leases_are_limited(cluster, monkeypatch):
 
 async def test_reader_role_cannot_wait_because_it_cannot_fill(cluster):
     tokens = "reader:read-only-token-1,client:a-client-token-22"
-    cluster.hosts["node1"].settings = load_settings({"MUFAKAT_NODE_ID": "node1", "MUFAKAT_AUTH_TOKENS": tokens})
+    context = cluster.hosts["node1"]
+    context.settings = load_settings({"MUFAKAT_NODE_ID": "node1", "MUFAKAT_AUTH_TOKENS": tokens})
+    context.tokens = Tokens(context.settings.auth_tokens)
     reader = {"Authorization": "Bearer read-only-token-1"}
     client = {"Authorization": "Bearer a-client-token-22"}
 

@@ -76,7 +76,7 @@ def test_cost_of_one_listing_step_is_independent_of_the_lock_count(sort):
             if sort == "waiting":
                 driver.apply(Acquire(f"invoice-{number:05}", "other", True, None, 60_000, f"w{number}", "n", "b"))
         look = listing._keys if sort == "name" else listing._sort_keys
-        slices = look(driver.machine, ListQuery(sort=sort, contains="9"))
+        slices = look(driver.machine, ListQuery(sort=sort, contains="9"), ("",))
         return count_instructions(lambda: next(slices))
 
     few, many = steps(600), steps(2_400)

@@ -104,7 +104,7 @@ def test_cost_of_one_listing_step_is_independent_of_the_queue_count(sort):
         for number in range(queues):
             driver(Enqueue(f"mail-{number:04}", b"1"))
         asked = listing.ListQuery(sort=sort, contains="mail", totals=True)
-        slices = listing._sort_keys(driver.machine.store, asked, Totals())
+        slices = listing._sort_keys(driver.machine.store, asked, ("",), Totals())
         return count_instructions(lambda: next(slices))
 
     few, many = steps(300), steps(1_500)

@@ -7,6 +7,7 @@ from redis import exceptions
 from redis.asyncio import Connection
 
 from mufakat_server.common.config import load_settings
+from mufakat_server.common.tokens import Tokens
 from mufakat_server.services.api.errors import refused
 from tests.services.redis.test_differential import redis_server
 from tests.services.redis.tools import Refused
@@ -60,7 +61,7 @@ async def test_redis_py_recognizes_the_errors_of_commands(redis, commands, expec
 async def test_redis_py_recognizes_the_errors_of_tokens(redis):
     context = redis.cluster.hosts["node1"]
     tokens = load_settings({"MUFAKAT_AUTH_TOKENS": f"reader:{TOKEN}"}).auth_tokens
-    context.settings = replace(context.settings, auth_tokens=tokens)
+    context.settings, context.tokens = replace(context.settings, auth_tokens=tokens), Tokens(tokens)
     for command in ("GET k", "AUTH wrong", "HELLO 2", "HELLO 2 AUTH default wrong"):
         assert type(await error_of(redis, command)) is exceptions.AuthenticationError
     assert type(await error_of(redis, f"AUTH {TOKEN}", "SET k v")) is exceptions.NoPermissionError

@@ -9,7 +9,7 @@ import pytest
 from mufakat_server.services.cache.databases import key_in, name_in
 from mufakat_server.services.cache.replicated.commands import Delete, Put
 from mufakat_server.services.redis.commands import keyspace
-from mufakat_server.services.redis.commands.keyspace import CURSOR_BASE, scan_page
+from mufakat_server.services.redis.commands.keyspace import CURSOR_BASE, ranges_of, scan_page
 from tests.services.cache.tools import NODES, Log, copy
 
 #: Two keys with the same checksum.
@@ -28,7 +28,7 @@ def filled(names):
 def pages_of(store, database, prefix, page_size):
     cursor, pages = 0, []
     while cursor or not pages:
-        cursor, page = scan_page(store, database, prefix, cursor, page_size)
+        cursor, page = scan_page(store, ranges_of(database, (b"",), prefix), cursor, page_size)
         pages.append(page)
     return pages
 
@@ -94,7 +94,7 @@ def test_a_scan_ends_and_misses_no_key_while_keys_change_and_replicas_alternate(
         # A scan may change between its two methods at any call.
         monkeypatch.setattr(keyspace, "ORDERED_MAX", random.choice((0, 1000)))
         replica = copy(log.machine) if random.random() < 0.2 else log.machine
-        cursor, page = scan_page(replica, database, prefix, cursor, random.randint(1, 8))
+        cursor, page = scan_page(replica, ranges_of(database, (b"",), prefix), cursor, random.randint(1, 8))
         assert set(page) <= set(present)
         found += page
         if not cursor:

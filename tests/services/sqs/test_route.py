@@ -96,7 +96,7 @@ async def test_signed_boto3_retries_share_one_idempotency_key(serving, monkeypat
 
     call, asked = node.calls[0]
     assert answer["MessageId"] == "1" and answer["ResponseMetadata"]["RequestId"]
-    assert (asked.message_body, call.role, call.group) == ("hello", "client", "queue")
+    assert (asked.message_body, call.token.role, call.group) == ("hello", "client", "queue")
     assert call.idempotency_key
     assert [each.idempotency_key for each, _ in node.calls] == [call.idempotency_key] * 4
 
@@ -192,7 +192,7 @@ async def test_request_must_be_signed_if_tokens_are_configured(serving):
     assert node.calls == []
     for options in ({"role": "admin"}, {"role": "client"}, {"headers": {"Authorization": "Bearer token-of-client"}}):
         assert "MessageId" in await node.send(**options)
-    assert [call.role for call, _ in node.calls] == ["admin", "client", "client"]
+    assert [call.token.role for call, _ in node.calls] == ["admin", "client", "client"]
 
 
 @pytest.mark.parametrize(

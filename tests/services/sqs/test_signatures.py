@@ -8,11 +8,12 @@ from botocore.auth import SigV4Auth
 from botocore.credentials import Credentials
 from multidict import CIMultiDict, CIMultiDictProxy
 
+from mufakat_server.common.tokens import parse_tokens
 from mufakat_server.services.sqs.errors import SqsError
 from mufakat_server.services.sqs.signatures import CLOCKS_APART_SECONDS_MAX, Signed, signer
 from tests.services.sqs.requests import ADDRESS, serialized
 
-TOKENS = [("client", "token-of-client"), ("client", "next-token-of-client"), ("admin", "token-of-admin")]
+TOKENS = parse_tokens("client:token-of-client,client:next-token-of-client name=orders,admin:token-of-admin")
 NOW_S = 1_797_840_000
 
 
@@ -41,11 +42,12 @@ def authorized(header):
     return signed(headers={"Authorization": header})
 
 
-@pytest.mark.parametrize(("role", "token"), TOKENS)
+@pytest.mark.parametrize("token", TOKENS, ids=lambda token: token.name)
 @pytest.mark.parametrize("path", ["/", "/000000000000/a%20b%2Fc~", "/?b=2&a=1&c"])
-def test_valid_signature_returns_the_role(role, token, path):
+def test_valid_signature_returns_the_token(token, path):
     """Several tokens may have the same role, for example during a token rotation."""
-    assert signer(signed(role, token, path), TOKENS, NOW_S) == role
+    assert signer(signed(token.role, token.secret, path), TOKENS, NOW_S) is token
+    assert signer(signed(token.name, token.secret, path), TOKENS, NOW_S) is token
 
 
 @pytest.mark.parametrize(
@@ -85,6 +87,6 @@ def test_modified_or_malformed_request_is_rejected(request_, code):
 def test_clock_skew_of_up_to_15_minutes_is_accepted(sign):
     request = signed()
 
-    assert signer(request, TOKENS, NOW_S + sign * CLOCKS_APART_SECONDS_MAX) == "client"
+    assert signer(request, TOKENS, NOW_S + sign * CLOCKS_APART_SECONDS_MAX) is TOKENS[0]
     with pytest.raises(SqsError, match="SignatureDoesNotMatch: Signature expired"):
         signer(request, TOKENS, NOW_S + sign * (CLOCKS_APART_SECONDS_MAX + 1))

@@ -1,0 +1,121 @@
+"""Defines access tokens, and parses the setting that lists them.
+
+    admin:3f9c0b7e1d,client:77a1c4d2e8 name=orders prefix=orders: prefix=orders-
+
+A token has a role and a secret. Its name identifies it in the audit log and in lists of connections. Its prefixes
+limit it to the locks, queues and keys whose names begin with one of them.
+"""
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import AnyStr, TypeVar
+
+from mufakat_server.common.parsers import parse_list
+
+ROLES = ("reader", "client", "admin")
+SECRET_LENGTH_MIN = 8
+#: Maximum number of prefixes per token. A listing reads one range of names for each.
+PREFIXES_MAX = 32
+
+#: Sorted beginnings of names. No prefix begins with another one, so their ranges do not overlap.
+Prefixes = tuple[str, ...]
+#: The prefixes of a token without a limit: every name begins with the empty text.
+ALL_NAMES: Prefixes = ("",)
+
+Row = TypeVar("Row")
+
+_SECRET = re.compile(r"[!-+\--~]+", re.ASCII)
+_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}", re.ASCII)
+#: Detects tokens that are separated by a semicolon. They would otherwise be read as one long token.
+_RUN_TOGETHER = re.compile(rf";\s*({'|'.join(ROLES)}):", re.IGNORECASE)
+
+
+@dataclass(frozen=True, slots=True)
+class Token:
+    role: str
+    secret: str = field(repr=False)
+    name: str
+    prefixes: Prefixes = ALL_NAMES
+    is_limited: bool = field(init=False)
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "is_limited", self.prefixes != ALL_NAMES)
+
+
+class Tokens:
+    """Finds a token by its secret. Secrets are compared by digest, so timing reveals nothing about them."""
+
+    def __init__(self, tokens: Iterable[Token]) -> None:
+        self._by_digest = {_digest(token.secret): token for token in tokens}
+
+    def find(self, secret: str) -> Token | None:
+        return self._by_digest.get(_digest(secret))
+
+
+def narrowed(prefixes: tuple[AnyStr, ...], wanted: AnyStr) -> tuple[AnyStr, ...]:
+    """Returns the prefixes of the names that begin with `wanted` and also with one of `prefixes`."""
+    if wanted.startswith(prefixes):
+        return (wanted,)
+    return tuple(prefix for prefix in prefixes if prefix.startswith(wanted))
+
+
+def page_in(prefixes: Prefixes, page: Callable[[str, str, int], list[Row]], after: str, count: int) -> list[Row]:
+    """Returns the first `count` rows that follow `after`. `page(prefix, after, count)` reads those of one prefix."""
+    rows: list[Row] = []
+    for prefix in prefixes:
+        rows += page(prefix, after, count - len(rows))
+    return rows
+
+
+def parse_tokens(text: str) -> tuple[Token, ...]:
+    # The text is secret, so error messages may quote only the role.
+    if found := _RUN_TOGETHER.search(text):
+        raise ValueError(f"separate tokens with a comma; there is a semicolon before {found[1]}:")
+    unnamed: Counter[str] = Counter()
+    tokens = [_parse_token(part, f"entry {number}", unnamed) for number, part in enumerate(parse_list(text), 1)]
+    if len({token.secret for token in tokens}) != len(tokens):
+        raise ValueError("the same token is given twice")
+    return tuple(tokens)
+
+
+def _parse_token(text: str, entry: str, unnamed: Counter[str]) -> Token:
+    """Parses one entry. `unnamed` counts the earlier tokens without a name, by role."""
+    first, *words = text.split()
+    role, colon, secret = first.partition(":")
+    if not colon or role not in ROLES:
+        raise ValueError(
+            f"{entry} must look like role:token, with a role of {', '.join(ROLES)}; a comma begins the next token"
+        )
+    if len(secret) < SECRET_LENGTH_MIN or not _SECRET.fullmatch(secret):
+        raise ValueError(
+            f"the token of {entry} must have at least {SECRET_LENGTH_MIN} printable ASCII characters, "
+            "without spaces and commas"
+        )
+    names = [word.removeprefix("name=") for word in words if word.startswith("name=")]
+    prefixes = [word.removeprefix("prefix=") for word in words if word.startswith("prefix=")]
+    if len(names) + len(prefixes) < len(words):
+        raise ValueError(f"only name=NAME and prefix=PREFIX may follow the token of {entry}, which has no spaces")
+    if len(names) > 1 or not all(map(_NAME.fullmatch, names)):
+        raise ValueError(f"{entry} may have one name, of 1-64 letters, digits, '-', '_', '.' and '@'")
+    if not names:
+        unnamed[role] += 1
+        names = [role if unnamed[role] == 1 else f"{role}-{unnamed[role]}"]
+    return Token(role, secret, names[0], _parse_prefixes(prefixes, entry))
+
+
+def _parse_prefixes(texts: list[str], entry: str) -> Prefixes:
+    given = {text.removesuffix("*") for text in texts}
+    if len(given) > PREFIXES_MAX:
+        raise ValueError(f"{entry} may have at most {PREFIXES_MAX} prefixes")
+    # U+FFFD shows that the setting was decoded with the wrong encoding.
+    if not all(prefix and prefix.isprintable() and {"*", "\ufffd"}.isdisjoint(prefix) for prefix in given):
+        raise ValueError(f"a prefix of {entry} must be printable text such as orders: or orders:*, with no other *")
+    outermost = [prefix for prefix in given if not prefix.startswith(tuple(given - {prefix}))]
+    return tuple(sorted(outermost)) or ALL_NAMES
+
+
+def _digest(secret: str) -> bytes:
+    return sha256(secret.encode("utf-8", "surrogateescape")).digest()

@@ -1,0 +1,52 @@
+"""Records how a client uses its connection, for the list of a node's connections."""
+
+from typing import Any, Protocol
+
+from mufakat_server.common.parsers import join_address
+
+#: The request rate of a connection is averaged over this many seconds.
+RATE_SECONDS = 5.0
+
+
+class Usage:
+    """The client and the request count of one connection. Times are those of the event loop."""
+
+    __slots__ = ("_counted", "_counted_s", "_per_s", "id", "opened_s", "peer", "protocol", "requests", "user")
+
+    def __init__(self, protocol: str, now_s: float) -> None:
+        #: An HTTP connection becomes `stream` or `sqs` with its first such request.
+        self.protocol = protocol
+        self.opened_s = self._counted_s = now_s
+        #: The socket address of the client.
+        self.peer: Any = None
+        #: The name of the last valid access token.
+        self.user: str | None = None
+        self.requests = self._counted = 0
+        self._per_s: float | None = None
+        #: 0 until the connection is listed for the first time.
+        self.id = 0
+
+    @property
+    def address(self) -> str:
+        return join_address(*self.peer[:2]) if isinstance(self.peer, tuple) else ""
+
+    def measure(self, now_s: float) -> None:
+        """Updates the request rate. Listeners call this about once a second."""
+        if now_s - self._counted_s >= RATE_SECONDS:
+            self._per_s = (self.requests - self._counted) / (now_s - self._counted_s)
+            self._counted, self._counted_s = self.requests, now_s
+
+    def per_s(self, now_s: float) -> float:
+        """Returns the last measured rate. A new connection counts as open for at least a second."""
+        return self.requests / max(1.0, now_s - self.opened_s) if self._per_s is None else self._per_s
+
+
+class OpenConnection(Protocol):
+    """A client connection of any protocol."""
+
+    usage: Usage
+
+    def client_name(self) -> str:
+        """Returns the name or the library that the client has stated, or an empty string."""
+
+    def abort(self) -> None: ...

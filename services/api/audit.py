@@ -1,0 +1,82 @@
+"""Writes the audit log: one line for each administrative operation, in any protocol.
+
+`common.logs.configure_audit_log` directs the lines to their own file.
+"""
+
+import asyncio
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import Any
+
+from msgspec import json
+
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.logs import AUDIT_LOGGER, SparseLog, get_logger
+from mufakat_server.common.tokens import Token
+from mufakat_server.services.api.errors import from_raft
+
+#: A longer request is cut to this many bytes, and recorded as text.
+REQUEST_BYTES_MAX = 2_000
+
+_logger = get_logger(AUDIT_LOGGER)
+_sparse = SparseLog(_logger)
+
+
+@dataclass(slots=True)
+class AuditEntry:
+    #: None if authentication is off.
+    token: Token | None
+    address: str | None
+    protocol: str
+    operation: str
+    #: The fields or arguments of the request. None if the request was refused before they were read.
+    request: Any = None
+    #: `ok`, or the `reason` of the failure.
+    result: str = "ok"
+
+    @contextmanager
+    def recording(self) -> Iterator["AuditEntry"]:
+        """Writes the entry when the block ends. An exception determines the result."""
+        try:
+            yield self
+        except BaseException as error:
+            self.result = result_of(error)
+            raise
+        finally:
+            self.write()
+
+    def write(self) -> None:
+        if self.result == "forbidden":
+            self.write_sparsely()
+        else:
+            _logger.info("audit", **self._fields())
+
+    def write_sparsely(self) -> None:
+        """Writes the entry unless an equal token, operation and result were written in the last seconds. Otherwise
+        a client without the role `admin` could push the other lines out of the rotated file."""
+        fields = self._fields()
+        _sparse.info("audit", f"{fields['token']} {self.operation} {self.result}", **fields)
+
+    def _fields(self) -> dict[str, Any]:
+        encoded = json.encode(self.request)
+        is_long = len(encoded) > REQUEST_BYTES_MAX
+        return {
+            "token": None if self.token is None else self.token.name,
+            "address": self.address,
+            "protocol": self.protocol,
+            "operation": self.operation,
+            "request": encoded[:REQUEST_BYTES_MAX].decode(errors="ignore") if is_long else json.decode(encoded),
+            "result": self.result,
+        }
+
+
+def result_of(error: BaseException) -> str:
+    if isinstance(error, asyncio.CancelledError | GeneratorExit):
+        # The client has left. A command that was already proposed may still take effect.
+        return "outcome_unknown"
+    known = error if isinstance(error, ApiError) else from_raft(error) if isinstance(error, Exception) else None
+    if known is not None:
+        return known.reason
+    # The errors of SQS have a code.
+    return getattr(error, "code", "error")

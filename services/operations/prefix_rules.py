@@ -1,0 +1,109 @@
+"""States which names each API operation uses, for tokens that are limited to prefixes.
+
+Such a token cannot use an operation that has no rule here, so a new operation is safe by default.
+"""
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+from mufakat_server.services.api.access import check_names, name_refused, out_of_bounds
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.operation import Operation
+from mufakat_server.services.cache.databases import stored_prefixes
+from mufakat_server.services.queue.bodies import QUEUE_DEFAULT, message_id_of
+from mufakat_server.services.queue.ownership import check_messages, check_move
+
+#: Returns names or ids from the body of a request. None is a field that was omitted.
+Read = Callable[[Any], Iterable[str | None]]
+
+
+def _nothing(body: Any) -> Iterable[str]:
+    return ()
+
+
+def _lock(body: Any) -> Iterable[str | None]:
+    return body.key, body.name
+
+
+def _queue(body: Any) -> Iterable[str]:
+    return (body.queue,)
+
+
+def _key(body: Any) -> Iterable[str | None]:
+    return (body.key,)
+
+
+def _tags(body: Any) -> Iterable[str]:
+    return (tag for item in body.items for tag in item.tags)
+
+
+def _message(body: Any) -> Iterable[str | None]:
+    return (body.msg_id,)
+
+
+def _messages(body: Any) -> Iterable[str]:
+    return (each if isinstance(each, str) else each.msg_id for each in body.messages or ())
+
+
+def _rules(read: Read, names: str) -> dict[str, Read]:
+    return dict.fromkeys(names.split(), read)
+
+
+#: The locks, queues, schedules and tags that an operation names.
+_NAMES: dict[str, Read] = {
+    # These responses have counts for the whole node or group, but no names.
+    **_rules(_nothing, "node.health node.livez node.readyz node.status node.elections node.history"),
+    "node.backups": _nothing,
+    # Listings omit other names themselves (`Call.prefixes`).
+    **_rules(_nothing, "lock.list queue.list queue.schedules cache.lines queue.cancel_move"),
+    **_rules(_lock, "lock.acquire lock.release lock.renew lock.force_release lock.validate lock.status lock.graph"),
+    "lock.history": _lock,
+    "lock.acquire_many": lambda body: (name for each in body.locks for name in _lock(each)),
+    **_rules(_queue, "queue.enq queue.push queue.deq queue.consume queue.pop queue.stats queue.moves"),
+    **_rules(_queue, "queue.redrive queue.purge queue.delete queue.history"),
+    "queue.enq_batch": lambda body: (body.queue if each.queue is None else each.queue for each in body.messages),
+    "queue.ack": lambda body: (QUEUE_DEFAULT if each.queue is None else each.queue for each in body.then or ()),
+    "queue.config": lambda body: (body.queue, body.dead_letter_queue or None),
+    "queue.peek": lambda body: _queue(body) if body.msg_id is None else (),
+    "queue.move": lambda body: (body.queue, body.to),
+    "queue.schedule": lambda body: (body.name, body.queue),
+    "queue.unschedule": lambda body: (body.name,),
+    "cache.put": lambda body: body.tags,
+    **_rules(_tags, "cache.mput cache.commit"),
+    "cache.invalidate": lambda body: (body.tag,),
+}
+
+#: The cache keys that an operation names.
+_KEYS: dict[str, Read] = {
+    **_rules(_key, "cache.put cache.get cache.read cache.delete cache.incr cache.line"),
+    "cache.mget": lambda body: body.keys,
+    "cache.mput": lambda body: (item.key for item in body.items),
+    "cache.commit": lambda body: (*(item.key for item in body.items), *body.delete, *body.if_versions),
+    "cache.watch": lambda body: (body.key, body.prefix),
+    "cache.history": lambda body: (body.prefix,),
+}
+
+#: The messages that an operation names by their ids.
+_MESSAGES: dict[str, Read] = {
+    **_rules(_message, "queue.nack queue.extend queue.reject queue.peek"),
+    "queue.ack": lambda body: (body.msg_id, *_messages(body)),
+    "queue.ack_batch": _messages,
+    "queue.cancel": lambda body: body.msg_ids,
+}
+
+
+async def check_request(operation: Operation, call: Call, body: Any) -> None:
+    """Raises a 403 `ApiError` if the request uses a name outside the prefixes of its token."""
+    token, name = call.token, operation.name
+    if token is None or not token.is_limited:
+        return
+    if name not in _NAMES and name not in _KEYS and name not in _MESSAGES:
+        raise out_of_bounds(token, f"`{name}`, which concerns the whole cluster")
+    check_names(token, _NAMES.get(name, _nothing)(body))
+    for key in _KEYS.get(name, _nothing)(body):
+        if key is not None and not key.startswith(stored_prefixes(token.prefixes)):
+            raise name_refused(token, key)
+    if name in _MESSAGES:
+        await check_messages(call, [message_id_of(text) for text in _MESSAGES[name](body) if text is not None])
+    elif name == "queue.cancel_move":
+        await check_move(call, message_id_of(body.move_id))

@@ -1,0 +1,56 @@
+"""Wraps API operations so that they check the prefixes of a token and write the audit log.
+
+A node wraps only the operations that need it, so a cluster without prefixes pays nothing for them.
+"""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from contextlib import AbstractContextManager, aclosing, nullcontext
+from dataclasses import replace
+from typing import Any
+
+from mufakat_server.common.tokens import Token
+from mufakat_server.services.api.audit import AuditEntry
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.operation import Kind, Operation
+from mufakat_server.services.api.table import Table
+from mufakat_server.services.operations.prefix_rules import check_request
+
+
+def restricted(table: Table, tokens: Iterable[Token]) -> Table:
+    """Returns the table that a node with these tokens serves."""
+    has_prefixes = any(token.is_limited for token in tokens)
+    return Table(_wrapped(each) if has_prefixes or each.is_audited else each for each in table)
+
+
+def _wrapped(operation: Operation) -> Operation:
+    wrap = _answering if operation.kind is Kind.ANSWER else _yielding
+    return replace(operation, carry_out=wrap(operation))
+
+
+def _answering(operation: Operation) -> Callable[[Call, Any], Awaitable[Any]]:
+    async def answer(call: Call, body: Any) -> Any:
+        with _audit(operation, call, body) as entry:
+            await check_request(operation, call, body)
+            result = await operation.carry_out(call, body)
+            if entry is not None and not result.ok:
+                entry.result = result.reason
+            return result
+
+    return answer
+
+
+def _yielding(operation: Operation) -> Callable[[Call, Any], AsyncIterator[Any]]:
+    async def parts(call: Call, body: Any) -> AsyncIterator[Any]:
+        with _audit(operation, call, body):
+            await check_request(operation, call, body)
+            async with aclosing(operation.carry_out(call, body)) as source:
+                async for part in source:
+                    yield part
+
+    return parts
+
+
+def _audit(operation: Operation, call: Call, body: Any) -> AbstractContextManager[AuditEntry | None]:
+    if not operation.is_audited:
+        return nullcontext()
+    return AuditEntry(call.token, call.asked_from, call.protocol, operation.name, body).recording()

@@ -1,0 +1,36 @@
+"""Checks the queues of an SQS request against the prefixes of its token."""
+
+from collections.abc import Iterator
+
+from mufakat_server.services.api.access import check_names
+from mufakat_server.services.queue.bodies import message_id_of
+from mufakat_server.services.queue.ownership import check_messages, check_move
+from mufakat_server.services.sqs.addresses import queue_of_arn, queue_of_url
+from mufakat_server.services.sqs.call import SqsCall
+from mufakat_server.services.sqs.redrive import policy_of, target_and_count
+from mufakat_server.services.sqs.shapes import CancelMessageMoveTask, Shape
+
+
+async def check_request(call: SqsCall, params: Shape) -> None:
+    """Raises a 403 `ApiError` if the request uses a queue outside the prefixes. Listings omit such queues
+    themselves (`Call.prefixes`)."""
+    if call.token is None or not call.token.is_limited:
+        return
+    check_names(call.token, _queues(params))
+    # A handle begins with a message id, which may belong to another queue than the URL.
+    handles = (getattr(each, "receipt_handle", "") for each in getattr(params, "entries", (params,)))
+    await check_messages(call, [message_id_of(handle.partition("-")[0]) for handle in handles])
+    if isinstance(params, CancelMessageMoveTask):
+        await check_move(call, message_id_of(params.task_handle))
+
+
+def _queues(params: Shape) -> Iterator[str | None]:
+    """Yields the queues in the fields that the requests of SQS have in common. An invalid ARN or policy gives None,
+    and the operation rejects it."""
+    if hasattr(params, "queue_url"):
+        yield queue_of_url(params.queue_url)
+    yield getattr(params, "queue_name", None)
+    yield queue_of_arn(getattr(params, "source_arn", None))
+    yield queue_of_arn(getattr(params, "destination_arn", None))
+    attributes = getattr(params, "attributes", None) or {}
+    yield target_and_count(policy_of(attributes.get("RedrivePolicy", "")) or {})[0]

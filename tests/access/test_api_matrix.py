@@ -1,0 +1,143 @@
+"""Asks every API operation, over HTTP and the stream, with every role, with and without a prefix.
+
+In a request, `@` stands for the beginning of a name, `#message` for a message in flight and `#move` for a move. Each
+request is sent once with only the token's own names, and once more for each place with another team's name there.
+"""
+
+import json
+import re
+
+import pytest
+
+from mufakat_server.services.api.operation import Kind
+from mufakat_server.services.operations.catalogue import OPERATIONS
+from tests.access.tools import ADMIN, OTHER, OWN, USERS
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+LOCK, MESSAGE = {"key": "@lock", "client_id": "c"}, {"msg_id": "#message"}
+ITEM = {"key": "@key", "val": 1, "tags": ["@tag"]}
+
+#: The required role, and requests that together use every field with a name or an id.
+REQUESTS = {
+    "node.health": ("public", {}),
+    "node.livez": ("public", {}),
+    "node.readyz": ("public", {}),
+    "node.status": ("reader", {}),
+    "node.metrics": ("reader", {}),
+    "node.elections": ("reader", {}),
+    "node.history": ("reader", {}),
+    "node.backups": ("reader", {}),
+    "admin.members": ("admin", {}),
+    "admin.change_members": ("admin", {"remove": {"id": "no-such-node"}}),
+    "admin.backup": ("admin", {"group": "lock"}),
+    "admin.backup_parts": ("admin", {"group": "lock"}),
+    "admin.hash": ("admin", {"group": "lock"}),
+    "admin.repair": ("admin", {}),
+    "admin.limits": ("admin", {}),
+    "admin.set_limits": ("admin", {"group": "queue", "limits": {"queues_max": None}}),
+    "admin.connections": ("admin", {}),
+    "admin.close_connection": ("admin", {"id": 1}),
+    "lock.acquire": ("client", LOCK, {"name": "@lock", "owner": "c"}),
+    "lock.acquire_many": ("client", {"locks": [{"key": "@a"}, {"name": "@b"}], "client_id": "c"}),
+    "lock.release": ("client", LOCK),
+    "lock.renew": ("client", LOCK | {"ttl": 5}),
+    "lock.force_release": ("admin", LOCK),
+    "lock.validate": ("reader", {"key": "@free", "token": 1}),
+    "lock.status": ("reader", {"key": "@lock"}, {"name": "@lock"}),
+    "lock.list": ("reader", {}),
+    "lock.graph": ("reader", {}, {"key": "@lock"}),
+    "queue.enq": ("client", {"queue": "@q", "value": 1}),
+    "queue.push": ("client", {"queue": "@q", "payload": 1}),
+    "queue.enq_batch": ("client", {"queue": "@q", "messages": [{"payload": 1}, {"payload": 2, "queue": "@r"}]}),
+    "queue.deq": ("client", {"queue": "@q"}),
+    "queue.consume": ("client", {"queue": "@flight"}),
+    "queue.pop": ("client", {"queue": "@q"}),
+    "queue.ack": (
+        "client",
+        MESSAGE | {"then": [{"payload": 1, "queue": "@q"}]},
+        {"messages": ["#message", MESSAGE]},
+    ),
+    "queue.ack_batch": ("client", {"messages": ["#message", MESSAGE]}),
+    "queue.nack": ("client", MESSAGE),
+    "queue.extend": ("client", MESSAGE),
+    "queue.reject": ("client", MESSAGE),
+    "queue.cancel": ("client", {"msg_ids": ["#message"]}),
+    "queue.config": ("client", {"queue": "@configured", "dead_letter_queue": "@dead"}),
+    "queue.redrive": ("admin", {"queue": "@q"}),
+    "queue.purge": ("admin", {"queue": "@q"}),
+    "queue.delete": ("admin", {"queue": "@q"}),
+    "queue.stats": ("reader", {"queue": "@q"}),
+    "queue.list": ("reader", {}),
+    "queue.peek": ("reader", {"queue": "@q"}, MESSAGE),
+    "queue.schedule": ("client", {"name": "@daily", "queue": "@q", "payload": 1, "every": 86_400}),
+    "queue.unschedule": ("client", {"name": "@daily"}),
+    "queue.schedules": ("reader", {}),
+    "queue.move": ("admin", {"queue": "@empty", "to": "@q"}),
+    "queue.moves": ("reader", {"queue": "@q"}),
+    "queue.cancel_move": ("admin", {"move_id": "#move"}),
+    "cache.put": ("client", ITEM),
+    "cache.get": ("reader", {"key": "@key"}, {"key": "\x103:@key"}),
+    "cache.read": ("reader", {"key": "@key"}),
+    "cache.delete": ("client", {"key": "@key"}),
+    "cache.incr": ("client", {"key": "@count"}),
+    "cache.mget": ("reader", {"keys": ["@a", "@b"]}),
+    "cache.mput": ("client", {"items": [ITEM]}),
+    "cache.commit": ("client", {"items": [ITEM], "delete": ["@b"], "if_versions": {"@missing": 0}}),
+    "cache.invalidate": ("client", {"tag": "@tag"}),
+    "cache.line": ("reader", {"key": "@key"}),
+    "cache.lines": ("reader", {}),
+    "cache.watch": ("reader", {"key": "@key"}, {"prefix": "@"}),
+    "lock.history": ("reader", {"key": "@lock"}, {"name": "@lock"}),
+    "queue.history": ("reader", {"queue": "@q"}),
+    "cache.history": ("reader", {"prefix": "@"}),
+}
+#: A repair passes the access checks, and then fails because the cluster is healthy.
+FAILING = {"admin.repair": 400}
+
+PLACE = re.compile("@|#message|#move")
+
+
+def test_the_table_has_every_operation():
+    assert REQUESTS.keys() == OPERATIONS.by_name.keys()
+
+
+@pytest.mark.parametrize("name", REQUESTS)
+async def test_operation_allows_exactly_the_right_tokens(site, name):
+    role, *requests = REQUESTS[name]
+    operation = OPERATIONS.by_name[name]
+    protocols = [site.http] * bool(operation.at.path) + [site.stream] * (operation.kind is not Kind.FILE)
+    is_cluster_wide = name.startswith("admin.") or name == "node.metrics"
+    found, expected = {}, {}
+
+    for text in map(json.dumps, requests):
+        for foreign in (None, *range(len(PLACE.findall(text)))):
+            for user in USERS:
+                for send in protocols:
+                    case = (text, foreign, user.name, send.__name__)
+                    if user.role == "public" and (role != "public" or send == site.stream):
+                        expected[case] = 401
+                    elif not user.has(role) or (user.is_limited and (is_cluster_wide or foreign is not None)):
+                        expected[case] = 403
+                    else:
+                        expected[case] = FAILING.get(name, 200)
+                    if name == "queue.consume":
+                        queue = f"{OWN if foreign is None else OTHER}flight"
+                        await site.ask(ADMIN, "queue.push", queue=queue, payload=1)
+                    found[case], _ = await send(user, name, await filled(site, text, foreign))
+
+    assert found == expected
+
+
+async def filled(site, text, foreign):
+    """Returns the request with another team's name or id at the place number `foreign`, and own ones elsewhere."""
+    first, *rest = PLACE.split(text)
+    for number, (place, following) in enumerate(zip(PLACE.findall(text), rest, strict=True)):
+        value = prefix = OTHER if number == foreign else OWN
+        if place == "#message":
+            await site.ask(ADMIN, "queue.push", queue=f"{prefix}flight", payload=1)
+            value = (await site.ask(ADMIN, "queue.deq", queue=f"{prefix}flight"))["msg_id"]
+        elif place == "#move":
+            value = (await site.ask(ADMIN, "queue.move", queue=f"{prefix}empty"))["move_id"]
+        first += value + following
+    return json.loads(first)

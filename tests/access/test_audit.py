@@ -1,0 +1,77 @@
+"""Tests the audit log of a real node."""
+
+import json
+from datetime import UTC, datetime
+
+import pytest
+
+from tests.access.tools import ADMIN, CLIENT, OWN, User
+from tests.helpers import eventually
+
+pytestmark = pytest.mark.cluster
+
+
+def summary(lines):
+    return [(line["token"], line["protocol"], line["operation"], line["result"]) for line in lines]
+
+
+async def test_each_protocol_records_its_administrative_operations(site):
+    before, queue = len(site.audit_lines()), f'{OWN}"audited"'
+    redis = await site.redis(ADMIN)
+
+    await site.ask(ADMIN, "queue.push", queue=queue, payload="no audit")
+    await site.ask(ADMIN, "admin.members")
+    await site.ask(ADMIN, "queue.purge", queue=queue)
+    await site.stream(ADMIN, "lock.force_release", {"key": "never-held"})
+    await site.http(ADMIN, "admin.repair")
+    await site.sqs(ADMIN, "PurgeQueue", QueueUrl=site.queue_url("missing"))
+    await redis.together(("select", 9), ("flushdb", "async"), ("multi",), ("swapdb", 8, 99), ("flushdb",), ("exec",))
+    await site.http(ADMIN, "admin.backup", {"group": "lock"})
+
+    await eventually(lambda: site.audit_lines()[-1]["operation"] == "admin.backup")
+    lines = site.audit_lines()[before:]
+    assert summary(lines) == [
+        ("admin", "http", "queue.purge", "ok"),
+        ("admin", "stream", "lock.force_release", "not_held"),
+        ("admin", "http", "admin.repair", "bad_request"),
+        ("admin", "sqs", "PurgeQueue", "QueueDoesNotExist"),
+        ("admin", "redis", "FLUSHDB", "ok"),
+        ("admin", "redis", "SWAPDB", "error"),
+        ("admin", "redis", "FLUSHDB", "ok"),
+        ("admin", "http", "admin.backup", "ok"),
+    ]
+    assert {(line["node"], line["address"]) for line in lines} == {("node1", "127.0.0.1")}
+    assert lines[0]["request"] == {"queue": queue, "state": None}
+    assert lines[4]["request"] == {"database": 9, "arguments": ["async"]}
+    assert 0 < (datetime.now(UTC) - datetime.fromisoformat(lines[0]["timestamp"])).total_seconds() < 60
+    assert "secret-of" not in json.dumps(lines)
+
+
+@pytest.mark.parametrize("node", ["node2"])
+async def test_refusals_and_scripts_are_recorded_once_and_cannot_flood_the_file(site):
+    """Only this test uses `node2`, so no earlier refusal suppresses a line."""
+    redis, admin = await site.redis(CLIENT), await site.redis(ADMIN)
+
+    for _ in range(20):
+        await site.http(User("public"), "queue.delete", {"queue": "a"})
+        await site.http(CLIENT, "queue.delete", {"queue": "a"})
+        await site.stream(CLIENT, "queue.purge", {"queue": "a"})
+        await site.sqs(CLIENT, "DeleteQueue", QueueUrl=site.queue_url("a"))
+        await redis.together(("flushall",), ("eval", "return redis.call('flushdb')", 0))
+        await admin("eval", "return redis.call('swapdb', 8, 9)", 0)
+
+    assert summary(site.audit_lines()) == [
+        ("client", "http", "queue.delete", "forbidden"),
+        ("client", "stream", "queue.purge", "forbidden"),
+        ("client", "sqs", "DeleteQueue", "forbidden"),
+        ("client", "redis", "FLUSHALL", "forbidden"),
+        ("client", "redis", "FLUSHDB", "forbidden"),
+        ("admin", "redis", "SWAPDB", "called_by_script"),
+    ]
+
+
+async def test_long_request_is_cut(site):
+    await site.ask(ADMIN, "queue.redrive", queue="a", msg_ids=["é" * 30] * 1000)
+
+    request = site.audit_lines()[-1]["request"]
+    assert request.startswith('{"queue":"a","msg_ids":["éé') and len(request.encode()) in (1999, 2000)

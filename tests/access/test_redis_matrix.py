@@ -1,0 +1,132 @@
+"""Asks every Redis command with every role, with and without a prefix: alone, in `MULTI` and in a script.
+
+In a command, `@` stands for the beginning of a key or channel. Each command is sent once with only the token's own
+keys, and once more for each place with another team's key there.
+"""
+
+import pytest
+
+from mufakat_server.services.redis import commands  # noqa: F401 - registers the commands
+from mufakat_server.services.redis.table import COMMANDS
+from tests.access.tools import ADMIN, OTHER, OWN, USERS
+from tests.services.redis.tools import Refused
+
+pytestmark = [pytest.mark.cluster, pytest.mark.long]
+
+#: The commands by required role. The keys `s`, `l`, `h`, `t`, `z` and `x` exist, one of each type.
+BY_ROLE = {
+    "public": "quit; reset; auth wrong-secret; hello 2 auth default wrong-secret",
+    "reader": """
+        getbit @s 1; bitcount @s; bitpos @s 1; bitfield_ro @s get u8 0; keys *; scan 0; randomkey; dbsize; ping;
+        select 0; wait 0 0; client id; memory usage @s; command count; info; config get save; sentinel masters; role;
+        hget @h f; hmget @h f; hexists @h f; hstrlen @h f; hlen @h; hvals @h; hkeys @h; hgetall @h; hrandfield @h;
+        hscan @h 0; touch @s @l; exists @s @l; type @s; object encoding @s; pexpiretime @s; expiretime @s; pttl @s;
+        ttl @s; llen @l; lrange @l 0 -1; lindex @l 0; lpos @l 1; ssubscribe @c @d; psubscribe *; subscribe @c @d;
+        sunsubscribe; punsubscribe; unsubscribe; pubsub channels; time; echo a; evalsha_ro SHA 1 @s;
+        eval_ro SCRIPT 1 @s; scard @t; smembers @t; smismember @t 1; sismember @t 1; srandmember @t; sdiff @t @u;
+        sunion @t @u; sinter @t @u; sintercard 2 @t @u; sscan @t 0; zcard @z; zmscore @z 1; zscore @z 1;
+        zrevrank @z 1; zrank @z 1; zrandmember @z; zscan @z 0; zintercard 2 @z @u; zdiff 2 @z @u; zinter 2 @z @u;
+        zunion 2 @z @u; zlexcount @z - +; zcount @z 0 9; zrevrangebylex @z + -; zrangebylex @z - +;
+        zrevrangebyscore @z 9 0; zrangebyscore @z 0 9; zrevrange @z 0 -1; zrange @z 0 -1; sort_ro @l by @w* get @v*;
+        xpending @x g; xinfo stream @x; xread streams @x @u 0 0; xread block 1 streams @x 0; xlen @x;
+        xrevrange @x + -; xrange @x - +; get @s; mget @s @u; strlen @s; substr @s 0 1; getrange @s 0 1; multi;
+        discard; exec; watch @s @u; unwatch
+    """,
+    "client": """
+        setbit @s 1 1; bitop and @u @s @v; bitfield @s set u8 0 1; hmset @h f 1; hset @h f 1; hsetnx @h f 1;
+        hdel @h f; hincrby @h f 1; hincrbyfloat @h f 1; unlink @s @u; del @s @u; renamenx @s @u; rename @s @u;
+        copy @s @u; copy @s @u db 3; move @s 3; pexpireat @s 1; expireat @s 1; pexpire @s 900000; expire @s 900;
+        persist @s; rpushx @l 1; lpushx @l 1; rpush @l 1; lpush @l 1; rpop @l; lpop @l; brpop @u @l 1;
+        blpop @u @l 1; blmpop 1 2 @u @l left; lmpop 2 @u @l left; brpoplpush @l @u 1; rpoplpush @l @u;
+        blmove @l @u left left 1; lmove @l @u left left; lset @l 0 1; ltrim @l 0 0; linsert @l before 1 2;
+        lrem @l 0 1; spublish @c 1; publish @c 1; evalsha SHA 1 @s; eval SCRIPT 1 @s; script load SCRIPT; sadd @t 1;
+        srem @t 1; smove @t @u 1; spop @t; sdiffstore @u @t @v; sunionstore @u @t @v; sinterstore @u @t @v;
+        zadd @z 1 1; zincrby @z 1 1; zrem @z 1; zpopmax @z; zpopmin @z; bzpopmax @u @z 1; bzpopmin @u @z 1;
+        bzmpop 1 2 @u @z min; zmpop 2 @u @z min; zdiffstore @u 2 @z @v; zinterstore @u 2 @z @v;
+        zunionstore @u 2 @z @v; zremrangebylex @z - +; zremrangebyscore @z 0 9; zremrangebyrank @z 0 9;
+        zrangestore @u @z 0 -1; sort @l by @w* get @v* store @u; xgroup create @x h 0; xack @x g 1-1;
+        xclaim @x g c 0 1-1; xautoclaim @x g c 0 0; xreadgroup group g c streams @x >;
+        xreadgroup group g c block 1 streams @x >; xadd @x * f 1; xtrim @x maxlen 0; xdel @x 1-1; xsetid @x 9-9;
+        set @s 1; setnx @s 1; psetex @s 900000 1; setex @s 900 1; getset @s 1; getdel @s; getex @s; mset @s 1 @u 2;
+        msetnx @u 1 @v 2; append @s 1; setrange @s 0 1; decrby @s 1; incrby @s 1; decr @s; incr @s; incrbyfloat @s 1
+    """,
+    "admin": "flushall; flushdb; swapdb 0 1",
+}
+EXAMPLES = [(role, each.strip()) for role, text in BY_ROLE.items() for each in text.split(";")]
+
+READS_KEY = "return redis.call('get', KEYS[1])"
+#: Creates the keys of both teams again.
+RESET = """
+for _, p in ipairs(ARGV) do
+  redis.call('del', p..'s', p..'l', p..'h', p..'t', p..'z', p..'x', p..'u', p..'v')
+  redis.call('set', p..'s', 1); redis.call('rpush', p..'l', 1); redis.call('hset', p..'h', 'f', 1)
+  redis.call('sadd', p..'t', 1); redis.call('zadd', p..'z', 1, 1); redis.call('xadd', p..'x', '1-1', 'f', 1)
+  redis.call('xgroup', 'create', p..'x', 'g', 0)
+end
+"""
+#: These commands change the state of the connection, so the next command needs a new one.
+STATEFUL = ("quit", "reset", "multi", "watch", "subscribe", "psubscribe", "ssubscribe")
+
+
+async def alone(client, words):
+    return await client(*words)
+
+
+async def in_multi(client, words):
+    *earlier, last = await client.together(("multi",), words, ("exec",))
+    return next((reply for reply in earlier if isinstance(reply, Refused)), None) or last[0]
+
+
+async def in_script(client, words):
+    """The script declares no keys, so only the checks of its calls apply."""
+    is_read = COMMANDS[words[0].upper().encode()].right == "reader"
+    return await client("eval_ro" if is_read else "eval", "return redis.call(unpack(ARGV))", 0, *words)
+
+
+def test_the_table_has_every_command():
+    assert {text.split()[0] for _, text in EXAMPLES} == {command.name for command in COMMANDS.values()}
+
+
+@pytest.mark.parametrize("role", BY_ROLE)
+async def test_commands_allow_exactly_the_right_tokens(site, role):
+    admin = await site.redis(ADMIN)
+    placeholders = {"SCRIPT": READS_KEY, "SHA": await admin("script", "load", READS_KEY)}
+    clients = {user: await site.redis(user) for user in USERS}
+    wrong = {}
+
+    for text in (text for needed, text in EXAMPLES if needed == role):
+        name = text.split()[0]
+        command = COMMANDS[name.upper().encode()]
+        ways = [alone] + [in_multi] * (command.on_staged is not None)
+        ways += [in_script] * (command.on_staged is not None and not name.startswith(("eval", "script")))
+        is_changed = True
+        for foreign in (None, *range(text.count("@"))):
+            words = [placeholders.get(word, word) for word in filled(text, foreign).split()]
+            for user, send in ((user, send) for user in USERS for send in ways):
+                if is_changed:
+                    assert await admin("eval", RESET, 0, OWN, OTHER) is None
+                expected = code_for(user, role, foreign)
+                reply = await send(await site.redis(user) if name in STATEFUL else clients[user], words)
+                is_changed = role != "reader" and not isinstance(reply, Refused)
+                if outcome(name, reply) != expected:
+                    wrong[filled(text, foreign), user.name, send.__name__] = reply
+
+    assert wrong == {}
+
+
+def filled(text, foreign):
+    first, *rest = text.split("@")
+    return first + "".join((OTHER if number == foreign else OWN) + each for number, each in enumerate(rest))
+
+
+def code_for(user, role, foreign):
+    if not user.has(role):
+        return "NOAUTH" if user.role == "public" else "NOPERM"
+    return "NOPERM" if user.is_limited and foreign is not None else "done"
+
+
+def outcome(name, reply):
+    """Returns the error code, or `done`. Four commands of the table are allowed, and then fail as they must."""
+    if not isinstance(reply, Refused) or (name in ("auth", "hello", "discard", "exec") and "NOAUTH" not in reply):
+        return "done"
+    return reply.split()[0]

@@ -1,0 +1,123 @@
+"""The tokens of the access tests, and clients for the four protocols."""
+
+import json
+from typing import NamedTuple
+
+import aiohttp
+from botocore.auth import SigV4Auth
+from botocore.credentials import Credentials
+
+from mufakat_server.services.operations.catalogue import OPERATIONS
+from tests.redis_clients.work import redis_ports
+from tests.services.redis.tools import RedisClient
+from tests.services.sqs.requests import parsed, serialized
+
+ROLES = ("public", "reader", "client", "admin")
+#: Names with `OWN` or `SECOND` belong to the limited tokens. `OTHER` sorts between the two.
+OWN, OTHER, SECOND = "mine-", "other-", "shop:"
+
+
+class User(NamedTuple):
+    role: str
+    is_limited: bool = False
+
+    @property
+    def name(self):
+        return f"limited-{self.role}" if self.is_limited else self.role
+
+    @property
+    def secret(self):
+        return None if self.role == "public" else f"secret-of-{self.name}"
+
+    def has(self, role):
+        return ROLES.index(self.role) >= ROLES.index(role)
+
+
+USERS = [User("public"), *(User(role, is_limited) for role in ROLES[1:] for is_limited in (False, True))]
+ADMIN, CLIENT = User("admin"), User("client")
+LIMITED, LIMITED_ADMIN = User("client", is_limited=True), User("admin", is_limited=True)
+
+TOKENS_SETTING = ",".join(
+    f"{user.role}:{user.secret}" + (f" name={user.name} prefix={SECOND}* prefix={OWN}" if user.is_limited else "")
+    for user in USERS[1:]
+)
+
+
+class Site:
+    """Connects to one node. Close it after the test."""
+
+    def __init__(self, cluster, node):
+        self.url = f"http://127.0.0.1:{cluster.port(node)}"
+        self._node = node
+        self._cluster = cluster
+        self._session = aiohttp.ClientSession(self.url)
+        self._redis = []
+        self._streams = {}
+        self._last_id = 0
+
+    async def close(self):
+        for each in (*self._redis, *self._streams.values(), self._session):
+            await each.close()
+
+    async def http(self, user, name, body=None, headers=None):
+        """Calls an operation. Returns the status, and the response if it is JSON."""
+        at, body = OPERATIONS.by_name[name].at, body or {}
+        fields = {"json": body} if at.method == "POST" else {"params": {k: str(v) for k, v in body.items()}}
+        headers = _headers(user) | (headers or {})
+        async with self._session.request(at.method, at.path, headers=headers, **fields) as response:
+            if response.content_type != "text/event-stream":
+                await response.read()
+            return response.status, await response.json() if response.content_type == "application/json" else None
+
+    async def ask(self, user, name, /, **body):
+        status, answer = await self.http(user, name, body)
+        assert status == 200, answer
+        return answer
+
+    async def socket(self, user):
+        """Returns the user's stream, with its greeting in the attribute `greeting`."""
+        if user not in self._streams:
+            socket = self._streams[user] = await self._session.ws_connect("/stream", headers=_headers(user))
+            ((_, _, socket.greeting),) = await socket.receive_json()
+        return self._streams[user]
+
+    async def stream(self, user, name, body=None):
+        """Calls an operation over the stream. The first event counts as a success, and ends the operation."""
+        try:
+            socket = await self.socket(user)
+        except aiohttp.WSServerHandshakeError as error:
+            return error.status, None
+        self._last_id = asked = self._last_id + 2
+        await socket.send_json([[asked, name, body or {}, {"credit": 1}]])
+        while True:
+            for number, status, answer in await socket.receive_json(timeout=10):
+                if number == asked:
+                    await socket.send_json([[asked + 1, "$cancel", {"of": asked}]])
+                    return 200 if status == 100 else status, answer
+
+    async def redis(self, user):
+        client = await RedisClient.connect(redis_ports(self._cluster)[self._node])
+        self._redis.append(client)
+        if user.secret:
+            assert await client("AUTH", user.secret) == "OK"
+        return client
+
+    async def sqs(self, user, operation, **members):
+        """Returns the error code or None, and the response."""
+        request = serialized(operation, self.url, **members)
+        if user.secret:
+            SigV4Auth(Credentials(user.role, user.secret), "sqs", "us-east-1").add_auth(request)
+        async with self._session.post("/", data=request.body, headers=dict(request.headers.items())) as response:
+            answer = parsed(operation, await response.read(), response.status, dict(response.headers))
+        return answer.get("Error", {}).get("Code"), answer
+
+    def queue_url(self, name):
+        return f"{self.url}/000000000000/{name}"
+
+    def audit_lines(self):
+        log = self._cluster.data_dir(self._node).with_name("node.log.audit")
+        return [json.loads(line) for line in log.read_text().splitlines()]
+
+
+def _headers(user):
+    return {"Authorization": f"Bearer {user.secret}"} if user.secret else {}
