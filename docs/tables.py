@@ -164,7 +164,8 @@ def _promising(promise: str) -> Callable[[], Iterator[str]]:
 def _promise(operation: Operation) -> str:
     if not set(operation.refuses) >= set(READ):
         return "look"
-    return "read" if operation.right == "reader" or operation.at.method == GET else "change"
+    is_backup = operation.name.startswith("admin.backup")
+    return "read" if operation.right == "reader" or operation.at.method == GET or is_backup else "change"
 
 
 def transitions() -> Iterator[str]:

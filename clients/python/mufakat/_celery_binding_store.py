@@ -2,7 +2,8 @@
 
 Each binding is a label of the empty queue `kombu.bindings.1.EXCHANGE`. Labels are as durable as messages, a `client`
 token may write them, and the cluster never deletes a queue that has labels. The labels of one queue have a size
-limit, so a large exchange continues on further pages: `kombu.bindings.2.EXCHANGE`, and so on.
+limit, so a large exchange continues on further pages: `kombu.bindings.2.EXCHANGE`, and so on. In the
+cluster, the `prefix` of the functions precedes the names of pages and queues. Bindings store queues without it.
 
 The name of a label is a hash of its value, which includes the end of the lease. A renewal therefore creates a new
 label, and a program that removes an expired label cannot remove the renewed one.
@@ -79,11 +80,11 @@ class Entry(NamedTuple):
     binding: Binding
 
 
-async def read(client: mufakat.Client, exchange: str) -> Pages:
+async def read(client: mufakat.Client, prefix: str, exchange: str) -> Pages:
     """Returns the pages of an exchange, with a linearizable read. Returns no page if the node has no labels."""
     pages: Pages = {}
     for number in count(1):
-        page = _page_name(exchange, number)
+        page = _page_name(prefix, exchange, number)
         labels = _labels_in(await client.ask("queue.stats", {"queue": page}, changes=False))
         if labels is not None:
             pages[page] = labels
@@ -92,10 +93,10 @@ async def read(client: mufakat.Client, exchange: str) -> Pages:
     return pages
 
 
-async def read_all(client: mufakat.Client) -> Pages:
+async def read_all(client: mufakat.Client, prefix: str) -> Pages:
     """Returns the pages of all exchanges."""
     pages: Pages = {}
-    body = {"prefix": PAGE_PREFIX, "limit": LIST_MAX}
+    body = {"prefix": prefix + PAGE_PREFIX, "limit": LIST_MAX}
     while True:
         listed = await client.ask("queue.list", body, changes=False)
         pages |= {row["queue"]: _labels_in(row) or {} for row in listed["queues"]}
@@ -119,7 +120,7 @@ def copies_in(pages: Pages, binding: Binding) -> list[Entry]:
     return [entry for entry in entries_in(pages) if entry.binding.until(binding.until_s) == binding]
 
 
-async def write(client: mufakat.Client, exchange: str, pages: Pages, binding: Binding) -> None:
+async def write(client: mufakat.Client, prefix: str, exchange: str, pages: Pages, binding: Binding) -> None:
     """Stores a binding in place of its copies, and removes the expired bindings of the exchange.
 
     Raises:
@@ -134,7 +135,7 @@ async def write(client: mufakat.Client, exchange: str, pages: Pages, binding: Bi
             (50, 20), "Channel.queue_bind", "506",
         )  # fmt: skip
     # A renewed binding stays on its page. Otherwise a sender that reads page by page could miss it.
-    page = copies[0].page if copies else await _page_with_room(client, exchange, pages)
+    page = copies[0].page if copies else await _page_with_room(client, prefix, exchange, pages)
     text = msgspec.json.encode(binding).decode()
     obsolete = [*copies, *expired]
     labels = dict.fromkeys(entry.label for entry in obsolete if entry.page == page) | {_hash(text): text}
@@ -158,17 +159,17 @@ async def clear(client: mufakat.Client, pages: Pages) -> None:
             await client.ask("queue.config", {"queue": page, "labels": dict.fromkeys(labels)})
 
 
-async def sweep(client: mufakat.Client) -> None:
+async def sweep(client: mufakat.Client, prefix: str) -> None:
     """Removes the expired bindings of all exchanges.
 
     A plain binding is removed only if its exchange has no other binding and the cluster has deleted its idle queue.
     """
-    pages = await read_all(client)
+    pages = await read_all(client, prefix)
     unused = []
     for entry in entries_in(pages):
         binding = entry.binding
         is_candidate = binding.is_plain and binding.end_s <= time() and len(pages[entry.page]) == 1
-        if not binding.is_active or (is_candidate and not await _exists(client, binding.queue)):
+        if not binding.is_active or (is_candidate and not await _exists(client, prefix + binding.queue)):
             unused.append(entry)
     await remove(client, unused)
 
@@ -177,13 +178,14 @@ async def _exists(client: mufakat.Client, queue: str) -> bool:
     return bool((await client.ask("queue.stats", {"queue": queue}, changes=False))["exists"])
 
 
-async def _page_with_room(client: mufakat.Client, exchange: str, pages: Pages) -> str:
+async def _page_with_room(client: mufakat.Client, prefix: str, exchange: str, pages: Pages) -> str:
     for page, labels in pages.items():
         size = sum(LABEL_OVERHEAD_BYTES + len(label) + len(text.encode()) for label, text in labels.items())
         if size < PAGE_BYTES_MAX:
             return page
-    await client.ask("queue.config", {"queue": _page_name(exchange, len(pages)), "labels": {CONTINUED: "yes"}})
-    return _page_name(exchange, len(pages) + 1)
+    last = _page_name(prefix, exchange, len(pages))
+    await client.ask("queue.config", {"queue": last, "labels": {CONTINUED: "yes"}})
+    return _page_name(prefix, exchange, len(pages) + 1)
 
 
 def _labels_in(stats: Mapping[str, Any]) -> dict[str, str] | None:
@@ -191,10 +193,10 @@ def _labels_in(stats: Mapping[str, Any]) -> dict[str, str] | None:
     return labels
 
 
-def _page_name(exchange: str, number: int) -> str:
-    is_short = len(exchange.encode()) <= EXCHANGE_BYTES_MAX
+def _page_name(prefix: str, exchange: str, number: int) -> str:
+    is_short = len(f"{prefix}{exchange}".encode()) <= EXCHANGE_BYTES_MAX
     is_valid = is_short and exchange.isprintable() and exchange == exchange.strip()
-    return f"{PAGE_PREFIX}{number}.{exchange if is_valid else _hash(exchange)}"
+    return f"{prefix}{PAGE_PREFIX}{number}.{exchange if is_valid else _hash(exchange)}"
 
 
 def _hash(text: str) -> str:

@@ -56,10 +56,12 @@ class Bindings:
     """The bindings of the cluster, as one connection uses them. All methods run in the client's event loop.
 
     Args:
+        prefix: precedes the name of each queue in the cluster.
         consumed: the queues that the connection currently consumes from.
     """
 
-    def __init__(self, consumed: Container[str]) -> None:
+    def __init__(self, prefix: str, consumed: Container[str]) -> None:
+        self._prefix = prefix
         self._consumed = consumed
         #: The leases by exchange and binding. These bindings have no `until_s`.
         self._leases: dict[str, dict[Binding, Lease]] = {}
@@ -69,26 +71,26 @@ class Bindings:
 
     async def of(self, client: mufakat.Client, exchange: str) -> list[Binding]:
         """Returns the active bindings of an exchange."""
-        entries = store.entries_in(await store.read(client, exchange))
+        entries = store.entries_in(await store.read(client, self._prefix, exchange))
         # The cluster may not have these bindings, but the program relies on its own declarations.
         own = [binding for binding, lease in self._leases.get(exchange, {}).items() if lease.is_over]
         return [*(entry.binding for entry in entries if entry.binding.is_active), *own]
 
     async def has_queue(self, client: mufakat.Client, queue: str) -> bool:
         """Returns True if any program has bound the queue to an exchange."""
-        entries = store.entries_in(await store.read_all(client))
+        entries = store.entries_in(await store.read_all(client, self._prefix))
         return any(entry.binding.queue == queue and entry.binding.is_active for entry in entries)
 
     async def add(self, client: mufakat.Client, exchange: str, binding: Binding, seconds: float) -> None:
         """Stores a binding with a lease of `seconds`, which may be infinite."""
         async with self._lock:
-            pages = await store.read(client, exchange)
+            pages = await store.read(client, self._prefix, exchange)
             # Unused pages can only accumulate if programs create pages, so these programs remove them.
             is_new = bool(pages) and not any(pages.values())
             try:
                 if is_new and monotonic() - self._swept_s >= SWEEP_SECONDS:
                     self._swept_s = monotonic()
-                    await store.sweep(client)
+                    await store.sweep(client, self._prefix)
                 await self._store(client, exchange, pages, binding, Lease(seconds))
             except Refused as error:
                 # A program with the role `reader` declares a queue to count its messages, or to receive broadcasts.
@@ -100,16 +102,17 @@ class Bindings:
             return (binding.key, binding.queue) == (key, queue)
 
         async with self._lock:
-            await self._remove(client, await store.read(client, exchange), [exchange], matches)
+            await self._remove(client, await store.read(client, self._prefix, exchange), [exchange], matches)
 
     async def remove_queue(self, client: mufakat.Client, queue: str) -> None:
         """Removes all bindings of a queue, including those that other programs have made."""
         async with self._lock:
-            await self._remove(client, await store.read_all(client), [*self._leases], lambda it: it.queue == queue)
+            pages = await store.read_all(client, self._prefix)
+            await self._remove(client, pages, [*self._leases], lambda it: it.queue == queue)
 
     async def remove_exchange(self, client: mufakat.Client, exchange: str) -> None:
         async with self._lock:
-            await store.clear(client, await store.read(client, exchange))
+            await store.clear(client, await store.read(client, self._prefix, exchange))
             self._leases.pop(exchange, None)
 
     async def release(self, client: mufakat.Client) -> None:
@@ -121,7 +124,7 @@ class Bindings:
             leases, self._leases = self._leases, {}
             for exchange, held in leases.items():
                 if owned := [binding for binding in held if binding.owner]:
-                    pages = await store.read(client, exchange)
+                    pages = await store.read(client, self._prefix, exchange)
                     await store.remove(client, (copy for each in owned for copy in store.copies_in(pages, each)))
 
     async def keep(self, client: mufakat.Client) -> None:
@@ -139,7 +142,7 @@ class Bindings:
         for binding, lease in tuple(self._leases.get(exchange, {}).items()):
             if lease.is_fresh(lease.until_s) or (binding.is_plain and binding.queue not in self._consumed):
                 continue
-            pages = await store.read(client, exchange)
+            pages = await store.read(client, self._prefix, exchange)
             if lease.is_over or store.copies_in(pages, binding):
                 await self._store(client, exchange, pages, binding, lease)
             else:
@@ -153,8 +156,9 @@ class Bindings:
         # Without pages, the node belongs to a release without labels. Only this connection knows the binding then.
         if pages and not lease.is_fresh(lease.until_s):
             until_s = time() + lease.seconds
+            leased = binding.until(until_s if until_s < inf else None)
             try:
-                await store.write(client, exchange, pages, binding.until(until_s if until_s < inf else None))
+                await store.write(client, self._prefix, exchange, pages, leased)
                 lease.until_s = until_s
             except (Unavailable, Overloaded) as error:
                 # `not_ready` means that such a node is still a member. A full cluster must not stop the programs

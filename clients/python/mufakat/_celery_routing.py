@@ -47,12 +47,14 @@ class Declarations:
     """The queues and bindings that one connection has declared.
 
     Args:
+        prefix: precedes the name of each queue in the cluster.
         consumed: the queues that the connection currently consumes from.
     """
 
-    def __init__(self, site: sync.Client, consumed: Container[str]) -> None:
+    def __init__(self, site: sync.Client, prefix: str, consumed: Container[str]) -> None:
         self.site = site
-        self.bindings = Bindings(consumed)
+        self.prefix = prefix
+        self.bindings = Bindings(prefix, consumed)
         #: Identifies this connection in the bindings of its exclusive queues.
         self.owner = token_hex(6)
         #: The declared queues, and the lease of their bindings in seconds. The cluster creates a queue only for its
@@ -69,6 +71,12 @@ class Declarations:
     def is_transient(self, queue: str) -> bool:
         """Returns True for a broadcast or reply queue, which gets its messages through the cache."""
         return queue in self.fanouts or is_reply_queue(queue)
+
+    def stats(self, queue: str) -> Mapping[str, Any]:
+        return self.site.queue(self.prefix + queue).stats()
+
+    def ask(self, operation: str, queue: str, **fields: object) -> Mapping[str, Any]:
+        return self.site.ask(operation, {"queue": self.prefix + queue, **fields})
 
     def may_warn(self, exchange: str) -> bool:
         return monotonic() - self.warned_s.get(exchange, -inf) >= WARNING_SECONDS
@@ -93,7 +101,7 @@ class Declarations:
         for queue in self.exclusive:
             if not self.is_transient(queue):
                 with suppress(MufakatError):
-                    self.site.ask("queue.delete", {"queue": queue, "force": True})
+                    self.ask("queue.delete", queue, force=True)
         self.exclusive.clear()
 
 
@@ -129,14 +137,14 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **options: Any) -> None:
         """Deletes a queue and its bindings. Like kombu's other transports, does nothing if a condition fails."""
         declared = self._declared
-        stats = declared.site.queue(queue).stats()
+        stats = declared.stats(queue)
         # Consumers of other connections are only visible through their messages in flight.
         is_used = queue in self.connection._callbacks or stats["in_flight"]
         has_messages = stats["ready"] or stats["delayed"] or stats["in_flight"]
         if (if_unused and is_used) or (if_empty and has_messages):
             return
         try:
-            declared.site.ask("queue.delete", {"queue": queue, "force": True})
+            declared.ask("queue.delete", queue, force=True)
         except Refused as error:
             # Only the role `admin` may delete a queue. But the cluster itself removes an empty queue after a day.
             if error.reason != "forbidden" or has_messages:
@@ -153,18 +161,16 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         declared = self._declared
         if queue in declared.queues or declared.is_transient(queue):
             return True
-        return bool(declared.site.queue(queue).stats()["exists"]) or declared.run(declared.bindings.has_queue, queue)
+        return bool(declared.stats(queue)["exists"]) or declared.run(declared.bindings.has_queue, queue)
 
     def _size(self, queue: str) -> int:
         # Return 0 for a transient queue. Celery requests the reply queue's size for each task, but ignores it.
-        return 0 if self._declared.is_transient(queue) else int(self._declared.site.queue(queue).stats()["ready"])
+        return 0 if self._declared.is_transient(queue) else int(self._declared.stats(queue)["ready"])
 
     def _purge(self, queue: str) -> int:
         """Deletes all ready and delayed messages, and returns their number."""
-        site = self._declared.site
-        return sum(
-            int(site.ask("queue.purge", {"queue": queue, "state": state})["purged"]) for state in ("ready", "delayed")
-        )
+        ask = self._declared.ask
+        return sum(int(ask("queue.purge", queue, state=each)["purged"]) for each in ("ready", "delayed"))
 
     # Exchanges and bindings
 
@@ -282,7 +288,7 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         return bool(matching)
 
     def _put_fanout(self, exchange: str, message: Mapping[str, Any], routing_key: str, **options: Any) -> None:
-        publish(self._declared.site, exchange, message)
+        publish(self._declared.site, self._declared.prefix, exchange, message)
 
     def _on_unroutable(self, message: dict[str, Any], exchange: str, key: str) -> None:
         """Drops the message, as Redis and RabbitMQ do. An error would break a publisher that has no subscriber."""

@@ -47,12 +47,12 @@ def is_reply_queue(queue: str) -> bool:
     return _REPLY_QUEUE.fullmatch(queue) is not None
 
 
-def publish(site: sync.Client, name: str, message: Mapping[str, Any], ttl: float | None = None) -> None:
-    """Publishes a transient message to the exchange or reply queue `name`."""
+def publish(site: sync.Client, prefix: str, name: str, message: Mapping[str, Any], ttl: float | None = None) -> None:
+    """Publishes a transient message to the exchange or reply queue `name`. `prefix` is the option `name_prefix`."""
     is_result = is_reply_queue(name) and not name.endswith(".pidbox")
     ttl = ttl or (RESULT_SECONDS if is_result else BROADCAST_SECONDS)
     # Keys begin with a timestamp, so that messages are read in the order of publication.
-    site.cache(prefix=_prefix(name)).put(f"{time_ns():016x}{token_hex(4)}", message, ttl=ttl)
+    site.cache(prefix=_key_prefix(prefix, name)).put(f"{time_ns():016x}{token_hex(4)}", message, ttl=ttl)
 
 
 class TransientMessage:
@@ -88,11 +88,11 @@ class Mailbox:
         exchange: the fanout exchange that the queue is bound to. None for a reply queue, which has only one reader.
     """
 
-    def __init__(self, client: mufakat.Client, queue: str, exchange: str | None = None) -> None:
+    def __init__(self, client: mufakat.Client, prefix: str, queue: str, exchange: str | None = None) -> None:
         self.queue = queue
         self._client = client
         self._is_reply_queue = exchange is None
-        self._prefix = _prefix(exchange or queue)
+        self._prefix = _key_prefix(prefix, exchange or queue)
         self._cache = client.cache(prefix=self._prefix)
         #: `_found` has the keys of unread replies, oldest first. `_taken` has those of unacknowledged replies.
         self._found: deque[str] = deque()
@@ -168,5 +168,5 @@ class Mailbox:
         return TransientMessage(self, key, payload)
 
 
-def _prefix(name: str) -> str:
-    return f"kombu:{name}:"
+def _key_prefix(prefix: str, name: str) -> str:
+    return f"{prefix}kombu:{name}:"

@@ -137,7 +137,7 @@ class Channel(RoutingChannel):
         if self._transport.is_transient(queue):
             self._transport.listen(queue)
         else:
-            self._prefetcher.add(queue)
+            self._prefetcher.add(self._transport.prefix + queue)
             self._transport.wake()
 
     def basic_cancel(self, consumer_tag: str) -> None:
@@ -184,7 +184,7 @@ class Channel(RoutingChannel):
 
     def _give_back(self, queue: str) -> None:
         if self._transport.is_own:
-            for taken in self._prefetcher.remove(queue):
+            for taken in self._prefetcher.remove(self._transport.prefix + queue):
                 self._settle_in_background(taken.give_back())
 
     def _end(self, tag: str, end: End) -> None:
@@ -215,8 +215,8 @@ class Channel(RoutingChannel):
     # Queues
 
     def _get(self, queue: str, timeout: float | None = None) -> dict[str, Any]:
-        is_transient = self._transport.is_transient(queue)
-        taken = self._transport.take_transient(queue) if is_transient else self._prefetcher.get(queue)
+        is_transient, stored = self._transport.is_transient(queue), self._transport.prefix + queue
+        taken = self._transport.take_transient(queue) if is_transient else self._prefetcher.get(stored)
         if taken is None:
             raise Empty
         return self._transport.tagged(taken)
@@ -231,7 +231,7 @@ class Channel(RoutingChannel):
             return
         name = queue.removesuffix(CACHE_REPLY_SUFFIX)
         if is_reply_queue(name) and (name != queue or not is_result_queue(name)):
-            publish(self._transport.site, name, message, ttl)
+            publish(self._transport.site, self._transport.prefix, name, message, ttl)
             return
         if is_result_queue(properties.get("reply_to") or ""):
             properties["reply_to"] += CACHE_REPLY_SUFFIX
@@ -242,7 +242,7 @@ class Channel(RoutingChannel):
         # rejects a date that, by its own clock, is beyond `ttl` or the maximum delay. So send a delay if the date
         # is near either.
         has_date = 0 < delay < min(ttl or inf, TASK_SECONDS_MAX) - SKEW_SECONDS_MAX
-        self._transport.site.queue(queue).send(
+        self._transport.site.queue(self._transport.prefix + queue).send(
             message,
             delay=0.0 if has_date else min(delay, TASK_SECONDS_MAX),
             at=eta if has_date else None,
@@ -252,7 +252,8 @@ class Channel(RoutingChannel):
 
 
 class Transport(virtual.Transport):
-    """The kombu transport for `mufakat://`. Its options are `visibility_timeout`, in seconds, and `token`."""
+    """The kombu transport for `mufakat://`. Its options are `visibility_timeout`, in seconds, `token`, and
+    `name_prefix`, which precedes the names of all queues and keys in the cluster."""
 
     Channel = Channel
 
@@ -279,6 +280,7 @@ class Transport(virtual.Transport):
         client.hostname, client.password = self._address, self._token or None
         client.transport_options = {name: value for name, value in more.items() if name != "token"}
         self.visibility: float = float(more.get("visibility_timeout", VISIBILITY_SECONDS))
+        self.prefix: str = more.get("name_prefix", "")
         #: Unacknowledged messages by delivery tag.
         self.taken: dict[str, Taken] = {}
         #: Makes delivery tags unique. A message can be delivered again, and a broadcast to several queues.
@@ -303,7 +305,7 @@ class Transport(virtual.Transport):
 
     @cached_property
     def declared(self) -> Declarations:
-        return Declarations(self.site, self._callbacks)
+        return Declarations(self.site, self.prefix, self._callbacks)
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
         """Returns the broker URL for display. The token is masked unless `include_password` is set."""
@@ -371,7 +373,8 @@ class Transport(virtual.Transport):
             self._waker.notify()
 
     def deliver(self, taken: Taken) -> None:
-        self._deliver(self.tagged(taken), taken.queue)
+        queue = taken.queue if isinstance(taken, TransientMessage) else taken.queue.removeprefix(self.prefix)
+        self._deliver(self.tagged(taken), queue)
 
     def tagged(self, taken: Taken) -> dict[str, Any]:
         """Converts a received message to kombu's format, and registers its delivery tag."""
@@ -426,7 +429,7 @@ class Transport(virtual.Transport):
     def _mailbox(self, queue: str, client: mufakat.Client) -> Mailbox:
         source = queue, self.declared.fanouts.get(queue)
         if source not in self._mailboxes:
-            self._mailboxes[source] = Mailbox(client, *source)
+            self._mailboxes[source] = Mailbox(client, self.prefix, *source)
         return self._mailboxes[source]
 
 

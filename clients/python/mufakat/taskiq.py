@@ -164,14 +164,16 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
         addresses: node addresses, as a list or comma-separated.
         ttl: seconds for which a result is kept.
         token: the access token, if the cluster requires one.
+        prefix: precedes all keys, for a token that is limited to a prefix.
     """
 
     def __init__(
-        self, addresses: str | Sequence[str], *, ttl: float = RESULT_SECONDS, token: str | None = None
-    ) -> None:
+        self, addresses: str | Sequence[str], *, ttl: float = RESULT_SECONDS, token: str | None = None,
+        prefix: str = "",
+    ) -> None:  # fmt: skip
         self._client = connect(addresses, token=token)
-        self._results = self._client.cache(prefix="taskiq:result:")
-        self._progress = self._client.cache(prefix="taskiq:progress:")
+        self._results = self._client.cache(prefix=f"{prefix}taskiq:result:")
+        self._progress = self._client.cache(prefix=f"{prefix}taskiq:progress:")
         self._ttl = ttl
 
     async def set_result(self, task_id: str, result: TaskiqResult[Returned]) -> None:
