@@ -58,6 +58,15 @@ def test_last_column_of_the_queues_is_visible_next_to_the_details(page, site):
         assert page.get_by_role("group", name="All queues").evaluate("list => list.scrollWidth <= list.clientWidth")
 
 
+@pytest.mark.nightly
+@pytest.mark.parametrize(("view", "name"), [("locks?key=nightly&contains=nightly", "Held locks"),
+                                            ("cache?key=user:1&prefix=user:1", "Lines")])  # fmt: skip
+def test_last_column_of_the_other_lists_is_visible_next_to_the_details(page, view, name):
+    page.goto(f"/#/{view}")
+
+    assert page.get_by_role("group", name=name).evaluate("list => list.scrollWidth <= list.clientWidth")
+
+
 @pytest.mark.parametrize("width", [1300])
 def test_last_time_label_of_a_chart_is_not_cut_off(page):
     page.add_init_script(MEASURE_LABELS)

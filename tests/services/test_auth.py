@@ -170,4 +170,4 @@ def test_operations_with_a_non_default_role_are_listed_here():
     assert OPERATIONS.paths("public") == {"/health", "/livez", "/readyz"}
     assert {path for path in OPERATIONS.paths("admin") if not path.startswith("/admin/")} == forced
     assert {each.right for each in OPERATIONS if each.at.path.startswith("/admin/")} == {"admin"}
-    assert reading == {"lock.validate", "cache.get", "cache.mget"}
+    assert reading == {"lock.validate", "cache.get", "cache.mget", "lock.history", "queue.history", "cache.history"}

@@ -2,6 +2,7 @@
 
 import { html } from "../vendor/htm-preact/standalone.module.js";
 import { Backups } from "./backups.js";
+import { Connections } from "./connections.js";
 import { Limits } from "./limits.js";
 import { Members } from "./members.js";
 import { Nodes } from "./nodes.js";
@@ -13,6 +14,7 @@ const TABS = {
   members: ["Members", Members, "reader"],
   limits: ["Limits", Limits, "admin"],
   backups: ["Backups", Backups, "reader"],
+  connections: ["Connections", Connections, "admin"],
 };
 
 export function Admin({ site, asked }) {

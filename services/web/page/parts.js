@@ -149,7 +149,7 @@ export function AskFirst({ name, title = `${name}?`, yes = name, onYes, onClose,
 }
 
 /** The confirmation dialog. If `onYes` returns a promise that rejects, the dialog shows the error. */
-function Question({ title, children, yes, onYes, onClose }) {
+export function Question({ title, children, yes, onYes, onClose }) {
   const dialog = useRef();
   const [problem, setProblem] = useState(null);
   const [isBusy, setBusy] = useState(false);

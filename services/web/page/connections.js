@@ -1,0 +1,75 @@
+// Lists the client connections of all nodes, busiest first, and closes one.
+
+import { html, useState } from "../vendor/htm-preact/standalone.module.js";
+import { count, duration, plural, rate } from "./format.js";
+import { Name } from "./names.js";
+import { Done, Problem, Question, Search, useAnswers } from "./parts.js";
+import { explain } from "./problems.js";
+import { change, withoutEmpty } from "./route.js";
+
+const ROWS_MAX = 50;
+const AGAIN_MS = 3000;
+
+export function Connections({ site, asked }) {
+  const all = [...site.nodes.values()].sort((a, b) => (a.id < b.id ? -1 : 1));
+  const nodes = all.filter(({ id }) => !asked.node || id === asked.node);
+  const body = withoutEmpty({ contains: asked.text, limit: ROWS_MAX });
+  const { answers, problems, again } = useAnswers(site, nodes, "admin.connections", body, AGAIN_MS);
+  const [told, setTold] = useState(null);
+  // The chosen connection is kept here, because its row can leave the table while the dialog is open.
+  const [chosen, setChosen] = useState(null);
+  const fetched = Object.entries(answers).flatMap(([node, { connections }]) => connections.map((each) => ({ ...each, node })));
+  const total = Object.values(answers).reduce((sum, each) => sum + each.count, 0);
+  const busiest = fetched.sort((a, b) => b.requests_per_s - a.requests_per_s).slice(0, ROWS_MAX);
+  const close = async ({ node, id, address }) => {
+    const { ok } = await site.ask("admin.close_connection", { id }, { node });
+    setTold(`The connection from ${address} ${ok ? "is closed" : "had already ended"}.`);
+    again();
+  };
+  return html`<section class="card" aria-label="Client connections">
+    <div class="title">
+      <${Search} label="Client, protocol or user contains" value=${asked.text} onChange=${(text) => change({ text }, { replace: true })} />
+      <label class="search"><span>Node</span>
+        <select value=${asked.node ?? ""} onChange=${(event) => change({ node: event.target.value })}>
+          <option value="">all</option>${all.map(({ id }) => html`<option value=${id}>${id}</option>`)}</select></label>
+      ${Object.keys(answers).length ? html`<p>${plural(total, "connection")}</p>` : null}
+    </div>
+    <${Missing} nodes=${nodes} problems=${problems} />
+    <${Done} text=${told} />
+    ${busiest.length ? html`<${Table} connections=${busiest} onClose=${setChosen} />` : null}
+    <p class="note">${total > ROWS_MAX ? `The busiest ${ROWS_MAX} are shown. ` : ""}This page has a stream to each node, too.</p>
+    ${chosen ? html`<${Question} title="Close this connection?" yes="Close connection" onYes=${() => close(chosen)} onClose=${() => setChosen(null)}>
+      <p>${chosen.node} ends the ${chosen.protocol} connection from <strong>${chosen.address}</strong>${
+        chosen.name ? html` (<${Client} name=${chosen.name} />)` : null}.</p>
+      <p>The effect is that of a network failure: its waits end, and most clients connect again.</p><//>` : null}
+  </section>`;
+}
+
+/** Every browser sends a user agent of over 100 characters that begins with "Mozilla/". */
+function Client({ name }) {
+  return name.startsWith("Mozilla/") ? html`<span title=${name}>web browser</span>` : html`<${Name} of=${name} />`;
+}
+
+/** Names the nodes whose connections are missing in the table, once for each cause. */
+function Missing({ nodes, problems }) {
+  const causeOf = ({ id, isGone }) => (isGone ? "The page has no connection there." : problems[id] ? explain(problems[id]) : "");
+  return Object.entries(Object.groupBy(nodes, causeOf)).filter(([cause]) => cause).map(([cause, those]) => html`
+    <${Problem} key=${cause} error=${new Error(`The connections of ${those.map(({ id }) => id).join(", ")} are not shown. ${cause}`)} />`);
+}
+
+function Table({ connections, onClose }) {
+  return html`<table class="connections stacked">
+    <thead><tr>${["Client", "Node", "Protocol", "User"].map((name) => html`<th scope="col">${name}</th>`)}
+      ${["Age", "Requests", "Rate"].map((name) => html`<th scope="col" class="number">${name}</th>`)}<td></td></tr></thead>
+    <tbody>${connections.map((each) => html`<tr key="${each.node} ${each.id}">
+      <th scope="row">${each.address}${each.name ? html`<div class="quiet"><${Client} name=${each.name} /></div>` : null}</th>
+      <td data-name="Node">${each.node}</td>
+      <td data-name="Protocol">${each.protocol}</td>
+      <td data-name="User">${each.user ?? "–"}</td>
+      <td class="number" data-name="Age">${duration(each.age_s)}</td>
+      <td class="number" data-name="Requests">${count(each.requests)}</td>
+      <td class="number" data-name="Rate">${rate(each.requests_per_s)}</td>
+      <td class="action"><button class="danger" onClick=${() => onClose(each)}>Close</button></td>
+    </tr>`)}</tbody>
+  </table>`;
+}
