@@ -8,13 +8,13 @@ import { Members } from "./members.js";
 import { Nodes } from "./nodes.js";
 import { to } from "./route.js";
 
-/** Maps the tab name in the URL to [label, component, the role that may see it]. */
+/** Maps the tab name in the URL to [label, component, the right that it needs]. */
 const TABS = {
   nodes: ["Nodes", Nodes, "reader"],
   members: ["Members", Members, "reader"],
-  limits: ["Limits", Limits, "admin"],
+  limits: ["Limits", Limits, "cluster"],
   backups: ["Backups", Backups, "reader"],
-  connections: ["Connections", Connections, "admin"],
+  connections: ["Connections", Connections, "cluster"],
 };
 
 export function Admin({ site, asked }) {
@@ -27,5 +27,6 @@ export function Admin({ site, asked }) {
         <a href=${to("admin", { show })} aria-current=${show === shown ? "page" : null}>${label}</a>`)}</nav>
     </div>
     ${site.may(right) ? html`<${Tab} site=${site} asked=${asked} />`
-      : html`<p class="card">This tab needs a token with the role ${right}. Your token has the role ${site.role}.</p>`}`;
+      : html`<p class="card">This tab needs a token with the role admin${
+        site.prefixes ? " and without prefixes." : `. Your token has the role ${site.role}.`}</p>`}`;
 }

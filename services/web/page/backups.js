@@ -45,7 +45,7 @@ export function Backups({ site }) {
       <tbody>${site.groups.map((group) => html`<tr key=${group}>
         <th scope="row">${TITLES[group]}</th>
         <td class="wide" data-name="Last complete backup"><${Last} nodes=${site.of(group)} group=${group} backups=${backups} /></td>
-        <td class="action wide">${site.may("admin") ? html`<${Download} site=${site} group=${group} tell=${tell} />` : null}</td>
+        <td class="action wide">${site.may("cluster") ? html`<${Download} site=${site} group=${group} tell=${tell} />` : null}</td>
       </tr>`)}</tbody>
     </table>
     <p class="note">A backup has every write that was acknowledged before it began. The node keeps serving meanwhile. The

@@ -48,10 +48,11 @@ function HitRate({ site }) {
 }
 
 function Grid({ site, asked }) {
-  const start = asked.db ? escapedPrefix(asked.db, asked.prefix ?? "") : asked.prefix ?? "";
+  const stored = (prefix) => (asked.db ? escapedPrefix(asked.db, prefix) : prefix);
+  const start = stored(asked.prefix ?? "");
   const body = withoutEmpty({ prefix: start, after: asked.after, limit: ROWS_MAX });
   const { answer, problem, at, again } = useAnswer(site, "cache.lines", body, { every: 3000 });
-  const changed = useChanges(site, start, answer?.lines, at, again);
+  const changed = useChanges(site, site.narrowed(asked.prefix ?? "").map(stored), answer?.lines, at, again);
   const nodes = site.of("cache").map(({ id }) => id);
   const lines = answer?.lines.map((line) => ({ ...line, ...changed.get(line.key) })) ?? [];
   return html`<section class="card" aria-label="Lines">
@@ -62,7 +63,9 @@ function Grid({ site, asked }) {
         <select value=${asked.db ?? ""} onChange=${(event) => change({ db: event.target.value, after: "" })}>
           <option value="">${asked.prefix ? "0" : "all"}</option>${DATABASES.map((db) => html`<option value=${db}>${db}</option>`)}
         </select></label>
-      <a href=${to("cache", { ...asked, key: "", history: `${start}*` })}>History of these keys</a>
+      ${site.narrowed(asked.prefix ?? "").map((prefix) => html`
+        <a href=${to("cache", { ...asked, key: "", history: `${stored(prefix)}*` })}>History of ${
+          prefix === (asked.prefix ?? "") ? "these keys" : `${prefix}*`}</a>`)}
       <ul class="key" aria-label="What the letters mean">${Object.entries(STATES).map(([letter, word]) => html`
         <li><span class="mesi ${letter}">${letter}</span> ${word}</li>`)}</ul>
     </div>
@@ -105,7 +108,7 @@ function Cell({ state }) {
  * Returns the version and states of each key that changed since `lines` was fetched at time `at`. Calls `again` to
  * reload the lines when a key is added or removed. Renders only a few times per second, even under heavy writes.
  */
-function useChanges(site, prefix, lines, at, again) {
+function useChanges(site, prefixes, lines, at, again) {
   const [changed, setChanged] = useState(new Map());
   const shown = useRef();
   shown.current = { again, keys: new Set(lines?.map(({ key }) => key)), isWhole: lines && lines.length < ROWS_MAX };
@@ -123,18 +126,19 @@ function useChanges(site, prefix, lines, at, again) {
       news = new Map();
       isOther = false;
     };
-    const stop = node.stream.follow("cache.watch", { prefix }, (event, { key, version, states }) => {
+    const onEvent = (event, { key, version, states }) => {
       const isThere = event === "write" || event === "fill";
       const isKnown = shown.current.keys.has(key);
       if (site.isFrozen || !key || (!isKnown && !shown.current.isWhole)) return;
       if (isThere && isKnown) news.set(key, { version, states });
       else isOther = true;
       timer ??= setTimeout(show, SHOW_MS);
-    }, () => {});
+    };
+    const stops = prefixes.map((prefix) => node.stream.follow("cache.watch", { prefix }, onEvent, () => {}));
     return () => {
       clearTimeout(timer);
-      stop();
+      stops.forEach((stop) => stop());
     };
-  }, [node?.stream, prefix]);
+  }, [node?.stream, JSON.stringify(prefixes)]);
   return changed;
 }

@@ -65,7 +65,7 @@ function Page() {
     </header>
     <main id="main" tabindex="-1">
       ${site.needsToken ? html`<${AskToken} problem=${token ? site.problem : null} onToken=${keepToken} />`
-        : site.nodes.size ? html`<${Lost} site=${site} /><${View} site=${site} asked=${asked} />`
+        : site.nodes.size ? html`<${Lost} site=${site} /><${Limited} site=${site} /><${View} site=${site} asked=${asked} />`
         : html`<p class=${site.problem ? "problem" : "quiet"} role="status">${site.problem ?? "Connecting…"}</p>`}
     </main>
     <footer>
@@ -90,7 +90,13 @@ function skip(event) {
 
 function Lost({ site }) {
   if (site.door) return null;
-  return html`<p class="problem" role="alert">The connection is lost; trying again. What is shown is of before.</p>`;
+  return html`<p class="problem" role="alert">The connection is lost, so the data below is outdated. Trying again.</p>`;
+}
+
+function Limited({ site }) {
+  if (!site.prefixes) return null;
+  return html`<p class="hint">Your token shows only names that begin with ${site.prefixes.map((prefix, index) => html`${
+    index ? " or " : ""}<code>${prefix}</code>`)}. Some totals count all names.</p>`;
 }
 
 /** Button that pauses the page's updates. The cluster is not affected. */

@@ -39,7 +39,7 @@ function Card({ site, groups }) {
     <div class="title">
       <h2 id=${heading}>${titleOf(groups)}</h2>
       <p>${describe(groups, tolerance)}</p>
-      ${site.may("admin") ? html`<span class="end"><${Add} site=${site} groups=${groups} tell=${setTold} /></span>` : null}
+      ${site.may("cluster") ? html`<span class="end"><${Add} site=${site} groups=${groups} tell=${setTold} /></span>` : null}
     </div>
     <${Done} text=${told} />
     <table class="members stacked">
@@ -50,7 +50,7 @@ function Card({ site, groups }) {
           : html` <${Tag} kind="gone">does not respond<//>`}</th>
         <td class="wide"><span class="name">${groups.map(({ addresses }) => addresses[id]).find(Boolean) ?? "–"}</span></td>
         ${groups.map((group) => html`<td data-name=${groups.length > 1 ? TITLES[group.name] : null}><${Role} group=${group} id=${id} /></td>`)}
-        <td class="action">${site.may("admin") ? html`<${Remove} site=${site} id=${id} tell=${setTold}
+        <td class="action">${site.may("cluster") ? html`<${Remove} site=${site} id=${id} tell=${setTold}
           groups=${groups.filter(({ voters, learners }) => [...voters, ...learners].includes(id))} />` : null}</td>
       </tr>`)}</tbody>
     </table>

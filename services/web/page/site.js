@@ -95,9 +95,22 @@ export class Site {
     return this.greeting?.role ?? "admin";
   }
 
+  /** The beginnings of the names that the token may use, or null if it may use all names. */
+  get prefixes() {
+    return this.greeting?.prefixes ?? null;
+  }
+
+  /** `cluster` is the right to the operations of `/admin/`, which a token with prefixes never has. */
   may(right) {
+    if (right === "cluster") return this.may("admin") && !this.prefixes;
     const ranks = ["public", "reader", "client", "admin"];
     return ranks.indexOf(this.role) >= ranks.indexOf(right);
+  }
+
+  /** Returns the prefixes of the names that begin with `wanted` and that the token may use. */
+  narrowed(wanted) {
+    if (!this.prefixes || this.prefixes.some((prefix) => wanted.startsWith(prefix))) return [wanted];
+    return this.prefixes.filter((prefix) => prefix.startsWith(wanted));
   }
 
   /** The groups that have a known node. */
