@@ -75,6 +75,9 @@ _REQUIRED_TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key",
 
 CLUSTER_SECRET_LENGTH_MIN = 16
 
+#: The default audit log has the name of the log file with the suffix, or else this name in the data directory.
+AUDIT_SUFFIX, AUDIT_NAME = ".audit", "audit.log"
+
 #: Minimum similarity (`difflib` ratio) at which a name counts as a misspelling: about one wrong letter in eight.
 SIMILARITY_MIN = 0.87
 #: Similarity above which an error suggests a setting, such as MUFAKAT_AUTH_TOKENS for MUFAKAT_TOKENS.
@@ -403,7 +406,7 @@ def _complete(settings: Settings) -> Settings:
             f"names {', '.join(sorted(cluster))} but not this node, {settings.node_id} (MUFAKAT_NODE_ID)",
         )
     port, data_dir = cluster[settings.node_id][1], settings.data_dir or f".mufakat/{settings.node_id}"
-    default_audit_file = f"{settings.log_file}.audit" if settings.log_file else f"{data_dir}/audit.log"
+    default_audit_file = settings.log_file + AUDIT_SUFFIX if settings.log_file else f"{data_dir}/{AUDIT_NAME}"
     return replace(
         settings,
         cluster=cluster,

@@ -36,9 +36,10 @@ class Usage:
             self._per_s = (self.requests - self._counted) / (now_s - self._counted_s)
             self._counted, self._counted_s = self.requests, now_s
 
-    def per_s(self, now_s: float) -> float:
-        """Returns the last measured rate. A new connection counts as open for at least a second."""
-        return self.requests / max(1.0, now_s - self.opened_s) if self._per_s is None else self._per_s
+    @property
+    def per_s(self) -> float:
+        """The last measured rate. Before the first measurement, all requests so far fall into one interval."""
+        return self.requests / RATE_SECONDS if self._per_s is None else self._per_s
 
 
 class OpenConnection(Protocol):

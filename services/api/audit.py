@@ -16,8 +16,8 @@ from mufakat_server.common.logs import AUDIT_LOGGER, SparseLog, get_logger
 from mufakat_server.common.tokens import Token
 from mufakat_server.services.api.errors import from_raft
 
-#: A longer request is cut to this many bytes, and recorded as text.
-REQUEST_BYTES_MAX = 2_000
+#: A longer request or response is cut to this many bytes, and recorded as text.
+FIELD_BYTES_MAX = 2_000
 
 _logger = get_logger(AUDIT_LOGGER)
 _sparse = SparseLog(_logger)
@@ -34,6 +34,7 @@ class AuditEntry:
     request: Any = None
     #: `ok`, or the `reason` of the failure.
     result: str = "ok"
+    response: Any = None
 
     @contextmanager
     def recording(self) -> Iterator["AuditEntry"]:
@@ -59,16 +60,22 @@ class AuditEntry:
         _sparse.info("audit", f"{fields['token']} {self.operation} {self.result}", **fields)
 
     def _fields(self) -> dict[str, Any]:
-        encoded = json.encode(self.request)
-        is_long = len(encoded) > REQUEST_BYTES_MAX
         return {
             "token": None if self.token is None else self.token.name,
             "address": self.address,
             "protocol": self.protocol,
             "operation": self.operation,
-            "request": encoded[:REQUEST_BYTES_MAX].decode(errors="ignore") if is_long else json.decode(encoded),
+            "request": _shortened(self.request),
+            "response": _shortened(self.response),
             "result": self.result,
         }
+
+
+def _shortened(value: Any) -> Any:
+    encoded = json.encode(value)
+    if len(encoded) > FIELD_BYTES_MAX:
+        return encoded[:FIELD_BYTES_MAX].decode(errors="ignore")
+    return json.decode(encoded)
 
 
 def result_of(error: BaseException) -> str:

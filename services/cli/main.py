@@ -24,7 +24,7 @@ from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.errors import ClusterError, UsageError, format_os_error
 from mufakat_server.services.launcher.home import DOWN
 from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, check_processes_possible, down, up
-from mufakat_server.services.launcher.log_view import LogView, wants_colours
+from mufakat_server.services.launcher.log_view import LogView, by_time, wants_colours
 from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.launcher.printing import advice, echo
 from mufakat_server.services.launcher.status import next_steps, status_json, status_text
@@ -195,14 +195,20 @@ def status_command(as_json: bool, watch: bool) -> None:
     help="Number of existing lines to show per node.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line, including the node id.")
-def logs_command(node: tuple[str, ...], follow: bool, lines: int, as_json: bool) -> None:
+@click.option("--audit", is_flag=True, help="Show the audit log of administrative operations instead.")
+def logs_command(node: tuple[str, ...], follow: bool, lines: int, as_json: bool, audit: bool) -> None:
     """Show the logs of the given nodes, or of all nodes, merged by time."""
+    if audit and follow:
+        raise UsageError("--audit cannot be combined with --follow.")
     backend = LauncherContext.from_environ().require_backend()
     nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node)] or list(backend.topology.nodes)
     colours = wants_colours(sys.stdout, os.environ)
     view = LogView([each.id for each in nodes], as_json=as_json, colours=colours)
     try:
-        backend.show_logs(nodes, follow=follow, lines=lines, view=view)
+        if audit:
+            view.show(by_time({each.id: backend.audit_tail(each, lines) for each in nodes}))
+        else:
+            backend.show_logs(nodes, follow=follow, lines=lines, view=view)
     except BrokenPipeError:
         # The reader has closed the pipe. Redirect stdout, so that the flush at exit does not fail.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())

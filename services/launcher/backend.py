@@ -131,6 +131,10 @@ class Backend(ABC):
         """Returns the last lines of the node's log."""
 
     @abstractmethod
+    def audit_tail(self, node: Node, lines: int) -> list[str]:
+        """Returns the last lines of the node's audit log."""
+
+    @abstractmethod
     def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
         """Yields the last lines of the log, then the new lines on each iteration. The caller must close it."""
 

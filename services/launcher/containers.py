@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from mufakat_cli.version import VARIABLE as VERSION_VARIABLE
-from mufakat_server.common.config import REDIS_PORT_VARIABLE_PREFIX
+from mufakat_server.common.config import AUDIT_NAME, REDIS_PORT_VARIABLE_PREFIX
 from mufakat_server.raft.storage.cluster import CLUSTER_NAME
 from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
 from mufakat_server.services.launcher.compose_files import address, compose_files, port_variable, volume_prefix
@@ -278,6 +278,13 @@ class DockerBackend(Backend):
 
     def log_tail(self, node: Node, lines: int) -> list[str]:
         return call_docker("logs", "--tail", str(lines), self._container_id(node), with_errors=True).splitlines()
+
+    def audit_tail(self, node: Node, lines: int) -> list[str]:
+        if not self.process_of(node).is_running:
+            return ["(the audit log of a container can be read only while it runs)"]
+        # A container of an older release has no such file, and the rotated file may not exist yet.
+        script = f'cd "$MUFAKAT_DATA_DIR" && cat {AUDIT_NAME}.1 {AUDIT_NAME} 2> /dev/null | tail -n {lines}'
+        return call_docker("exec", self._container_id(node), "sh", "-c", script).splitlines()
 
     def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
         return follow_docker("logs", "--tail", str(lines), "--follow", self._container_id(node))

@@ -12,7 +12,7 @@ import sys
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from pathlib import Path
 
-from mufakat_server.common.config import PEER_PORT_OFFSET, VARIABLE_PREFIX
+from mufakat_server.common.config import AUDIT_SUFFIX, PEER_PORT_OFFSET, VARIABLE_PREFIX
 from mufakat_server.common.start_mark import start_mark
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
 from mufakat_server.services.last_run import SIGNAL_CODE_BASE, Run, save_run
@@ -263,15 +263,22 @@ class LocalBackend(Backend):
                     lock.close()
 
     def log_tail(self, node: Node, lines: int) -> list[str]:
-        with contextlib.closing(LogTail(self.log_path(node))) as tail:
-            found = [*tail.last_lines(lines), *tail.rest()]
-        return found[-lines:] if lines else []
+        return _tail(self.log_path(node), lines)
+
+    def audit_tail(self, node: Node, lines: int) -> list[str]:
+        return _tail(Path(f"{self.log_path(node)}{AUDIT_SUFFIX}"), lines)
 
     def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
         with contextlib.closing(LogTail(self.log_path(node))) as tail:
             yield tail.last_lines(lines)
             while True:
                 yield tail.new_lines()
+
+
+def _tail(path: Path, lines: int) -> list[str]:
+    with contextlib.closing(LogTail(path)) as tail:
+        found = [*tail.last_lines(lines), *tail.rest()]
+    return found[-lines:] if lines else []
 
 
 def _end(processes: Mapping[str, Process]) -> set[str]:

@@ -79,7 +79,7 @@ async def connections(call: Call, body: ConnectionsQuery) -> ShownConnections:
     """List the client connections of this node, busiest first."""
     context, now_s = call.context, asyncio.get_running_loop().time()
     found = [each for each in _open(context) if not body.contains or body.contains in _searched_text(each)]
-    busiest = nlargest(body.limit, found, key=lambda each: each.usage.per_s(now_s))
+    busiest = nlargest(body.limit, found, key=lambda each: each.usage.per_s)
     rows = [_shown(context, each, now_s) for each in busiest]
     return ShownConnections(node=context.node_id, count=len(found), connections=rows)
 
@@ -120,5 +120,5 @@ def _shown(context: NodeContext, connection: OpenConnection, now_s: float) -> Sh
         name=connection.client_name()[:NAME_LENGTH_MAX].encode(errors="replace").decode(),
         age_s=round(now_s - usage.opened_s, 1),
         requests=usage.requests,
-        requests_per_s=round(usage.per_s(now_s), 1),
+        requests_per_s=round(usage.per_s, 1),
     )

@@ -32,8 +32,8 @@ def _answering(operation: Operation) -> Callable[[Call, Any], Awaitable[Any]]:
         with _audit(operation, call, body) as entry:
             await check_request(operation, call, body)
             result = await operation.carry_out(call, body)
-            if entry is not None and not result.ok:
-                entry.result = result.reason
+            if entry is not None:
+                entry.response, entry.result = result, "ok" if result.ok else result.reason
             return result
 
     return answer

@@ -1,11 +1,13 @@
 """Tests the audit log of a real node."""
 
+import asyncio
 import json
 from datetime import UTC, datetime
 
 import pytest
 
-from tests.access.tools import ADMIN, CLIENT, OWN, User
+from tests.access.tools import ADMIN, CLIENT, OWN, Site, User
+from tests.cluster.tools import mufakat
 from tests.helpers import eventually
 
 pytestmark = pytest.mark.cluster
@@ -42,6 +44,7 @@ async def test_each_protocol_records_its_administrative_operations(site):
     ]
     assert {(line["node"], line["address"]) for line in lines} == {("node1", "127.0.0.1")}
     assert lines[0]["request"] == {"queue": queue, "state": None}
+    assert lines[0]["response"] == {"ok": True, "purged": 1}
     assert lines[4]["request"] == {"database": 9, "arguments": ["async"]}
     assert 0 < (datetime.now(UTC) - datetime.fromisoformat(lines[0]["timestamp"])).total_seconds() < 60
     assert "secret-of" not in json.dumps(lines)
@@ -68,6 +71,20 @@ async def test_refusals_and_scripts_are_recorded_once_and_cannot_flood_the_file(
         ("client", "redis", "FLUSHDB", "forbidden"),
         ("admin", "redis", "SWAPDB", "called_by_script"),
     ]
+
+
+async def test_command_merges_the_audit_logs_of_all_nodes(cluster, site):
+    other = Site(cluster, "node3")
+    for each, queue in ((site, "first"), (other, "second"), (site, "third")):
+        await each.ask(ADMIN, "queue.purge", queue=queue)
+    await other.close()
+
+    result = await asyncio.to_thread(mufakat, cluster.surroundings.home, "logs", "--audit", "--json")
+
+    lines = map(json.loads, result.stdout.splitlines()[-3:])
+    assert [(line["node"], line["request"]["queue"]) for line in lines] == [
+        ("node1", "first"), ("node3", "second"), ("node1", "third"),
+    ]  # fmt: skip
 
 
 async def test_long_request_is_cut(site):

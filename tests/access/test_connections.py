@@ -47,7 +47,8 @@ async def test_closing_ends_one_connection_and_is_audited(site):
         await closed("ping")
     assert await kept("ping") == "PONG"
     assert (await site.ask(ADMIN, "admin.close_connection", id=row["id"]))["reason"] == "no_such_connection"
-    assert [line["result"] for line in site.audit_lines()[-2:]] == ["ok", "no_such_connection"]
+    done, refused = site.audit_lines()[-2:]
+    assert (done["response"]["address"], refused["result"]) == (row["address"], "no_such_connection")
 
 
 @pytest.mark.cluster
@@ -70,12 +71,12 @@ async def test_closing_a_stream_ends_its_wait_for_a_lock(site):
 def test_rate_is_that_of_the_last_interval():
     usage = Usage("redis", 100.0)
     usage.requests = 50
-    assert (usage.per_s(100.1), usage.per_s(102.0)) == (50, 25)
+    assert usage.per_s == 50 / RATE_SECONDS
 
     usage.measure(100 + RATE_SECONDS)
     usage.requests += 5
     usage.measure(101 + RATE_SECONDS)
-    assert usage.per_s(106.0) == 50 / RATE_SECONDS
+    assert usage.per_s == 50 / RATE_SECONDS
 
     usage.measure(100 + 2 * RATE_SECONDS)
-    assert usage.per_s(110.0) == 5 / RATE_SECONDS
+    assert usage.per_s == 5 / RATE_SECONDS

@@ -1,5 +1,6 @@
 """Tests the administration tabs for nodes, limits and members."""
 
+import json
 import re
 from datetime import datetime, timedelta
 
@@ -34,6 +35,23 @@ def test_nodes_show_their_release_and_when_their_certificates_expire(page):
     day = (datetime.now().astimezone() + timedelta(days=3.5)).date()
     expect(row_of(page, "queue2")).to_contain_text(re.compile(rf"clients: {day} \S+ in 3 d\s*peers: .* expired"))
     check_on_all_screens(page)
+
+
+def test_node_that_cannot_use_its_data_does_not_count_as_healthy(page):
+    def without_its_group(text):
+        frames = json.loads(text)
+        for _, _, body in frames:
+            if body.get("id") == "queue2" and "groups" in body:
+                body.update(groups={}, not_ready={"queue": "its data is damaged"})
+        return json.dumps(frames)
+
+    rewrite_responses(page, without_its_group)
+    page.goto("/")
+
+    expect(page.get_by_role("status").first).to_have_text("queue2 cannot use the data on disk.")
+    expect(page.get_by_role("cell", name="queue2: Its data is damaged.")).to_be_visible()
+    page.goto("/#/admin?show=members")
+    expect(page.get_by_role("region", name="Queues")).to_contain_text("If one more voter fails, the service stops.")
 
 
 def test_limit_shows_its_usage_and_can_be_changed_and_reset(page, site):

@@ -96,6 +96,8 @@ class Relays:
     ) -> aiohttp.ClientWebSocketResponse[bool]:
         offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL, "")
         headers = {CLIENT_HEADER: signed(request.remote or "", self._secret)}
+        # The target node shows this text in its list of connections.
+        headers[hdrs.USER_AGENT] = f"relayed for {request.remote}"
         if hdrs.AUTHORIZATION in request.headers:
             headers[hdrs.AUTHORIZATION] = request.headers[hdrs.AUTHORIZATION]
         return await session.ws_connect(

@@ -28,16 +28,23 @@ export function leaderOf(site, group) {
   return knowing.map((node) => node.status.groups[group].leader).find((leader) => leader) ?? null;
 }
 
+/** True if the node runs without this group, because its data is damaged or too new. */
+export function takesNoPart(node, group) {
+  return Boolean(node?.stream && node.status && !node.status.groups[group]);
+}
+
 function Summary({ site, groups }) {
   if (!site.door) return html`<p class="summary warned" role="status">Looking for a node that answers.</p>`;
   const nodes = [...site.nodes.values()];
   if (nodes.some((node) => node.isAsked)) return html`<p class="summary" role="status">Asking the nodes how they are.</p>`;
   const gone = nodes.filter((node) => node.isGone);
   const leaderless = groups.filter((group) => !leaderOf(site, group));
-  const isWell = !gone.length && !leaderless.length;
+  const absent = nodes.filter((node) => node.stream && node.groups.some((group) => takesNoPart(node, group)));
+  const isWell = !gone.length && !leaderless.length && !absent.length;
   const said = [
     ...leaderless.map((group) => `${TITLES[group]}: nobody leads.`),
     gone.length ? `${gone.map((node) => node.id).join(", ")} cannot be reached.` : "",
+    absent.length ? `${absent.map((node) => node.id).join(", ")} cannot use the data on disk.` : "",
     isWell ? `All ${nodes.length} nodes answer, and every group has a leader.` : "",
   ];
   return html`<p class="summary ${isWell ? "well" : leaderless.length ? "bad" : "warned"}" role="status">
@@ -94,13 +101,13 @@ function Row({ node, group }) {
   const is = node.status?.groups[group];
   const role = node.isGone ? "gone" : node.status ? (is?.role_name ?? "absent") : "asked";
   const reason = node.stream ? node.status?.not_ready[group] : null;
-  return html`<tr class=${role}>
+  return html`<tr class="${role} ${reason ? "explained" : ""}">
     <th scope="row">${node.id}</th>
-    <td><${Tag} kind=${role}>${ROLE_WORDS[role]}<//>
-      ${reason ? html`<div class="reason">${sentence(reason)}</div>` : null}</td>
+    <td><${Tag} kind=${role}>${ROLE_WORDS[role]}<//></td>
     <td class="strip"><${Strip} spans=${node.roles[group] ?? []} id=${node.id} /></td>
     ${Object.entries(FACTS).map(([name, tell]) => html`<td class="number" data-name=${name}>${tell(node, is)}</td>`)}
-  </tr>`;
+  </tr>
+  ${reason ? html`<tr><td class="reason wide" colspan=${3 + Object.keys(FACTS).length}>${node.id}: ${sentence(reason)}</td></tr>` : null}`;
 }
 
 const ROLE_WORDS = {

@@ -1,7 +1,7 @@
 // Lists the members of the groups, and adds or removes one.
 
 import { html, useState } from "../vendor/htm-preact/standalone.module.js";
-import { leaderOf } from "./cluster.js";
+import { leaderOf, takesNoPart } from "./cluster.js";
 import { AskFirst, Done, Tag } from "./parts.js";
 import { explain } from "./problems.js";
 import { spare, tolerance, withVoter, without } from "./quorum.js";
@@ -27,7 +27,8 @@ function groupOf(site, name) {
   if (!node) return null;
   const { voters, learners, connected } = node.status.groups[name];
   // The page may have no route to a member that the other nodes reach.
-  const responding = [...voters, ...learners].filter((id) => site.nodes.get(id)?.stream || (node.stream && connected.includes(id)));
+  const isReached = (id) => site.nodes.get(id)?.stream || (node.stream && connected.includes(id));
+  const responding = [...voters, ...learners].filter((id) => isReached(id) && !takesNoPart(site.nodes.get(id), name));
   return { name, leader, voters, learners, responding, addresses: node.status.members, hosted: node.groups.join() };
 }
 
