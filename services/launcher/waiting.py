@@ -85,8 +85,8 @@ def wait_ready(
 ) -> tuple[float, ClusterView]:
     """Waits until each node is ready in all groups of which it is a member. Ignores removed nodes.
 
-    Returns the elapsed seconds and the final view of the cluster. Fails early if a node's release is too old for its
-    data, because that node never becomes ready.
+    Returns the elapsed seconds and the final view of the cluster. Fails early if a node's data is damaged or too
+    new, because that node never becomes ready.
     """
     progress = ProgressLine()
     ids = {node.id for node in nodes}
@@ -101,6 +101,11 @@ def wait_ready(
             # Wait until all nodes respond, so that the error names all that are too old.
             if all(each.report for each in asked) and (too_old := found.too_old(waiting)):
                 raise ClusterError(too_old)
+            reports = {each.node.id: each.report for each in asked if each.report}
+            damaged = {id: each.refused for id, each in reports.items() if each.refused and not each.needed_releases}
+            # Give the other nodes time to become ready, because a repair needs them.
+            if damaged.keys() & waiting and (waiting.keys() <= damaged.keys() or waited > ELECTION_SECONDS_MAX):
+                raise ClusterError(_describe_damage(damaged))
             first, *others = (f"{id} ({textwrap.shorten(why, REASON_LENGTH_MAX)})" for id, why in waiting.items())
             progress.update(
                 f"{len(asked) - len(waiting)} of {len(asked)} nodes ready after {waited:.0f} s; "
@@ -115,6 +120,12 @@ def wait_ready(
         f"Not ready after {timeout_seconds:.0f} s: {named}. `mufakat logs {next(iter(waiting))}` may tell why; "
         "`mufakat down` ends the cluster."
     )
+
+
+def _describe_damage(damaged: dict[str, dict[str, str]]) -> str:
+    lines = [f"  {node}, {group}: {why}" for node, groups in damaged.items() for group, why in groups.items()]
+    advice = "The nodes keep running. `mufakat doctor` says how to repair them."
+    return "\n".join(("Data is damaged:", *lines, advice))
 
 
 def _words(reasons: dict[str, str]) -> str:

@@ -6,6 +6,7 @@ is the first node of the cluster that accepts connections. Its term is its 1-bas
 Marker files next to the data directory change the stub's behaviour:
 - `unready`: it reports that it is not ready.
 - `too_new`: it reports data of a newer release, in the words of release 34a1b20.
+- `damaged`: it reports that its data of the group `queue` is damaged.
 - `refuse`: it exits at once with an error message.
 - `hang`: it ignores SIGTERM.
 - `late`: it starts and stops slowly.
@@ -67,6 +68,8 @@ def status() -> dict[str, object]:
     refused = dict.fromkeys(GROUPS, TOO_NEW) if (FOLDER / "too_new").exists() else {}
     for group in refused:
         reasons[group] = f"this node takes no part: {TOO_NEW}; start the version that wrote it, or a newer one"
+    if (FOLDER / "damaged").exists():
+        refused["queue"] = reasons["queue"] = "a checksum is wrong"
     return {
         "ok": True,
         "id": NODE_ID,

@@ -65,6 +65,7 @@ DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"
         ({"a": LEADERLESS, "b": AWAY, "c": AWAY}, "`lock` rejects all requests: 1 of 3 nodes are running"),
         ({"a": LEADERLESS, "b": WIPED, "c": DAMAGED}, "`lock` rejects all requests: b, c lost the stored data"),
         ({"a": LEADERLESS, "b": WIPED, "c": AWAY}, "`lock` rejects all requests: b lost the stored data"),
+        ({"default": DAMAGED}, "`lock` rejects all requests: a, b, c lost the stored data"),
         ({"groups": ("lock", "queue")}, "`queue` rejects all requests: none of its nodes responds."),
         ({"default": LEADERLESS}, "`lock` has no leader"),
         # The node is waiting to join, and knows no members yet.

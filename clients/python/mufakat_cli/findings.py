@@ -125,7 +125,10 @@ def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
     # release cannot be queried, and would wrongly count as down.
     ready = {member.group for member in members if member.state == "running"}
     for group in dict.fromkeys(member.group for member in members if member.group not in ready):
-        voters = [member for member in members if member.group == group and member.membership == "voter"]
+        hosts = [member for member in members if member.group == group]
+        # If the data of all nodes is damaged, no node knows who votes.
+        is_all_damaged = not any(member.known for member in hosts)
+        voters = [member for member in hosts if member.membership == "voter" or is_all_damaged]
         away = [member.node for member in voters if member.state == "away"]
         # A node has lost its data if the data is damaged, or if its log is empty while other logs are not. In a new
         # group, all logs are empty.

@@ -1,4 +1,4 @@
-"""Tests the commands with nodes whose release is too old for their data. `test_upgrade.py` uses real nodes."""
+"""Tests the commands with nodes whose data is too new or damaged. `test_upgrade.py` uses real nodes."""
 
 import pytest
 
@@ -40,3 +40,10 @@ def test_up_fails_without_waiting_if_all_nodes_are_too_old(surroundings, request
         "node1, node2, node3 run a release that is too old for their data of `lock`, `queue`, `cache`. "
         f"{ADVICE} these nodes."
     )
+
+
+def test_up_fails_without_waiting_for_a_damaged_node(surroundings, request_combined):
+    mark(surroundings, "node2", "damaged")
+
+    with pytest.raises(ClusterError, match=r"^Data is damaged:\n  node2, queue: a checksum is wrong\n.*doctor"):
+        up(surroundings, request_combined)
