@@ -228,8 +228,8 @@ class Settings:
     )
     auth_tokens: tuple[Token, ...] = _setting(
         (),
-        "Access tokens as role:token,... with the roles reader, client and admin. `name=NAME` and `prefix=PREFIX` "
-        "may follow a token, after spaces. Empty: authentication is off.",
+        "Access tokens as role:token,... with the roles reader, client and admin. A token may also look like "
+        "`role name=NAME prefix=PREFIX token=TOKEN`. Empty: authentication is off.",
         parse_tokens,
         secret=True,
     )

@@ -1,9 +1,12 @@
 """Defines access tokens, and parses the setting that lists them.
 
-    admin:3f9c0b7e1d,client:77a1c4d2e8 name=orders prefix=orders: prefix=orders-
+    admin:3f9c0b7e1d,client name=orders prefix=orders: prefix=orders- token=77a1c4d2e8
 
 A token has a role and a secret. Its name identifies it in the audit log and in lists of connections. Its prefixes
 limit it to the locks, queues and keys whose names begin with one of them.
+
+The long form has a space before the secret. If a shell cuts an unquoted value at that space, the setting is invalid.
+With the secret first, the token would silently lose its prefixes.
 """
 
 import re
@@ -27,10 +30,13 @@ ALL_NAMES: Prefixes = ("",)
 
 Row = TypeVar("Row")
 
+_KEYS = ("token", "name", "prefix")
+#: In a prefix, these characters show a mistake: a pattern, quotes, a wrong separator or a wrong encoding.
+_NOT_IN_PREFIX = frozenset("*'\";\ufffd")
 _SECRET = re.compile(r"[!-+\--~]+", re.ASCII)
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}", re.ASCII)
 #: Detects tokens that are separated by a semicolon. They would otherwise be read as one long token.
-_RUN_TOGETHER = re.compile(rf";\s*({'|'.join(ROLES)}):", re.IGNORECASE)
+_RUN_TOGETHER = re.compile(rf";\s*({'|'.join(ROLES)})[: ]", re.IGNORECASE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,21 +89,15 @@ def parse_tokens(text: str) -> tuple[Token, ...]:
 
 def _parse_token(text: str, entry: str, unnamed: Counter[str]) -> Token:
     """Parses one entry. `unnamed` counts the earlier tokens without a name, by role."""
-    first, *words = text.split()
-    role, colon, secret = first.partition(":")
-    if not colon or role not in ROLES:
-        raise ValueError(
-            f"{entry} must look like role:token, with a role of {', '.join(ROLES)}; a comma begins the next token"
-        )
+    role, secrets, names, prefixes = _fields(text, entry)
+    if len(secrets) != 1:
+        raise ValueError(f"{entry} needs one token=TOKEN; in a shell, put the whole value in quotes")
+    (secret,) = secrets
     if len(secret) < SECRET_LENGTH_MIN or not _SECRET.fullmatch(secret):
         raise ValueError(
             f"the token of {entry} must have at least {SECRET_LENGTH_MIN} printable ASCII characters, "
             "without spaces and commas"
         )
-    names = [word.removeprefix("name=") for word in words if word.startswith("name=")]
-    prefixes = [word.removeprefix("prefix=") for word in words if word.startswith("prefix=")]
-    if len(names) + len(prefixes) < len(words):
-        raise ValueError(f"only name=NAME and prefix=PREFIX may follow the token of {entry}, which has no spaces")
     if len(names) > 1 or not all(map(_NAME.fullmatch, names)):
         raise ValueError(f"{entry} may have one name, of 1-64 letters, digits, '-', '_', '.' and '@'")
     if not names:
@@ -106,13 +106,26 @@ def _parse_token(text: str, entry: str, unnamed: Counter[str]) -> Token:
     return Token(role, secret, names[0], _parse_prefixes(prefixes, entry))
 
 
+def _fields(text: str, entry: str) -> tuple[str, list[str], list[str], list[str]]:
+    """Returns the role of an entry, and the values that it gives for `token`, `name` and `prefix`."""
+    first, *words = text.split()
+    role, colon, secret = first.partition(":")
+    pairs = [word.partition("=")[::2] for word in words]
+    if role not in ROLES or (colon and words) or any(key not in _KEYS for key, _ in pairs):
+        raise ValueError(
+            f"{entry} must look like role:token or `role name=NAME prefix=PREFIX token=TOKEN`, with a role of "
+            f"{', '.join(ROLES)}; a comma begins the next token"
+        )
+    secrets, names, prefixes = ([value for key, value in pairs if key == wanted] for wanted in _KEYS)
+    return role, [secret] if colon else secrets, names, prefixes
+
+
 def _parse_prefixes(texts: list[str], entry: str) -> Prefixes:
     given = {text.removesuffix("*") for text in texts}
     if len(given) > PREFIXES_MAX:
         raise ValueError(f"{entry} may have at most {PREFIXES_MAX} prefixes")
-    # U+FFFD shows that the setting was decoded with the wrong encoding.
-    if not all(prefix and prefix.isprintable() and {"*", "\ufffd"}.isdisjoint(prefix) for prefix in given):
-        raise ValueError(f"a prefix of {entry} must be printable text such as orders: or orders:*, with no other *")
+    if not all(prefix and prefix.isprintable() and _NOT_IN_PREFIX.isdisjoint(prefix) for prefix in given):
+        raise ValueError(f"a prefix of {entry} must look like orders: or orders:*, without quotes, ; or another *")
     outermost = [prefix for prefix in given if not prefix.startswith(tuple(given - {prefix}))]
     return tuple(sorted(outermost)) or ALL_NAMES
 

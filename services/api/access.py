@@ -27,10 +27,11 @@ def check_names(token: Token, names: Iterable[str | None]) -> None:
 
 
 def name_refused(token: Token, name: str) -> ApiError:
-    return out_of_bounds(token, f"`{name[:QUOTED_LENGTH_MAX]}`")
+    return out_of_bounds(token, f"`{name[:QUOTED_LENGTH_MAX]}`" if name else "all names")
 
 
 def out_of_bounds(token: Token, what: str) -> ApiError:
     """Returns the error for something that a token with prefixes may not use."""
     prefixes = " or ".join(f"`{prefix}`" for prefix in token.prefixes)
-    return refused("forbidden", f"Your token is limited to names beginning with {prefixes}, so it cannot use {what}.")
+    detail = f"Your token is limited to names beginning with {prefixes}, so it cannot use {what}."
+    return refused("forbidden", detail, prefixes=list(token.prefixes))

@@ -53,11 +53,11 @@ class AuditEntry:
         else:
             _logger.info("audit", **self._fields())
 
-    def write_sparsely(self) -> None:
-        """Writes the entry unless an equal token, operation and result were written in the last seconds. Otherwise
-        a client without the role `admin` could push the other lines out of the rotated file."""
+    def write_sparsely(self, target: str = "") -> None:
+        """Writes the entry unless an equal token, operation, result and `target` were written in the last seconds.
+        Otherwise a client without the role `admin` could push the other lines out of the rotated file."""
         fields = self._fields()
-        _sparse.info("audit", f"{fields['token']} {self.operation} {self.result}", **fields)
+        _sparse.info("audit", f"{fields['token']} {self.operation} {self.result} {target}", **fields)
 
     def _fields(self) -> dict[str, Any]:
         return {

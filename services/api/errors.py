@@ -34,6 +34,10 @@ class Limited(Struct):
     limit_value: int | UnsetType = UNSET
 
 
+class OutOfBounds(Struct):
+    prefixes: list[str] | UnsetType = UNSET
+
+
 class Fenced(Struct):
     highest_token: int
     valid: bool
@@ -93,7 +97,9 @@ REFUSALS: dict[str, ErrorSpec] = {
     ),
     "forbidden": ErrorSpec(
         403, "The request is not allowed with this token or from this origin.",
-        "The token's role does not allow the operation, or the host name or origin is not allowed.",
+        "The token's role does not allow the operation, a name is outside the token's `prefixes`, or the host name "
+        "or origin is not allowed.",
+        facts=OutOfBounds,
     ),
     "no_such_route": ErrorSpec(
         404, "This route does not exist. Check the path.",

@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from mufakat_server.common.parsers import parse_flag
+from mufakat_server.common.tokens import parse_tokens
 from mufakat_server.services.launcher.errors import Conflict
 from mufakat_server.services.launcher.home import Cluster, new_cluster
 from mufakat_server.services.launcher.lifecycle import LauncherContext
@@ -13,6 +14,7 @@ from mufakat_server.services.launcher.settings import (
     HIDDEN,
     ID_VARIABLE,
     SECRET_VARIABLE,
+    TOKENS_VARIABLE,
     assigned,
     changed,
     cluster_id,
@@ -20,6 +22,7 @@ from mufakat_server.services.launcher.settings import (
 )
 
 HEADINGS = ("SETTING", "VALUE", "FROM")
+TOKEN_HEADINGS = ("TOKEN", "ROLE", "NAMES")
 
 
 def show_settings(context: LauncherContext, *, as_json: bool) -> str:
@@ -34,7 +37,9 @@ def show_settings(context: LauncherContext, *, as_json: bool) -> str:
     ]
     if as_json:
         return json.dumps([dict(zip(("setting", "value", "from"), row, strict=True)) for row in ours], indent=2)
-    return table(HEADINGS, ours)
+    tokens = parse_tokens(cluster.settings.get(TOKENS_VARIABLE, "")) if cluster else ()
+    names = [(each.name, each.role, "* ".join(each.prefixes) + "*" if each.is_limited else "all") for each in tokens]
+    return table(HEADINGS, ours) + (f"\n\n{table(TOKEN_HEADINGS, names)}" if names else "")
 
 
 def set_settings(context: LauncherContext, assignments: Sequence[str]) -> None:

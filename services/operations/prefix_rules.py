@@ -13,7 +13,7 @@ from mufakat_server.services.cache.databases import stored_prefixes
 from mufakat_server.services.queue.bodies import QUEUE_DEFAULT, message_id_of
 from mufakat_server.services.queue.ownership import check_messages, check_move
 
-#: Returns names or ids from the body of a request. None is a field that was omitted.
+#: Returns names from the body of a request. None is a field that was omitted.
 Read = Callable[[Any], Iterable[str | None]]
 
 
@@ -37,12 +37,12 @@ def _tags(body: Any) -> Iterable[str]:
     return (tag for item in body.items for tag in item.tags)
 
 
-def _message(body: Any) -> Iterable[str | None]:
-    return (body.msg_id,)
+def _delivery(body: Any) -> Iterable[tuple[str | None, str | None]]:
+    return ((body.msg_id, body.receipt),)
 
 
-def _messages(body: Any) -> Iterable[str]:
-    return (each if isinstance(each, str) else each.msg_id for each in body.messages or ())
+def _deliveries(body: Any) -> Iterable[tuple[str, str | None]]:
+    return ((each, None) if isinstance(each, str) else (each.msg_id, each.receipt) for each in body.messages or ())
 
 
 def _rules(read: Read, names: str) -> dict[str, Read]:
@@ -83,12 +83,13 @@ _KEYS: dict[str, Read] = {
     "cache.history": lambda body: (body.prefix,),
 }
 
-#: The messages that an operation names by their ids.
-_MESSAGES: dict[str, Read] = {
-    **_rules(_message, "queue.nack queue.extend queue.reject queue.peek"),
-    "queue.ack": lambda body: (body.msg_id, *_messages(body)),
-    "queue.ack_batch": _messages,
-    "queue.cancel": lambda body: body.msg_ids,
+#: The messages that an operation names, as ids with optional receipts.
+_MESSAGES: dict[str, Callable[[Any], Iterable[tuple[str | None, str | None]]]] = {
+    **dict.fromkeys(("queue.nack", "queue.extend", "queue.reject"), _delivery),
+    "queue.ack": lambda body: (*_delivery(body), *_deliveries(body)),
+    "queue.ack_batch": _deliveries,
+    "queue.cancel": lambda body: ((msg_id, None) for msg_id in body.msg_ids),
+    "queue.peek": lambda body: ((body.msg_id, None),),
 }
 
 
@@ -104,6 +105,6 @@ async def check_request(operation: Operation, call: Call, body: Any) -> None:
         if key is not None and not key.startswith(stored_prefixes(token.prefixes)):
             raise name_refused(token, key)
     if name in _MESSAGES:
-        await check_messages(call, [message_id_of(text) for text in _MESSAGES[name](body) if text is not None])
+        await check_messages(call, [(message_id_of(id), receipt) for id, receipt in _MESSAGES[name](body) if id])
     elif name == "queue.cancel_move":
         await check_move(call, message_id_of(body.move_id))

@@ -8,30 +8,38 @@ from collections.abc import Sequence
 
 from mufakat_server.services.api.access import out_of_bounds
 from mufakat_server.services.api.call import Call
+from mufakat_server.services.queue.bodies import message_id_of
 from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.queue.replicated.messages import IN_FLIGHT
 from mufakat_server.services.queue.replicated.store import QueueStore
 
+#: A message id, and the receipt of one of its deliveries if the request has one.
+Named = tuple[int, str | None]
 
-async def check_messages(call: Call, message_ids: Sequence[int]) -> None:
-    """Raises a 403 `ApiError` if one of the messages is in a queue outside the token's prefixes."""
+
+async def check_messages(call: Call, messages: Sequence[Named]) -> None:
+    """Raises a 403 `ApiError` if the request could affect a message in a queue outside the token's prefixes."""
     token = call.token
     if token is None or not token.is_limited:
         return
-    if _first_foreign(store_of(call.node()), token.prefixes, message_ids) is None:
+    if all(_is_allowed(store_of(call.node()), token.prefixes, *each) for each in messages):
         return
     # This node may not have applied the entry that enqueued or moved the message.
-    foreign = _first_foreign((await call.linearizable()).store, token.prefixes, message_ids)
-    if foreign is not None:
-        raise out_of_bounds(token, f"the message {foreign}")
+    store = (await call.linearizable()).store
+    for message_id, receipt in messages:
+        if not _is_allowed(store, token.prefixes, message_id, receipt):
+            raise out_of_bounds(token, f"the message {message_id}")
 
 
-def _first_foreign(store: QueueStore, prefixes: tuple[str, ...], message_ids: Sequence[int]) -> int | None:
-    for message_id in message_ids:
-        message = store.messages.get(message_id)
-        # An id is never reused, so a removed message is harmless. An unused id may go to any queue at any moment.
-        if message_id >= store.next_id if message is None else not message.queue.startswith(prefixes):
-            return message_id
-    return None
+def _is_allowed(store: QueueStore, prefixes: tuple[str, ...], message_id: int, receipt: str | None) -> bool:
+    message = store.messages.get(message_id)
+    # An id is never reused, so a removed message is harmless. An unused id may go to any queue at any moment.
+    if message_id < store.next_id if message is None else message.queue.startswith(prefixes):
+        return True
+    # A receipt is never reused either. So a late ack has no effect, for example if its message has become a dead
+    # letter in a central queue. It gets its usual result, and does not fail the other acks of its batch.
+    is_current = message is not None and message.state == IN_FLIGHT and receipt == str(message.receipt)
+    return receipt is not None and message_id_of(receipt) < store.next_receipt and not is_current
 
 
 async def check_move(call: Call, move_id: int) -> None:

@@ -17,9 +17,9 @@ async def check_request(call: SqsCall, params: Shape) -> None:
     if call.token is None or not call.token.is_limited:
         return
     check_names(call.token, _queues(params))
-    # A handle begins with a message id, which may belong to another queue than the URL.
-    handles = (getattr(each, "receipt_handle", "") for each in getattr(params, "entries", (params,)))
-    await check_messages(call, [message_id_of(handle.partition("-")[0]) for handle in handles])
+    # A handle begins with a message id and a receipt. The message may be in another queue than the URL names.
+    handles = (getattr(each, "receipt_handle", "").split("-") for each in getattr(params, "entries", (params,)))
+    await check_messages(call, [(message_id_of(parts[0]), parts[1]) for parts in handles if len(parts) > 1])
     if isinstance(params, CancelMessageMoveTask):
         await check_move(call, message_id_of(params.task_handle))
 

@@ -1,5 +1,6 @@
 """Tests that the libraries that invent their own names work with a token that has prefixes."""
 
+import asyncio
 import json
 import shutil
 from pathlib import Path
@@ -7,8 +8,10 @@ from pathlib import Path
 import pytest
 from taskiq import TaskiqResult
 
+import mufakat
 from mufakat.taskiq import MufakatResultBackend
-from tests.access.tools import LIMITED, SECOND
+from tests.access.tools import LIMITED, OWN, SECOND
+from tests.helpers import eventually
 from tests.library import test_celery_program
 from tests.redis_clients.work import redis_ports
 
@@ -37,3 +40,34 @@ async def test_taskiq_stores_results_under_its_prefix(site):
         assert (await backend.get_result("7")).return_value == 42
     finally:
         await backend.shutdown()
+
+
+async def test_slow_fill_is_awaited_because_the_probe_uses_the_prefix(site, caplog):
+    loads, is_probed = [], asyncio.Event()
+
+    async def load(key):
+        loads.append(None)
+        await is_probed.wait()
+        return 1
+
+    async with (
+        mufakat.connect(site.url, token=LIMITED.secret) as one,
+        mufakat.connect(site.url, token=LIMITED.secret) as two,
+    ):
+        calls = [asyncio.create_task(each.cache(prefix=SECOND).get_or_set("slow", load)) for each in (one, two)]
+        await eventually(lambda: any(OWN in each.cache_breaker._probe_request[1]["key"] for each in (one, two)))
+        is_probed.set()
+
+        assert (await asyncio.gather(*calls), len(loads), caplog.messages) == ([1, 1], 1, [])
+
+
+async def test_foreign_tag_is_reported_and_does_not_turn_the_cache_off(site, caplog):
+    async def load(key):
+        return 1
+
+    async with mufakat.connect(site.url, token=LIMITED.secret) as client:
+        assert await client.cache(prefix=SECOND).get_or_set("tagged", load, tags=["users"]) == 1
+
+        await eventually(lambda: caplog.messages)
+        assert "is not cached" in caplog.text and "cannot use `users`" in caplog.text
+        assert client.cache_breaker.is_available

@@ -6,6 +6,7 @@ import json
 import pytest
 
 from tests.access.tools import ADMIN, CLIENT, LIMITED, LIMITED_ADMIN, OTHER, OWN, SECOND
+from tests.cluster.tools import mufakat
 from tests.helpers import eventually
 
 pytestmark = pytest.mark.cluster
@@ -88,6 +89,37 @@ async def test_message_id_of_the_future_is_refused_and_a_repeated_ack_is_not(sit
 
     assert [(await site.ask(LIMITED, "queue.ack", msg_id=msg_id))["ok"] for _ in range(2)] == [True, False]
     assert (await site.http(LIMITED, "queue.cancel", {"msg_ids": [str(int(msg_id) + 1)]}))[0] == 403
+
+
+async def test_late_ack_of_a_dead_letter_in_a_central_queue_fails_alone(site):
+    queue = f"{OWN}late"
+    await site.ask(CLIENT, "queue.config", queue=queue, dead_letter_queue=f"{OTHER}central")
+    await site.ask(LIMITED, "queue.enq_batch", queue=queue, messages=[{"payload": 1}] * 2)
+    taken = (await site.ask(LIMITED, "queue.deq", queue=queue, max=2))["messages"]
+    dead, live = ({"msg_id": each["msg_id"], "receipt": each["receipt"]} for each in taken)
+    await site.ask(LIMITED, "queue.reject", **dead)
+
+    answer = await site.ask(LIMITED, "queue.ack_batch", messages=[dead, live])
+
+    assert [each["ok"] for each in answer["results"]] == [False, True]
+    again = await site.ask(CLIENT, "queue.deq", queue=f"{OTHER}central")
+    assert (await site.ask(LIMITED, "queue.ack", **dead))["reason"] == "stale_receipt"
+    for receipt in (again["receipt"], str(int(again["receipt"]) + 1), None):
+        assert (await site.http(LIMITED, "queue.ack", dead | {"receipt": receipt}))[0] == 403
+
+
+async def test_retry_of_a_long_poll_gets_the_message_that_the_first_attempt_took(site):
+    body, key = {"queue": f"{OWN}polled", "wait": 20}, {"Idempotency-Key": "poll-1"}
+    await site.ask(LIMITED, "queue.config", queue=body["queue"])
+    attempts = [asyncio.create_task(site.http(LIMITED, "queue.pop", body, key)) for _ in range(2)]
+
+    async def both_wait():
+        return f'mufakat_queue_consumers{{queue="{OWN}polled"}} 2' in await site.metrics(f"{OWN}polled")
+
+    await eventually(both_wait)
+    await site.ask(LIMITED, "queue.push", queue=body["queue"], payload=7)
+
+    assert [answer["item"] for _, answer in await asyncio.gather(*attempts)] == [7, 7]
 
 
 async def test_omitted_queue_is_the_default_queue(site):
@@ -186,6 +218,14 @@ async def test_state_of_all_redis_clients_is_out_of_reach(site):
 
     assert (await limited("script", "flush")).startswith("NOPERM")
     assert await limited("client", "list") == await limited("client", "info")
+
+
+def test_config_show_lists_the_tokens_without_their_secrets(cluster):
+    shown = mufakat(cluster.surroundings.home, "config", "show").stdout
+
+    rows = [line.split() for line in shown.splitlines()]
+    assert ["client", "client", "all"] in rows and ["limited-admin", "admin", f"{OWN}*", f"{SECOND}*"] in rows
+    assert "secret-of" not in shown
 
 
 async def test_greeting_of_the_stream_names_the_prefixes(site):

@@ -38,7 +38,9 @@ ADMIN, CLIENT = User("admin"), User("client")
 LIMITED, LIMITED_ADMIN = User("client", is_limited=True), User("admin", is_limited=True)
 
 TOKENS_SETTING = ",".join(
-    f"{user.role}:{user.secret}" + (f" name={user.name} prefix={SECOND}* prefix={OWN}" if user.is_limited else "")
+    f"{user.role} name={user.name} prefix={SECOND}* prefix={OWN} token={user.secret}"
+    if user.is_limited
+    else f"{user.role}:{user.secret}"
     for user in USERS[1:]
 )
 
@@ -110,6 +112,10 @@ class Site:
         async with self._session.post("/", data=request.body, headers=dict(request.headers.items())) as response:
             answer = parsed(operation, await response.read(), response.status, dict(response.headers))
         return answer.get("Error", {}).get("Code"), answer
+
+    async def metrics(self, queue):
+        async with self._session.get("/metrics", params={"queue": queue}, headers=_headers(ADMIN)) as response:
+            return await response.text()
 
     def queue_url(self, name):
         return f"{self.url}/000000000000/{name}"

@@ -8,7 +8,7 @@ from tests.cluster.tools import ask, running_cluster
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
-TOKENS = "admin:token-of-admin,admin:token-of-orders prefix=orders: prefix=shop-"
+TOKENS = "admin:token-of-admin,admin prefix=orders: prefix=shop- token=token-of-orders"
 
 
 def test_page_shows_only_the_names_of_the_token_and_no_error(page, tmp_path):

@@ -152,12 +152,11 @@ class Breaker:
 
     async def _probe(self) -> None:
         """Sends probes for as long as a slow call is waiting or the group is unavailable."""
-        operation, body = self._probe_request
         attempt = 1
         while (self._slow_calls or not self.is_available) and not self._calls.nodes.is_closed:
             self._is_probe_pending = True
             try:
-                await self._calls.ask(operation, body, each=NODE_TIMEOUT_SECONDS)
+                await self._send_probe()
                 error = None
             except MufakatError as refused:
                 error = refused if _is_outage(refused) else None
@@ -169,6 +168,18 @@ class Breaker:
                 self._on_outage(error)
             attempt = 1 if error is None else attempt + 1
             await asyncio.sleep(PROBE_BACKOFF.delay(attempt))
+
+    async def _send_probe(self) -> None:
+        operation, body = self._probe_request
+        try:
+            await self._calls.ask(operation, body, each=NODE_TIMEOUT_SECONDS)
+        except Refused as error:
+            if "prefixes" not in error.facts:
+                raise
+            # A node refuses a foreign name even if its group is down, so use a name that the token allows.
+            key = error.facts["prefixes"][0] + body["key"]
+            self._probe_request = operation, {**body, "key": key}
+            await self._calls.ask(*self._probe_request, each=NODE_TIMEOUT_SECONDS)
 
     def _on_outage(self, error: MufakatError) -> None:
         if self.is_available:
@@ -189,7 +200,12 @@ class Breaker:
 
 def _is_outage(error: MufakatError) -> bool:
     """Returns True if the error means that the group is unusable, and not just that one request was rejected."""
-    return isinstance(error, Unavailable | Overloaded | OutcomeUnknown) or error.reason in CLIENT_WIDE_REASONS
+    return isinstance(error, Unavailable | Overloaded | OutcomeUnknown) or _is_client_wide(error)
+
+
+def _is_client_wide(error: MufakatError) -> bool:
+    """A name outside the token's prefixes affects only the requests with that name."""
+    return error.reason in CLIENT_WIDE_REASONS and "prefixes" not in error.facts
 
 
 class RejectedKeys:
@@ -216,9 +232,7 @@ class RejectedKeys:
 
     def on_error(self, name: str, error: Exception) -> None:
         """Remembers the key if the error shows that the key or its value would be rejected every time."""
-        if isinstance(error, MufakatError) and (
-            not isinstance(error, Refused) or error.reason in CLIENT_WIDE_REASONS
-        ):
+        if isinstance(error, MufakatError) and (not isinstance(error, Refused) or _is_client_wide(error)):
             return
         if name not in self._until_s:
             logger.warning("%r is not cached, so each caller computes it: %s", name, error)

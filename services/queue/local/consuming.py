@@ -121,7 +121,7 @@ async def wait_ready(call: Call, node: RaftNode, queue: str, waiter: Waiter, giv
         if call.is_disconnected():
             return False
         # An earlier attempt of this request may still wait here, and may have received the only wake-up.
-        if queries.has_ready(store_of(node), queue) or call.given_key in machine_of(node).idempotency:
+        if queries.has_ready(store_of(node), queue) or call.idempotency_key in machine_of(node).idempotency:
             return True
     return False
 

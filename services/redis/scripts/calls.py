@@ -47,7 +47,8 @@ def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bo
     if command.right == "admin" and staged.call is not None:
         staged.call.check_role(command.right, words)
         # A script may run several times before its changes are committed, so the result is not known here.
-        staged.call.audit_entry(words, "called_by_script", staged.database).write_sparsely()
+        entry = staged.call.audit_entry(words, "called_by_script", staged.database)
+        entry.write_sparsely(target=str(entry.request))
     if name == b"MGET" and sum(len(_string_of(staged, key)) for key in arguments) > VALUES_BYTES_MAX:
         raise RedisError(f"ERR a script reads at most {VALUES_BYTES_MAX} bytes by one MGET; take fewer keys")
     if name in (b"MSET", b"MSETNX") and sum(map(len, arguments)) > VALUES_BYTES_MAX:

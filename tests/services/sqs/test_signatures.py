@@ -13,7 +13,7 @@ from mufakat_server.services.sqs.errors import SqsError
 from mufakat_server.services.sqs.signatures import CLOCKS_APART_SECONDS_MAX, Signed, signer
 from tests.services.sqs.requests import ADDRESS, serialized
 
-TOKENS = parse_tokens("client:token-of-client,client:next-token-of-client name=orders,admin:token-of-admin")
+TOKENS = parse_tokens("client:token-of-client,client name=orders token=next-token-of-client,admin:token-of-admin")
 NOW_S = 1_797_840_000
 
 
