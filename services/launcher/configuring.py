@@ -2,10 +2,11 @@
 
 import json
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 from mufakat_server.common.parsers import parse_flag
-from mufakat_server.common.tokens import parse_tokens
+from mufakat_server.common.tokens import Token, parse_tokens
 from mufakat_server.services.launcher.errors import Conflict
 from mufakat_server.services.launcher.home import Cluster, new_cluster
 from mufakat_server.services.launcher.lifecycle import LauncherContext
@@ -37,7 +38,10 @@ def show_settings(context: LauncherContext, *, as_json: bool) -> str:
     ]
     if as_json:
         return json.dumps([dict(zip(("setting", "value", "from"), row, strict=True)) for row in ours], indent=2)
-    tokens = parse_tokens(cluster.settings.get(TOKENS_VARIABLE, "")) if cluster else ()
+    tokens: Sequence[Token] = ()
+    # An invalid value, after an edit of the file, must not hide the other settings. `up` reports it.
+    with suppress(ValueError):
+        tokens = parse_tokens(cluster.settings.get(TOKENS_VARIABLE, "") if cluster else "")
     names = [(each.name, each.role, "* ".join(each.prefixes) + "*" if each.is_limited else "all") for each in tokens]
     return table(HEADINGS, ours) + (f"\n\n{table(TOKEN_HEADINGS, names)}" if names else "")
 

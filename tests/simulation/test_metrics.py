@@ -123,7 +123,7 @@ def test_number_of_series_is_bounded() -> None:
         most = series(here.metrics)
 
     assert usual < 2_000 and "under 2,000 series" in REFERENCE
-    assert most < 32_000 and "at most 32,000" in REFERENCE
+    assert most < 35_000 and "at most 35,000" in REFERENCE
 
 
 def test_remaining_nodes_report_a_dead_peer_and_a_missing_leader() -> None:

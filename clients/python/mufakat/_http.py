@@ -51,7 +51,7 @@ TAKEN_MAX = 100
 GET_OPERATIONS = frozenset({
     "lock.status", "lock.list", "lock.graph", "queue.stats", "queue.list", "queue.peek", "cache.read", "cache.line",
     "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "admin.members", "admin.backup", "admin.hash",
-    "admin.limits",
+    "admin.limits", "admin.connections",
 })  # fmt: skip
 
 _json = msgspec.json
