@@ -108,7 +108,7 @@ def reopen_log_file() -> None:
     except OSError as error:
         log.error("cannot reopen the log file; logging continues in the old file", error=str(error))
     else:
-        log.info("log file reopened" if files else "SIGHUP ignored: there is no log file to reopen")
+        log.info("log file reopened")
 
 
 def get_logger(name: str) -> Any:

@@ -138,7 +138,7 @@ def test_sighup_stops_a_node_only_if_its_terminal_was_closed(tmp_path):
     with Node(tmp_path, lambda: os.dup2(its, 0)) as node:
         os.close(its)
         node.process.send_signal(signal.SIGHUP)
-        wait_until(lambda: "no log file to reopen" in node.log.read_text())
+        wait_until(lambda: "log file reopened" in node.log.read_text())
 
         os.close(ours)
         node.process.send_signal(signal.SIGHUP)
