@@ -163,15 +163,23 @@ export class Site {
     return `${this.doorUrl}?node=${encodeURIComponent(node.id)}`;
   }
 
-  /** Returns the connected nodes, ready ones first. Waits for the first connection if the page has just loaded. */
+  /** Returns the connected nodes, ready members first. Waits for the first connection if the page has just loaded. */
   async #able(group, node) {
     for (let left = FIRST_MS_MAX; left > 0; left -= FIRST_MS_MAX / 50) {
       const able = node ? [this.nodes.get(node)] : this.of(group);
       const found = able.filter((each) => each?.stream);
-      if (found.length) return found.sort((a, b) => b.isReady(group) - a.isReady(group));
+      const rank = (each) => each.isReady(group) + 2 * this.#isMember(each, group);
+      if (found.length) return found.sort((a, b) => rank(b) - rank(a));
       await pause(FIRST_MS_MAX / 50);
     }
     return [];
+  }
+
+  /** A removed node needs some seconds to notice that, and delays requests meanwhile. So the latest log decides. */
+  #isMember({ id }, group) {
+    const views = this.of(group).map(({ status }) => status?.groups[group]).filter(Boolean);
+    const [latest] = views.sort((a, b) => b.term - a.term || b.last_index - a.last_index);
+    return !latest || [...latest.voters, ...latest.learners].includes(id);
   }
 
   #changed() {
