@@ -5,6 +5,7 @@ import { Elections } from "./elections.js";
 import { bytes, count, duration, plural } from "./format.js";
 import { useHistories } from "./histories.js";
 import { Tag } from "./parts.js";
+import { notReady } from "./quorum.js";
 import { to } from "./route.js";
 import { ROLES_SECONDS, TITLES } from "./site.js";
 
@@ -33,6 +34,13 @@ export function takesNoPart(node, group) {
   return Boolean(node?.stream && node.status && !node.status.groups[group]);
 }
 
+/** Returns the ids of the voters that run the group but are not ready, for example after the loss of their disk. */
+export function unreadyOf(site, group) {
+  const nodes = site.reporting(group);
+  const voters = nodes[0]?.status.groups[group].voters ?? [];
+  return nodes.filter((node) => node.stream && voters.includes(node.id) && !node.isReady(group)).map(({ id }) => id).sort();
+}
+
 function Summary({ site, groups }) {
   if (!site.door) return html`<p class="summary warned" role="status">Looking for a node that answers.</p>`;
   const nodes = [...site.nodes.values()];
@@ -40,11 +48,14 @@ function Summary({ site, groups }) {
   const gone = nodes.filter((node) => node.isGone);
   const leaderless = groups.filter((group) => !leaderOf(site, group));
   const absent = nodes.filter((node) => node.stream && node.groups.some((group) => takesNoPart(node, group)));
-  const isWell = !gone.length && !leaderless.length && !absent.length;
+  // Without a leader, no node is ready.
+  const unready = [...new Set(groups.flatMap((group) => (leaderless.includes(group) ? [] : unreadyOf(site, group))))];
+  const isWell = !gone.length && !leaderless.length && !absent.length && !unready.length;
   const said = [
     ...leaderless.map((group) => `${TITLES[group]}: nobody leads.`),
     gone.length ? `${gone.map((node) => node.id).join(", ")} cannot be reached.` : "",
     absent.length ? `${absent.map((node) => node.id).join(", ")} cannot use the data on disk.` : "",
+    notReady(unready),
     isWell ? `All ${nodes.length} nodes answer, and every group has a leader.` : "",
   ];
   return html`<p class="summary ${isWell ? "well" : leaderless.length ? "bad" : "warned"}" role="status">

@@ -1,7 +1,7 @@
 // Lists the members of the groups, and adds or removes one.
 
 import { html, useState } from "../vendor/htm-preact/standalone.module.js";
-import { leaderOf, takesNoPart } from "./cluster.js";
+import { leaderOf, takesNoPart, unreadyOf } from "./cluster.js";
 import { AskFirst, Done, Tag } from "./parts.js";
 import { explain } from "./problems.js";
 import { spare, tolerance, withVoter, without } from "./quorum.js";
@@ -22,14 +22,16 @@ export function Members({ site }) {
 /** Returns a group as its leader sees it, or else as another node does. Returns null if no node has reported it. */
 function groupOf(site, name) {
   const leader = leaderOf(site, name);
-  const known = site.of(name).filter(({ status }) => status?.groups[name]);
+  const known = site.reporting(name);
   const node = known.find(({ id, stream }) => stream && id === leader) ?? known.find(({ stream }) => stream) ?? known[0];
   if (!node) return null;
   const { voters, learners, connected } = node.status.groups[name];
   // The page may have no route to a member that the other nodes reach.
   const isReached = (id) => site.nodes.get(id)?.stream || (node.stream && connected.includes(id));
   const responding = [...voters, ...learners].filter((id) => isReached(id) && !takesNoPart(site.nodes.get(id), name));
-  return { name, leader, voters, learners, responding, addresses: node.status.members, hosted: node.groups.join() };
+  const unready = unreadyOf(site, name);
+  const isDown = !leader || voters.every((id) => !responding.includes(id) || unready.includes(id));
+  return { name, leader, voters, learners, responding, unready, isDown, addresses: node.status.members, hosted: node.groups.join() };
 }
 
 function Card({ site, groups }) {
@@ -48,7 +50,8 @@ function Card({ site, groups }) {
         ${groups.map(({ name }) => html`<th scope="col">${groups.length > 1 ? TITLES[name] : "Role"}</th>`)}<td></td></tr></thead>
       <tbody>${ids.map((id) => html`<tr key=${id}>
         <th scope="row">${id}${groups.some(({ responding }) => responding.includes(id)) || site.nodes.get(id)?.isAsked ? null
-          : html` <${Tag} kind="gone">does not respond<//>`}</th>
+          : html` <${Tag} kind="gone">does not respond<//>`}${
+          groups.some(({ unready }) => unready.includes(id)) ? html` <${Tag} kind="waiting">is not ready<//>` : null}</th>
         <td class="wide"><span class="name">${groups.map(({ addresses }) => addresses[id]).find(Boolean) ?? "–"}</span></td>
         ${groups.map((group) => html`<td data-name=${groups.length > 1 ? TITLES[group.name] : null}><${Role} group=${group} id=${id} /></td>`)}
         <td class="action">${site.may("cluster") ? html`<${Remove} site=${site} id=${id} tell=${setTold}

@@ -127,6 +127,12 @@ export class Site {
     return found.sort((a, b) => (a.id < b.id ? -1 : 1));
   }
 
+  /** Returns the nodes that have reported the state of a group, the one with the latest log first. */
+  reporting(group) {
+    const later = (a, b) => b.term - a.term || b.last_index - a.last_index;
+    return this.of(group).filter(({ status }) => status?.groups[group]).sort((a, b) => later(a.status.groups[group], b.status.groups[group]));
+  }
+
   /**
    * Runs an operation on `node`, or on any node of `group`, which defaults to the operation's group. All attempts of
    * a write use the same idempotency key, so it is applied only once. Rejects with `Refused` or `Lost`.
@@ -177,8 +183,7 @@ export class Site {
 
   /** A removed node needs some seconds to notice that, and delays requests meanwhile. So the latest log decides. */
   #isMember({ id }, group) {
-    const views = this.of(group).map(({ status }) => status?.groups[group]).filter(Boolean);
-    const [latest] = views.sort((a, b) => b.term - a.term || b.last_index - a.last_index);
+    const latest = this.reporting(group)[0]?.status.groups[group];
     return !latest || [...latest.voters, ...latest.learners].includes(id);
   }
 
