@@ -34,7 +34,7 @@ export function useAnswer(site, operation, body, { every = 2000, node, group, is
           if (!isOver) setFound({ answer, problem: null, asked, at: performance.now() });
         } catch (problem) {
           problem.isPolled = every > 0;
-          if (!isOver) setFound((before) => ({ answer: before.asked === asked ? before.answer : null, problem, asked }));
+          if (!isOver) setFound((before) => ({ ...(before.asked === asked ? before : { answer: null }), problem, asked }));
         }
       }
       if (!isOver && every) timer = setTimeout(ask, every);

@@ -37,7 +37,8 @@ function List({ site, asked }) {
   const contains = filterOf(asked);
   const body = withoutEmpty({ contains, sort: asked.sort, after: asked.after, limit: ROWS_MAX, totals: true });
   const { answer, isOld, problem, at } = useAnswer(site, "queue.list", body, { isKept: true });
-  const rates = useRates(answer?.queues, at);
+  const measured = useRates(answer?.queues, at);
+  const rates = problem ? {} : measured;
   return html`<section class="card" aria-label="All queues">
     <div class="title">
       <${Filter} asked=${asked} />
