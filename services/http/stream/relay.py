@@ -4,6 +4,9 @@ A client such as the web page can therefore reach all nodes through one port. Fr
 stream are forwarded in both directions, with backpressure and without inspection. Both nodes check the token. The
 relay passes the client's address to the target node for its logs, signed with the cluster secret.
 
+A node does not know the members that were added to other groups. `GET /stream?node=queue4&via=queue1` reaches one
+through a node of its group. `via` is not passed on, so a stream has at most two relays.
+
 The relay accepts the client's WebSocket before it connects to the target, and reports a failure in a frame such as
 `[[0, 503, {...}]]`. There are two reasons:
 - While one handshake is pending, a browser delays its other WebSockets.
@@ -12,7 +15,9 @@ The relay accepts the client's WebSocket before it connects to the target, and r
 
 import asyncio
 import hmac
+from dataclasses import dataclass
 from typing import Any
+from urllib.parse import urlencode
 
 import aiohttp
 from aiohttp import WSCloseCode, WSMsgType, hdrs, web
@@ -35,6 +40,24 @@ _REFUSALS = {401: "unauthenticated", 403: "forbidden", 429: "overloaded"}
 _FORWARDED = frozenset({WSMsgType.TEXT, WSMsgType.BINARY, WSMsgType.PING, WSMsgType.PONG})
 
 
+@dataclass(frozen=True, slots=True)
+class Hop:
+    """The node to which a relay connects."""
+
+    node_id: str
+    address: str
+    #: The node that the client wants. If it is another one, the node `node_id` relays the stream again.
+    target_id: str
+
+    @property
+    def is_relay(self) -> bool:
+        return self.target_id != self.node_id
+
+    @property
+    def path(self) -> str:
+        return f"/stream?{urlencode({'node': self.target_id})}" if self.is_relay else "/stream"
+
+
 class Relays:
     """Manages the streams that one node relays, up to `count_max` at a time."""
 
@@ -48,21 +71,22 @@ class Relays:
         self._count = 0
         self._leaving = asyncio.Event()
 
-    async def serve(self, request: web.Request, socket: web.WebSocketResponse, node_id: str, address: str) -> None:
+    async def serve(self, request: web.Request, socket: web.WebSocketResponse, hop: Hop) -> None:
         """Prepares `socket` and relays it to the target node until either side closes.
 
         Raises:
             ApiError: 429 if this node relays too many streams.
         """
         if self._count >= self._count_max:
-            raise refused("overloaded", f"This node relays {self._count} streams; connect to `{node_id}` directly.")
+            detail = f"This node relays {self._count} streams; connect to `{hop.node_id}` directly."
+            raise refused("overloaded", detail)
         self._count += 1
         try:
             await socket.prepare(request)
             break_on_silence(socket.get_extra_info("socket"), SILENCE_MS)
             async with aiohttp.ClientSession() as session:
                 try:
-                    other = await self._connect(session, request, node_id, address)
+                    other = await self._connect(session, request, hop)
                 except ApiError as error:
                     await socket.send_frame(b"[%b]" % encode_error(SOCKET_ID, error), WSMsgType.TEXT)
                     await socket.close(code=WSCloseCode.TRY_AGAIN_LATER)
@@ -73,31 +97,35 @@ class Relays:
             self._count -= 1
 
     async def _connect(
-        self, session: aiohttp.ClientSession, request: web.Request, node_id: str, address: str
+        self, session: aiohttp.ClientSession, request: web.Request, hop: Hop
     ) -> aiohttp.ClientWebSocketResponse[bool]:
         """Opens the stream of the target node. Raises `ApiError` if the node is unreachable or rejects the client."""
         failure: Exception | None = None
         for scheme in self._schemes:
             try:
                 async with asyncio.timeout(CONNECT_SECONDS_MAX):
-                    return await self._open(session, request, f"{scheme}://{address}/stream")
+                    return await self._open(session, request, f"{scheme}://{hop.address}{hop.path}")
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
                 if isinstance(error, aiohttp.WSServerHandshakeError) and error.status in _REFUSALS:
                     raise refused(_REFUSALS[error.status]) from error
                 failure = error
+                if isinstance(error, aiohttp.WSServerHandshakeError) and error.status == 404 and hop.is_relay:
+                    detail = f"The node `{hop.node_id}` knows no node `{hop.target_id[:60]}`."
+                    raise refused("no_such_route", detail) from error
         if isinstance(failure, aiohttp.ClientConnectorCertificateError):
-            detail = f"The certificate of the node `{node_id}` is not trusted here: see MUFAKAT_TLS_CA."
+            detail = f"The certificate of the node `{hop.node_id}` is not trusted here: see MUFAKAT_TLS_CA."
             raise refused("unreachable", detail) from failure
-        detail = f"The node `{node_id}` cannot be reached from here; use another node."
+        detail = f"The node `{hop.node_id}` cannot be reached from here; use another node."
         raise refused("unreachable", detail) from failure
 
     async def _open(
         self, session: aiohttp.ClientSession, request: web.Request, url: str
     ) -> aiohttp.ClientWebSocketResponse[bool]:
         offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL, "")
-        headers = {CLIENT_HEADER: signed(request.remote or "", self._secret)}
+        client = verified(request, self._secret) or request.remote or ""
+        headers = {CLIENT_HEADER: signed(client, self._secret)}
         # The target node shows this text in its list of connections.
-        headers[hdrs.USER_AGENT] = f"relayed for {request.remote}"
+        headers[hdrs.USER_AGENT] = f"relayed for {client}"
         if hdrs.AUTHORIZATION in request.headers:
             headers[hdrs.AUTHORIZATION] = request.headers[hdrs.AUTHORIZATION]
         return await session.ws_connect(

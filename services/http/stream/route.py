@@ -1,7 +1,8 @@
 """Handles `GET /stream`, which opens a stream: a WebSocket (RFC 6455) that carries many requests.
 
-With `?node=`, the stream is relayed to another node (`services.http.stream.relay`). `services.http.guard` has
-already checked the `Host`, `Origin` and token of the handshake. The token's role is checked for each request.
+With `?node=`, the stream is relayed to another node (`services.http.stream.relay`). With `&via=` as well, it is
+relayed to the node `via`, which relays it to `node`. `services.http.guard` has already checked the `Host`, `Origin`
+and token of the handshake. The token's role is checked for each request.
 """
 
 import asyncio
@@ -21,7 +22,7 @@ from mufakat_server.services.api.other_nodes import elsewhere, nodes_of, site_of
 from mufakat_server.services.api.table import Table
 from mufakat_server.services.http.guard import token_of
 from mufakat_server.services.http.stream.outbox import UNREAD_BYTES_MAX
-from mufakat_server.services.http.stream.relay import Relays, verified
+from mufakat_server.services.http.stream.relay import Hop, Relays, verified
 from mufakat_server.services.http.stream.stream import CLOSE_SECONDS_MAX, REQUESTS_MAX, Stream
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.version import VERSION
@@ -82,12 +83,14 @@ class Streams:
         usage_of(request.protocol).protocol = "stream"
         node_id = request.query.get("node", self._context.node_id)
         if node_id != self._context.node_id:
-            address = nodes_of(self._context).get(node_id)
+            via = request.query.get("via", self._context.node_id)
+            next_id = node_id if via == self._context.node_id else via
+            address = nodes_of(self._context).get(next_id)
             if address is None:
-                raise refused("no_such_route", f"This node knows no node `{node_id[:60]}`; list other nodes in "
+                raise refused("no_such_route", f"This node knows no node `{next_id[:60]}`; list other nodes in "
                               "MUFAKAT_SITE_NODES.")
             socket = self._socket(request, autoping=False)
-            await self._relays.serve(request, socket, node_id, address)
+            await self._relays.serve(request, socket, Hop(next_id, address, node_id))
             return socket
         socket = self._socket(request)
         await socket.prepare(request)

@@ -6,6 +6,7 @@ import { Connections } from "./connections.js";
 import { Limits } from "./limits.js";
 import { Members } from "./members.js";
 import { Nodes } from "./nodes.js";
+import { Unreached } from "./parts.js";
 import { to } from "./route.js";
 
 /** Maps the tab name in the URL to [label, component, the right that it needs]. */
@@ -26,6 +27,7 @@ export function Admin({ site, asked }) {
       <nav class="tabs" aria-label="Parts of the administration">${Object.entries(TABS).map(([show, [label]]) => html`
         <a href=${to("admin", { show })} aria-current=${show === shown ? "page" : null}>${label}</a>`)}</nav>
     </div>
+    <${Unreached} site=${site} />
     ${site.may(right) ? html`<${Tab} site=${site} asked=${asked} />`
       : html`<p class="card">This tab needs a token with the role admin${
         site.prefixes ? " and without prefixes." : `. Your token has the role ${site.role}.`}</p>`}`;

@@ -4,7 +4,7 @@ import { html } from "../vendor/htm-preact/standalone.module.js";
 import { Elections } from "./elections.js";
 import { bytes, count, duration, plural } from "./format.js";
 import { useHistories } from "./histories.js";
-import { Tag } from "./parts.js";
+import { Tag, Unreached } from "./parts.js";
 import { notReady } from "./quorum.js";
 import { to } from "./route.js";
 import { ROLES_SECONDS, TITLES } from "./site.js";
@@ -16,6 +16,7 @@ export function Cluster({ site, asked }) {
   return html`
     <h1 class="unseen">Cluster</h1>
     <${Summary} site=${site} groups=${groups} />
+    <${Unreached} site=${site} />
     ${[...warnings].map((text) => html`<p class="hint" key=${text}>${sentence(text)}</p>`)}
     ${groups.map((group) => html`<${Group} key=${group} site=${site} group=${group} histories=${histories} />`)}
     <${Elections} site=${site} groups=${groups} asked=${asked} />`;
@@ -50,15 +51,17 @@ function Summary({ site, groups }) {
   const absent = nodes.filter((node) => node.stream && node.groups.some((group) => takesNoPart(node, group)));
   // Without a leader, no node is ready.
   const unready = [...new Set(groups.flatMap((group) => (leaderless.includes(group) ? [] : unreadyOf(site, group))))];
-  const isWell = !gone.length && !leaderless.length && !absent.length && !unready.length;
+  const isBad = leaderless.length || site.unreached.length;
+  const isWell = !isBad && !gone.length && !absent.length && !unready.length;
   const said = [
     ...leaderless.map((group) => `${TITLES[group]}: nobody leads.`),
+    ...site.unreached.filter((group) => !groups.includes(group)).map((group) => `${TITLES[group]}: no node responds.`),
     gone.length ? `${gone.map((node) => node.id).join(", ")} cannot be reached.` : "",
     absent.length ? `${absent.map((node) => node.id).join(", ")} cannot use the data on disk.` : "",
     notReady(unready),
     isWell ? `All ${nodes.length} nodes answer, and every group has a leader.` : "",
   ];
-  return html`<p class="summary ${isWell ? "well" : leaderless.length ? "bad" : "warned"}" role="status">
+  return html`<p class="summary ${isWell ? "well" : isBad ? "bad" : "warned"}" role="status">
     ${said.filter(Boolean).join(" ")}</p>`;
 }
 

@@ -5,6 +5,7 @@ import { duration } from "./format.js";
 import { visible } from "./names.js";
 import { explain, isOutage } from "./problems.js";
 import { to } from "./route.js";
+import { TITLES } from "./site.js";
 
 /** Renders the component again whenever the site changes. */
 export function useSite(site) {
@@ -92,6 +93,13 @@ export function Problem({ error }) {
   if (!error) return null;
   const link = error.isPolled && isOutage(error) ? html` <a href=${to("cluster")}>See which nodes are down</a>` : null;
   return html`<p class="problem" role="alert"><${Said} text=${visible(explain(error))} />${link}</p>`;
+}
+
+/** Names the groups of which no node responds. Without this, a view that lists groups would only omit them. */
+export function Unreached({ site }) {
+  return site.unreached.map((group) => html`<p class="problem" role="alert" key=${group}>
+    ${TITLES[group]}: none of the known nodes responds. If they were all replaced, restart ${
+      site.greeting.node} with the current <code>MUFAKAT_SITE_NODES</code>.</p>`);
 }
 
 /** Shows a text and renders its `backticked` parts as code. */

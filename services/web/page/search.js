@@ -3,7 +3,7 @@
 import { html } from "../vendor/htm-preact/standalone.module.js";
 import { bytes, count, plural } from "./format.js";
 import { Name } from "./names.js";
-import { Pager, Problem, Search, useAnswer } from "./parts.js";
+import { Pager, Problem, Search, Unreached, useAnswer } from "./parts.js";
 import { change, read, to, withoutEmpty } from "./route.js";
 import { TITLES } from "./site.js";
 
@@ -37,6 +37,7 @@ export function Results({ site, asked }) {
     <div class="title"><h1>Search</h1>
       <p>${text ? html`names that contain <strong><${Name} of=${text} /></strong>; upper and lower case differ`
         : "Type a part of a name into the search field."}</p></div>
+    <${Unreached} site=${site} />
     ${text ? site.groups.map((group) => html`<${Found} key=${group} site=${site} group=${group} text=${text} after=${asked[group]} />`) : null}`;
 }
 

@@ -24,6 +24,8 @@ class Node {
     this.stream = null;
     /** True if an attempt to reach the node failed. */
     this.isGone = false;
+    /** The number of streams to the node that have failed or ended. */
+    this.failures = 0;
     this.groups = [];
     /** The last response of `/status`. It is kept while the node is unreachable. */
     this.status = null;
@@ -118,6 +120,14 @@ export class Site {
     return GROUPS.filter((group) => this.of(group).length);
   }
 
+  /** The groups that the proxy node names, but of which no node responds. */
+  get unreached() {
+    const isOpen = (group) => this.of(group).some((node) => !node.isGone);
+    // The groups of a node are unknown until it has responded.
+    if (!this.door || [...this.nodes.values()].some((node) => node.isAsked && !node.status)) return [];
+    return GROUPS.filter((group) => group in this.greeting.site && !isOpen(group));
+  }
+
   /** Returns the nodes of a group, sorted by id. Includes unreached nodes that other nodes report as members. */
   of(group) {
     const nodes = [...this.nodes.values()];
@@ -166,7 +176,15 @@ export class Site {
   }
 
   #urlOf(node) {
-    return `${this.doorUrl}?node=${encodeURIComponent(node.id)}`;
+    const via = this.#viaOf(node);
+    return `${this.doorUrl}?${new URLSearchParams({ node: node.id, ...(via && { via: via.id }) })}`;
+  }
+
+  /** The proxy node does not know a member that was added to another group. Returns a node that can relay to it. */
+  #viaOf(node) {
+    if (this.greeting.nodes.includes(node.id)) return undefined;
+    const able = this.greeting.nodes.map((id) => this.nodes.get(id)).filter((each) => each?.stream && each.status?.members[node.id]);
+    return able.find(({ id }) => id === this.greeting.node) ?? able[node.failures % able.length];
   }
 
   /** Returns the connected nodes, ready members first. Waits for the first connection if the page has just loaded. */
@@ -302,8 +320,15 @@ export class Site {
       } catch {
         // The error is not needed: the node is shown as unreachable.
       }
+      // If the node in between has failed, another one can take over before this node counts as unreachable.
+      const hasOtherRoute = node.stream && node.status && !this.greeting.nodes.includes(node.id);
       node.stream?.close();
       node.stream = null;
+      node.failures += 1;
+      if (hasOtherRoute) {
+        await pause(LOOK_MS / 10);
+        continue;
+      }
       if (this.#isRemoved(node)) {
         this.nodes.delete(node.id);
         this.#changed();
