@@ -300,19 +300,29 @@ export class Site {
   /** Returns true if the other members of the node's groups no longer list it. */
   #isRemoved(node) {
     // A member that was added but never reached has not named its groups.
-    const groups = node.groups.length ? node.groups : Object.keys(node.roles);
+    const known = node.groups.length ? node.groups : Object.keys(node.roles);
+    // A node that is only in the greeting could belong to any group.
+    const named = Object.keys(this.greeting.site);
+    const groups = known.length ? known : named.length > this.greeting.groups.length ? named : GROUPS;
     const others = groups.map((group) => this.of(group).filter((each) => each !== node && each.stream && each.status));
-    return others.length > 0 && others.every((those) => those.length && those.every((each) => !(node.id in each.status.members)));
+    return others.every((those) => those.length && those.every((each) => !(node.id in each.status.members)));
+  }
+
+  #forgetRemoved() {
+    for (const node of this.nodes.values()) {
+      if (node.isGone && this.#isRemoved(node)) this.nodes.delete(node.id);
+    }
   }
 
   async #keepNode(node) {
-    while (!this.#isOver) {
+    while (!this.#isOver && this.nodes.get(node.id) === node) {
       if (!this.door) {
         await new Promise((go) => this.#waiting.push(go));
         continue;
       }
       try {
         const [stream, greeting] = await this.#open(this.#urlOf(node));
+        if (this.nodes.get(node.id) !== node) return stream.close();
         node.stream = stream;
         node.isGone = false;
         node.groups = greeting.groups;
@@ -329,14 +339,10 @@ export class Site {
         await pause(LOOK_MS / 10);
         continue;
       }
-      if (this.#isRemoved(node)) {
-        this.nodes.delete(node.id);
-        this.#changed();
-        return;
-      }
       // Without a proxy node, the state of this node is unknown.
       if (this.door) {
         node.isGone = true;
+        this.#forgetRemoved();
         this.#note(node, "gone");
       }
       await pause(LOOK_MS);
@@ -351,6 +357,7 @@ export class Site {
         node.status = await stream.ask("node.status", {}, { within: LOOK_MS_MAX });
         node.statusAt = Date.now();
         Object.keys(node.status.members).forEach((id) => this.#add(id));
+        this.#forgetRemoved();
         await this.#learnElections(node);
         this.#note(node);
       }
