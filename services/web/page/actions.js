@@ -34,11 +34,11 @@ export function Actions({ site, queue, is, tell }) {
           onInput=${(event) => setPayload(event.target.value)}></textarea></label>
         <p>A consumer of ${name} gets it as any other.</p>
       <//>
-      ${is.settings.paused ? html`<button onClick=${() => pause(false).then(() => setProblem(null), setProblem)}>Resume queue</button>`
+      ${!is.exists ? null : is.settings.paused ? html`<button onClick=${() => pause(false).then(() => setProblem(null), setProblem)}>Resume queue</button>`
         : html`<${AskFirst} name="Pause queue" onYes=${() => pause(true)}>
           <p>Nobody gets a message of ${name}, until somebody resumes it. What consumers have already, they can end, and new
             messages are taken.</p><//>`}` : null}
-    ${site.may("admin") ? html`<${AskFirst} name="Delete queue" isDangerous onYes=${remove}>
+    ${is.exists && site.may("admin") ? html`<${AskFirst} name="Delete queue" isDangerous onYes=${remove}>
       <p>${name} goes for ever, with its settings and ${plural(held, "message")}.
         ${is.in_flight ? ` Consumers have ${is.in_flight} of them. They are not told, and work on.` : ""}</p><//>` : null}
     <${Problem} error=${problem} />`;

@@ -7,7 +7,7 @@ import { Details } from "./details.js";
 import { bytes, count, duration, plural } from "./format.js";
 import { stringify } from "./json.js";
 import { Name } from "./names.js";
-import { AskFirst, Countdown, Done, Pager, Problem, Search, useAnswer } from "./parts.js";
+import { AskFirst, Countdown, Done, Pager, Problem, Search, Tag, useAnswer } from "./parts.js";
 import { Past } from "./past.js";
 import { Returning } from "./returning.js";
 import { change, read, to, withoutEmpty } from "./route.js";
@@ -23,6 +23,14 @@ const LETTERS_MAX = 160;
 /** Returns the URL that opens a queue and keeps the current state of the list. */
 export function toQueue(queue, state) {
   return to("queues", { ...read().asked, queue, state, text: "", from: "" });
+}
+
+/** Tags a queue that has no room for another message of its average size. Dead letters do not count. */
+export function Full({ is }) {
+  const held = is.ready + is.in_flight + is.delayed;
+  const size = is.bytes - is.dead_bytes;
+  const isFull = held >= is.settings.max_messages || size + size / Math.max(1, held) > is.settings.max_bytes;
+  return isFull ? html` <${Tag} kind="gone">full<//>` : null;
 }
 
 export function Messages({ site, asked }) {
@@ -104,8 +112,9 @@ function useOpenState(named, is) {
 }
 
 function Says({ is }) {
+  if (!is.exists) return html`<strong>This queue does not exist.</strong> The first message creates it.`;
   const letters = is.settings.dead_letter_queue;
-  return html`${bytes(is.bytes)}${is.settings.paused ? ", paused: nothing is delivered" : ""}${
+  return html`${bytes(is.bytes)}<${Full} is=${is} />${is.settings.paused ? ", paused: nothing is delivered" : ""}${
     letters ? html`, dead letters go to <a href=${toQueue(letters)}><${Name} of=${letters} /></a>` : null}`;
 }
 

@@ -3,7 +3,7 @@
 import { html, useRef } from "../vendor/htm-preact/standalone.module.js";
 import { Filter, SortBy, filterOf } from "./finding.js";
 import { count, duration, plural, rate } from "./format.js";
-import { Messages, toQueue } from "./messages.js";
+import { Full, Messages, toQueue } from "./messages.js";
 import { Name } from "./names.js";
 import { Pager, Problem, Tag, useAnswer } from "./parts.js";
 import { change, to, withoutEmpty } from "./route.js";
@@ -55,7 +55,7 @@ function List({ site, asked }) {
       </tr></thead>
       <tbody>${answer.queues.map((each) => html`<tr key=${each.queue} class=${each.queue === asked.queue ? "chosen" : null}>
         <th scope="row"><a href=${toQueue(each.queue, OPENED[asked.sort])}><${Name} of=${each.queue} /></a>
-          ${each.settings.paused ? html` <${Tag} kind="paused">paused<//>` : null}</th>
+          ${each.settings.paused ? html` <${Tag} kind="paused">paused<//>` : null}<${Full} is=${each} /></th>
         <td class="number"><${DeadLetters} of=${each} /></td>
         <td class="number">${count(each.ready)}</td>
         <td class="number">${duration(each.oldest_age_s)}</td>
