@@ -4,6 +4,7 @@ import { html } from "../vendor/htm-preact/standalone.module.js";
 import { Elections } from "./elections.js";
 import { bytes, count, duration, plural } from "./format.js";
 import { useHistories } from "./histories.js";
+import { LimitWarnings } from "./limits.js";
 import { Tag, Unreached } from "./parts.js";
 import { notReady } from "./quorum.js";
 import { to } from "./route.js";
@@ -17,6 +18,7 @@ export function Cluster({ site, asked }) {
     <h1 class="unseen">Cluster</h1>
     <${Summary} site=${site} groups=${groups} />
     <${Unreached} site=${site} />
+    ${groups.map((group) => html`<${LimitWarnings} key=${group} site=${site} group=${group} />`)}
     ${[...warnings].map((text) => html`<p class="hint" key=${text}>${sentence(text)}</p>`)}
     ${groups.map((group) => html`<${Group} key=${group} site=${site} group=${group} histories=${histories} />`)}
     <${Elections} site=${site} groups=${groups} asked=${asked} />`;

@@ -3,11 +3,35 @@
 import { html, useState } from "../vendor/htm-preact/standalone.module.js";
 import { bytes, count } from "./format.js";
 import { AskFirst, Done, Problem, Said, useAnswer } from "./parts.js";
+import { to } from "./route.js";
 import { TITLES } from "./site.js";
 
-/** A usage above this share of the limit is highlighted. */
+/** A usage from this share of the limit is highlighted. */
 const HIGH_PERCENT = 80;
 const UNITS = { GiB: 2 ** 30, MiB: 2 ** 20, KiB: 2 ** 10, B: 1 };
+/** The cluster view asks for the usage this often. */
+const WARNINGS_AGAIN_MS = 10_000;
+
+/** Returns what a limit removes when it is exceeded, or null if it rejects requests instead. */
+function evictionOf(group, name) {
+  if (name.startsWith("idempotency_")) return "The oldest stored responses are removed at once.";
+  if (group === "cache" && ["lines_max", "bytes_max"].includes(name)) return "The oldest keys are removed at once.";
+  return name === "dead_bytes_max" ? "The oldest dead letters will be removed." : null;
+}
+
+function percentOf({ used, value }) {
+  return value ? Math.floor((100 * used) / value) : 100;
+}
+
+/** Warns of each limit of a group that is nearly used up and will then reject requests. */
+export function LimitWarnings({ site, group }) {
+  const { answer } = useAnswer(site, site.may("cluster") ? "admin.limits" : null, { group }, { group, every: WARNINGS_AGAIN_MS });
+  const high = Object.entries(answer?.groups[group] ?? {}).filter(
+    ([name, limit]) => limit.used && percentOf(limit) >= HIGH_PERCENT && !evictionOf(group, name));
+  return high.map(([name, limit]) => html`<p class="summary warned" key=${name}>
+    ${TITLES[group]}: ${count(percentOf(limit))} % of <code>${name}</code> is used. At the limit, new requests are rejected.${
+      " "}<a href=${to("admin", { show: "limits" })}>See the limits</a></p>`);
+}
 
 export function Limits({ site }) {
   return site.groups.map((group) => html`<${Group} key=${group} site=${site} group=${group} />`);
@@ -45,7 +69,7 @@ function formatOf(name) {
 
 function Usage({ limit: { used, value }, say }) {
   if (used === null) return html`<span class="quiet">not measured</span>`;
-  const percent = value ? Math.floor((100 * used) / value) : 100;
+  const percent = percentOf({ used, value });
   return html`${say(used)} <span class="quiet">(${used && !percent ? "under 1" : count(percent)} %)</span>
     <svg class="usage ${percent >= HIGH_PERCENT ? "high" : ""}" viewBox="0 0 100 1" preserveAspectRatio="none" aria-hidden="true">
       <rect width=${Math.min(percent, 100)} height="1" /></svg>`;
@@ -75,7 +99,7 @@ function Change({ group, name, limit, onSet }) {
           ${Object.keys(UNITS).map((each) => html`<option value=${each}>${each}</option>`)}</select></label>` : null}
     </div>
     <p>On all nodes of the group, at once: ${say(limit.value)} → <strong>${say(value)}</strong>.</p>
-    ${limit.used > value ? html`<p class="caution">The current usage, ${say(limit.used)}, is above this limit.${
-      " New items will be rejected, or the oldest will be dropped."}</p>` : null}
+    ${limit.used > value ? html`<p class="caution">The current usage, ${say(limit.used)}, is above this limit. ${
+      evictionOf(group, name) ?? "New requests are rejected until the usage is below it."}</p>` : null}
   <//>`;
 }
