@@ -32,7 +32,7 @@ class ConnectionIds:
 class ConnectionsQuery(Struct, forbid_unknown_fields=True):
     limit: Annotated[int, Meta(ge=1, le=LISTED_MAX)] = 100
     contains: Annotated[
-        str, Meta(max_length=NAME_LENGTH_MAX, description="text in the address, protocol, user or name")
+        str, Meta(max_length=NAME_LENGTH_MAX, description="text in the address, protocol, user or name, in any case")
     ] = ""
 
 
@@ -63,9 +63,10 @@ class ShownConnections(Answer, kw_only=True):
 
 
 class Closed(Answer, kw_only=True):
-    """The connection from `address` is closed."""
+    """The connection from `address` is closed. `user` is the name of its token, or null."""
 
     address: str
+    user: str | None
 
 
 class NoSuchConnection(NotDone, kw_only=True):
@@ -78,7 +79,8 @@ class NoSuchConnection(NotDone, kw_only=True):
 async def connections(call: Call, body: ConnectionsQuery) -> ShownConnections:
     """List the client connections of this node, busiest first."""
     context, now_s = call.context, asyncio.get_running_loop().time()
-    found = [each for each in _open(context) if not body.contains or body.contains in _searched_text(each)]
+    wanted = body.contains.casefold()
+    found = [each for each in _open(context) if not wanted or wanted in _searched_text(each).casefold()]
     busiest = nlargest(body.limit, found, key=lambda each: each.usage.per_s)
     rows = [_shown(context, each, now_s) for each in busiest]
     return ShownConnections(node=context.node_id, count=len(found), connections=rows)
@@ -93,7 +95,7 @@ async def close_connection(call: Call, body: CloseBody) -> Closed | NoSuchConnec
     for each in _open(call.context):
         if each.usage.id == body.id:
             each.abort()
-            return Closed(address=each.usage.address)
+            return Closed(address=each.usage.address, user=each.usage.user)
     return NoSuchConnection()
 
 

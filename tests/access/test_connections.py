@@ -39,16 +39,17 @@ async def test_list_shows_each_protocol_with_its_user_and_requests(cluster, node
 async def test_closing_ends_one_connection_and_is_audited(site):
     closed, kept = await site.redis(CLIENT), await site.redis(CLIENT)
     await closed("client", "setname", "to-be-closed")
-    (row,) = await listed(site, contains="to-be-closed")
+    (row,) = await listed(site, contains="To-Be-CLOSED")
 
-    assert await site.ask(ADMIN, "admin.close_connection", id=row["id"]) == {"ok": True, "address": row["address"]}
+    response = await site.ask(ADMIN, "admin.close_connection", id=row["id"])
 
+    assert response == {"ok": True, "address": row["address"], "user": "client"}
     with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
         await closed("ping")
     assert await kept("ping") == "PONG"
     assert (await site.ask(ADMIN, "admin.close_connection", id=row["id"]))["reason"] == "no_such_connection"
     done, refused = site.audit_lines()[-2:]
-    assert (done["response"]["address"], refused["result"]) == (row["address"], "no_such_connection")
+    assert (done["response"], refused["result"]) == (response, "no_such_connection")
 
 
 @pytest.mark.cluster
