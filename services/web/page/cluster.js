@@ -5,7 +5,7 @@ import { Elections } from "./elections.js";
 import { bytes, count, duration, plural } from "./format.js";
 import { useHistories } from "./histories.js";
 import { LimitWarnings } from "./limits.js";
-import { Tag, Unreached } from "./parts.js";
+import { Said, Tag, Unreached } from "./parts.js";
 import { notReady } from "./quorum.js";
 import { to } from "./route.js";
 import { ROLES_SECONDS, TITLES } from "./site.js";
@@ -19,7 +19,7 @@ export function Cluster({ site, asked }) {
     <${Summary} site=${site} groups=${groups} />
     <${Unreached} site=${site} />
     ${groups.map((group) => html`<${LimitWarnings} key=${group} site=${site} group=${group} />`)}
-    ${[...warnings].map((text) => html`<p class="hint" key=${text}>${sentence(text)}</p>`)}
+    ${[...warnings].map((text) => html`<p class="hint" key=${text}><${Said} text=${sentence(text)} /></p>`)}
     ${groups.map((group) => html`<${Group} key=${group} site=${site} group=${group} histories=${histories} />`)}
     <${Elections} site=${site} groups=${groups} asked=${asked} />`;
 }
@@ -101,12 +101,25 @@ function Group({ site, group, histories }) {
   </section>`;
 }
 
+/** The largest number that fits in a column. After a restore, indexes have 15 digits. */
+const FITTING_MAX = 99_999_999;
+const compact = new Intl.NumberFormat("en", { notation: "compact" });
+
+function fitted(number, shorten) {
+  return number > FITTING_MAX ? html`<span title=${count(number)}>${shorten(number)}</span>` : count(number);
+}
+
+/** The indexes of a group's nodes differ in their last digits. */
+function lastDigits(index) {
+  return `…${count(index).slice(-7)}`;
+}
+
 /** The columns of the node table. Each function formats a value from `is`, the node's status for the group. */
 const FACTS = {
   Term: (_, is) => count(is?.term),
-  Committed: (_, is) => count(is?.commit_index),
-  Applied: (_, is) => count(is?.applied_index),
-  Behind: (_, is) => count(is?.lag),
+  Committed: (_, is) => fitted(is?.commit_index, lastDigits),
+  Applied: (_, is) => fitted(is?.applied_index, lastDigits),
+  Behind: (_, is) => fitted(is?.lag, compact.format),
   Log: (_, is) => bytes(is?.log_bytes),
   "Disk free": (node) => bytes(node.status?.disk?.free_bytes),
   "Read lease": (node, is) => (!node.stream ? "–" : is?.read_lease_ms === null ? "not used" : is?.read_lease_ms ? "valid" : "none"),
@@ -123,12 +136,12 @@ function Row({ node, group }) {
     <td class="strip"><${Strip} spans=${node.roles[group] ?? []} id=${node.id} /></td>
     ${Object.entries(FACTS).map(([name, tell]) => html`<td class="number" data-name=${name}>${tell(node, is)}</td>`)}
   </tr>
-  ${reason ? html`<tr><td class="reason wide" colspan=${3 + Object.keys(FACTS).length}>${node.id}: ${sentence(reason)}</td></tr>` : null}`;
+  ${reason ? html`<tr><td class="reason wide" colspan=${3 + Object.keys(FACTS).length}>${node.id}: <${Said} text=${sentence(reason)} /></td></tr>` : null}`;
 }
 
 const ROLE_WORDS = {
   leader: "leader", follower: "follower", candidate: "candidate", absent: "takes no part", gone: "not reached",
-  asked: "being asked",
+  asked: "being asked", unknown: "not observed",
 };
 
 /** Draws a timeline of a node's roles. The right edge is the current time. */

@@ -29,8 +29,8 @@ function Row({ site, node, backups }) {
   const { id, status } = node;
   const cells = [
     site.groups.filter((group) => site.of(group).includes(node)).map((group) => TITLES[group]).join(", "),
-    node.stream && status?.uptime_s ? duration(status.uptime_s) : "–",
-    html`<span class="name">${status?.version ?? "–"}</span>`,
+    html`<span class="unbroken">${node.stream && status?.uptime_s ? duration(status.uptime_s) : "–"}</span>`,
+    html`<span class="unbroken">${status?.version ?? "–"}</span>`,
     html`<${Certificates} secondsLeft=${status?.certificates} at=${node.statusAt} />`,
     html`<${LastBackups} node=${node} backups=${backups} />`,
   ];

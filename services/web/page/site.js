@@ -58,6 +58,8 @@ export class Site {
   #waiting = [];
   #streams = new Set();
   #isOver = false;
+  /** The time at which the proxy node was last lost. */
+  #lostAt = 0;
 
   constructor(token) {
     this.token = token;
@@ -239,6 +241,7 @@ export class Site {
       if (this.door) {
         this.door.close();
         this.door = null;
+        this.#lostAt = Date.now();
         this.#changed();
         // All streams through the proxy are dead, even if they were not closed.
         this.nodes.forEach((node) => {
@@ -386,8 +389,10 @@ export class Site {
     for (const group of GROUPS.filter((each) => this.of(each).includes(node))) {
       const is = role ?? node.status.groups[group]?.role_name ?? "absent";
       const kept = (node.roles[group] ??= []);
+      const seen = kept.at(-1)?.to;
+      if (seen <= this.#lostAt || now - seen >= 5 * LOOK_MS) kept.push({ role: "unknown", from: seen, to: now });
       const last = kept.at(-1);
-      if (last?.role === is && now - last.to < 5 * LOOK_MS) last.to = now;
+      if (last?.role === is) last.to = now;
       else kept.push({ role: is, from: last ? last.to : since(node, group, now), to: now });
       while (kept[0].to < now - ROLES_SECONDS * 1000) kept.shift();
     }
