@@ -6,7 +6,7 @@ import pytest
 import redis
 from playwright.sync_api import expect
 
-from tests.browser.tools import check_on_all_screens, error_of, replace_responses
+from tests.browser.tools import check_on_all_screens, edit_bodies, error_of, replace_responses
 from tests.redis_clients.work import redis_ports
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -22,7 +22,7 @@ def test_connection_at_another_node_is_found_and_closed(page, site):
         address = "{}:{}".format(*client.getsockname())
         page.goto("/#/admin?show=connections")
 
-        page.get_by_label("Client, protocol or user contains").fill("billing")
+        page.get_by_label("Client, protocol or user contains").fill("BILLING")
 
         row = page.locator("tbody tr")
         expect(row).to_have_count(1)
@@ -52,3 +52,23 @@ def test_nodes_that_are_too_old_are_named_and_the_others_are_listed(page, site):
         page.get_by_role("combobox", name="Node").select_option("queue1")
         expect(page.get_by_text(NAME)).to_be_hidden()
         expect(page.get_by_role("alert")).to_be_hidden()
+
+
+@pytest.mark.nightly
+def test_connections_of_web_pages_are_hidden_until_they_are_switched_on(page, site):
+    def with_users(body: dict) -> None:
+        for each in body.get("connections", ()):
+            each["user"] = "team-a"
+
+    edit_bodies(page, with_users)
+    with redis.Redis("127.0.0.1", redis_ports(site)["cache1"], client_name=NAME) as client:
+        client.ping()
+        page.goto("/#/admin?show=connections")
+        row, of_pages = page.get_by_role("row").filter(has_text=NAME), page.get_by_text("relayed for 127.0.0.1")
+
+        expect(row).to_be_visible()
+        expect(of_pages.or_(page.get_by_text("web browser"))).to_have_count(0)
+        page.get_by_label("Show web pages").click()
+        expect(of_pages.first).to_be_visible()
+        row.get_by_role("button", name="Close").click()
+        expect(page.get_by_role("dialog")).to_contain_text("of the user team-a.")

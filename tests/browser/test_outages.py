@@ -86,6 +86,7 @@ def test_queues_view_explains_a_lost_majority_and_recovers(page, site):
     kill_nodes(site.surroundings, ("queue2", "queue3"))
     try:
         expect(page.get_by_role("alert")).to_contain_text(re.compile("majority.*keeps trying"), timeout=20_000)
+        expect(page.get_by_role("row", name=re.compile("^jobs")).get_by_role("cell").last).to_have_text("\N{EN DASH}")
     finally:
         site.start("queue2", "queue3")
 

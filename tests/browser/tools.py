@@ -53,6 +53,18 @@ def rewrite_responses(page: Page, rewrite: Callable[[str], str]) -> None:
     page.route_web_socket("**/stream*", connect)
 
 
+def edit_bodies(page: Page, edit: Callable[[dict[str, Any]], None]) -> None:
+    """Lets `edit` change the body of every response and greeting in place."""
+
+    def rewrite(text: str) -> str:
+        frames = json.loads(text)
+        for _, _, body in frames:
+            edit(body)
+        return json.dumps(frames)
+
+    rewrite_responses(page, rewrite)
+
+
 def replace_responses(page: Page, respond: Callable[[str, str, dict[str, Any]], tuple[int, Any] | None]) -> None:
     """Calls `respond(node, operation, body)` for each request of the page. If it returns a status and a body, they
     are the response, and the node does not get the request."""
@@ -62,7 +74,7 @@ def replace_responses(page: Page, respond: Callable[[str, str, dict[str, Any]], 
 
         def send(text):
             [[number, operation, body, _]] = json.loads(text)
-            response = respond(socket.url.partition("?node=")[2], operation, body)
+            response = respond(socket.url.partition("?node=")[2].partition("&")[0], operation, body)
             if response is None:
                 server.send(text)
             else:

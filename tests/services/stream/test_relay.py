@@ -17,6 +17,7 @@ from tests.helpers import eventually
 from tests.services.stream.toys import Served, toy_node
 
 TOKEN = "a-token-of-an-operator"
+SECRET = "a-secret-of-the-cluster-that-is-long-enough"
 
 
 @pytest.fixture(autouse=True)
@@ -56,6 +57,33 @@ async def test_a_node_lists_the_other_nodes_and_relays_streams_to_them(near):
     assert own["nodes"] == ["node1", "far", "dead"]
     assert greeting["node"] == "far"
     assert await socket.receive_json() == [[1, 200, {"ok": True, "text": "é"}]]
+
+
+async def test_a_node_that_only_another_node_knows_is_reached_via_that_node(near):
+    async with toy_node(node_id="first", cluster="first=127.0.0.1:8000",
+                        site_nodes=f"node1=127.0.0.1:{near.client.port}") as first:  # fmt: skip
+        socket, greeting = await greeting_of(first, "/stream?node=far&via=node1")
+        await socket.send_json([[1, "lock.echo", {"text": "a"}]])
+
+        assert greeting["node"] == "far"
+        assert await socket.receive_json() == [[1, 200, {"ok": True, "text": "a"}]]
+        assert (await greeting_of(first, "/stream?node=dead&via=node1"))[1]["reason"] == "unreachable"
+        assert (await greeting_of(first, "/stream?node=nobody&via=node1"))[1]["reason"] == "no_such_route"
+        assert (await greeting_of(first, "/stream?node=node1&via=first"))[1]["node"] == "node1"
+        with pytest.raises(WSServerHandshakeError, match=r"^404"):
+            await first.client.ws_connect("/stream?node=node1&via=nobody")
+
+
+@pytest.mark.parametrize(("key", "recorded"), [(SECRET, "10.0.0.7"), ("another-secret", "127.0.0.1")])
+async def test_a_second_relay_passes_on_the_client_address_only_if_it_is_signed(key, recorded):
+    async with (
+        toy_node(node_id="far", cluster="far=127.0.0.1:8000", cluster_secret=SECRET) as far,
+        toy_node(site_nodes=f"far=127.0.0.1:{far.client.port}", cluster_secret=SECRET) as near,
+    ):
+        socket, _ = await greeting_of(near, "/stream?node=far", headers={CLIENT_HEADER: signed("10.0.0.7", key)})
+
+        assert [each.asked_from for each in far.client.server.app[STREAMS]._streams] == [recorded]
+        await socket.close()
 
 
 async def test_a_disconnect_cancels_the_requests_on_the_other_node(near, far):

@@ -1,0 +1,171 @@
+"""Tests that the page raises an alarm if a node, a group, a limit or a queue has a problem, and only then."""
+
+import re
+from typing import Any
+
+import pytest
+from playwright.sync_api import Page, WebSocketRoute, expect
+
+from mufakat_server.services.launcher.members import scale
+from mufakat_server.services.launcher.nodes import kill_nodes
+from tests.browser.tools import check_on_all_screens, edit_bodies
+from tests.cluster.tools import ask
+
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
+
+ALL_WELL = "All 9 nodes answer, and every group has a leader."
+
+
+def is_status(body: dict[str, Any], node_prefix: str) -> bool:
+    return "not_ready" in body and body["id"].startswith(node_prefix)
+
+
+def make_unready(page: Page, node_prefix: str, reason: str) -> None:
+    edit_bodies(page, lambda body: body["not_ready"].update(queue=reason) if is_status(body, node_prefix) else None)
+
+
+def test_voter_that_is_not_ready_does_not_count_as_healthy(page):
+    make_unready(page, "queue2", "its disk is empty; run `mufakat member remove queue2`")
+    page.goto("/")
+
+    expect(page.locator(".summary.warned")).to_have_text("queue2 is not ready.")
+    expect(page.locator(".reason code")).to_have_text("mufakat member remove queue2")
+    page.goto("/#/admin?show=members")
+    queues = page.get_by_role("region", name="Queues")
+    expect(queues).to_contain_text("queue2 is not ready. If one more voter fails, the service stops.")
+    expect(queues.get_by_role("rowheader", name="queue2")).to_contain_text("is not ready")
+    queues.get_by_role("row", name=re.compile("^queue3")).get_by_role("button", name="Remove").click()
+    expect(page.get_by_role("dialog")).to_contain_text("queue2 is not ready. Too few voters are ready for a majority")
+
+
+def test_members_do_not_blame_single_voters_during_an_election(page):
+    make_unready(page, "queue", "no leader is known")
+    page.goto("/#/admin?show=members")
+
+    expect(page.get_by_role("region", name="Queues")).to_contain_text("majority is 2. No voter is ready at the moment")
+
+
+def test_member_that_was_added_to_another_group_is_reached_through_any_node_of_that_group(page, site):
+    scale(site.surroundings, "queue", 4)
+    try:
+        opened: list[str] = []
+        page.on("websocket", lambda socket: opened.append(socket.url))
+        page.goto("/")
+        expect(page.get_by_role("status").first).to_contain_text("All 10 nodes answer")
+        via = [url for url in opened if "node=queue4" in url][-1].partition("&via=")[2]
+
+        with page.expect_websocket(lambda socket: "node=queue4&via=" in socket.url and via not in socket.url):
+            kill_nodes(site.surroundings, (via,))
+
+        expect(page.get_by_role("status").first).to_have_text(f"{via} cannot be reached.", timeout=10_000)
+    finally:
+        site.start("queue1", "queue2", "queue3")
+        scale(site.surroundings, "queue", 3)
+
+
+def test_group_whose_known_nodes_were_all_replaced_does_not_vanish(page):
+    def with_former_nodes(body: dict[str, Any]) -> None:
+        if "site" in body:
+            body["nodes"] = [each.replace("queue", "former") for each in body["nodes"]]
+
+    edit_bodies(page, with_former_nodes)
+    for view in ("cluster", "admin?show=members", "admin?show=backups", "search?text=a"):
+        page.goto(f"/#/{view}")
+
+        expect(page.get_by_role("alert")).to_have_text(
+            "Queues: none of the known nodes responds. If they were all replaced, restart node1 with the current "
+            "MUFAKAT_SITE_NODES."
+        )
+
+
+def test_removed_node_that_is_still_in_the_greeting_raises_no_alarm(page):
+    edit_bodies(page, lambda body: body["nodes"].append("queue0") if "site" in body else None)
+    page.goto("/")
+
+    expect(page.get_by_role("status").first).to_have_text(ALL_WELL)
+    page.goto("/#/admin?show=connections")
+    expect(page.get_by_role("option", name="queue1")).to_be_attached()
+    expect(page.get_by_role("alert")).to_have_count(0)
+
+
+def test_queue_that_does_not_exist_says_so_and_can_be_created(page):
+    page.goto("/#/queues?queue=typo")
+    details = page.get_by_role("region", name="typo")
+
+    expect(details).to_contain_text("This queue does not exist.")
+    expect(details.get_by_role("button")).to_have_text(["Send a message", "Close"])
+
+
+@pytest.mark.parametrize("limit", [{"max_messages": 2}, {"max_bytes": 700}], ids=["messages", "bytes"])
+def test_queue_at_its_limit_is_tagged_as_full(page, site, limit):
+    port, message = site.port("queue1"), {"queue": "narrow", "payload": 1}
+    ask(port, "/queue/config", {"queue": "narrow", **limit})
+    try:
+        ask(port, "/queue/push", message)
+        page.goto("/#/queues?queue=narrow&contains=narrow")
+        expect(page.get_by_role("rowheader", name="narrow")).to_have_text("narrow")
+
+        ask(port, "/queue/push", message)
+
+        expect(page.get_by_text("full", exact=True)).to_have_count(2)
+    finally:
+        ask(port, "/queue/delete", {"queue": "narrow"})
+
+
+def test_only_limits_that_reject_requests_cause_a_warning(page):
+    def nearly_used_up(body: dict[str, Any]) -> None:
+        if "not_ready" in body or not isinstance(body.get("groups"), dict):
+            return
+        for limits in body["groups"].values():
+            for name in limits.keys() & {"queues_max", "lines_max", "dead_bytes_max", "idempotency_keys_max"}:
+                limits[name]["used"] = limits[name]["value"] * 0.8
+
+    edit_bodies(page, nearly_used_up)
+    page.goto("/")
+
+    expect(page.get_by_role("status").first).to_have_text(ALL_WELL)
+    expect(page.locator(".summary.warned")).to_have_text([re.compile("Queues: 80 % of queues_max is used.")])
+    check_on_all_screens(page)
+    page.get_by_role("link", name="See the limits").click()
+    for name, effect in (("queues_max", "New requests are rejected"), ("lines_max", "keys are removed at once")):
+        page.get_by_role("row", name=re.compile(f"^{name}")).get_by_role("button", name="Change").click()
+        page.get_by_label("New limit").fill("1")
+        expect(page.get_by_role("dialog")).to_contain_text(effect)
+        page.get_by_role("button", name="Cancel").click()
+
+
+def test_long_values_fit_their_columns(page):
+    index = 220_466_486_019_750
+
+    def after_restore(body: dict[str, Any]) -> None:
+        if is_status(body, "queue"):
+            body["groups"]["queue"].update(commit_index=index, applied_index=99_999_999, lag=index)
+            body.update(certificates={"clients": 300_000, "peers": 300_000})
+
+    edit_bodies(page, after_restore)
+    page.goto("/")
+
+    expect(page.get_by_title(f"{index:,}").first).to_have_text("…019,750")
+    cells = page.locator("table.nodes td.number")
+    assert cells.evaluate_all("(all) => all.filter((cell) => cell.scrollWidth > cell.clientWidth).length") == 0
+    page.goto("/#/admin")
+    expect(page.get_by_text("peers:").first).to_be_visible()
+    values = page.locator("[data-name=Up] > *, [data-name=Release] > *")
+    assert set(values.evaluate_all("(all) => all.map((each) => each.getClientRects().length)")) == {1}
+
+
+def test_role_strip_has_a_gap_for_the_time_without_a_connection(page):
+    sockets: list[WebSocketRoute] = []
+
+    def connect(socket: WebSocketRoute) -> None:
+        socket.connect_to_server()
+        sockets.append(socket)
+
+    page.route_web_socket("**/stream*", connect)
+    page.goto("/")
+    expect(page.get_by_role("status").first).to_have_text(ALL_WELL)
+
+    sockets[0].close()
+
+    gap = re.compile("^queue2 was .*then not observed, then (leader|follower)$")
+    expect(page.get_by_role("img", name=gap)).to_be_visible()
