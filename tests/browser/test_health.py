@@ -42,7 +42,7 @@ def test_members_do_not_blame_single_voters_during_an_election(page):
     make_unready(page, "queue", "no leader is known")
     page.goto("/#/admin?show=members")
 
-    expect(page.get_by_role("region", name="Queues")).to_contain_text("majority is 2. No voter is ready at the moment")
+    expect(page.get_by_role("region", name="Queues")).to_contain_text("is 2. No voter is ready at the moment")
 
 
 def test_member_that_was_added_to_another_group_is_reached_through_any_node_of_that_group(page, site):

@@ -76,7 +76,9 @@ def test_the_page_outlives_the_node_that_served_it(page, site, fault):
         os.kill(process, signal.SIGCONT)
     else:
         start_nodes(site.surroundings, ("node1",))
-    expect(page.get_by_role("row", name=re.compile("^node1"))).to_contain_text(re.compile("follower|leader"))
+    # A second row follows while the node is not ready yet.
+    row = page.get_by_role("row", name=re.compile("^node1")).first
+    expect(row).to_contain_text(re.compile("follower|leader"))
 
 
 def test_queues_view_explains_a_lost_majority_and_recovers(page, site):
