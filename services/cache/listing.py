@@ -13,7 +13,7 @@ from mufakat_server.services.api.call import Call
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.answers import Row
 from mufakat_server.services.cache.bodies import LinesQuery
-from mufakat_server.services.cache.databases import stored_prefixes
+from mufakat_server.services.cache.databases import ESCAPE, key_in, stored_prefixes
 from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.local.invalidations import pending_of
 from mufakat_server.services.cache.replicated.line import Line
@@ -47,9 +47,14 @@ async def _matching(machine: CacheMachine, query: LinesQuery, prefixes: Prefixes
             if len(found) == query.limit or looked_at == LOOKED_AT_MAX:
                 return found, last
             last, looked_at = key, looked_at + 1
-            if query.contains in key:
+            if query.contains in (_shown(key) if key[:1] == ESCAPE else key):
                 found.append(key)
     return found, None
+
+
+def _shown(name: str) -> str:
+    """Returns the Redis key of an escaped name, as a person would search for it."""
+    return key_in(name)[1].decode(errors="replace")
 
 
 def _keys(machine: CacheMachine, query: LinesQuery, prefixes: Prefixes) -> Iterator[list[str]]:

@@ -33,6 +33,8 @@ from mufakat_server.services.process_file import INHERITED_VARIABLE
 from mufakat_server.services.version import VERSION
 
 LOG_LINES_DEFAULT = 20
+#: More than an audit log of the default size has.
+AUDIT_LINES_MAX = 1_000_000
 
 FORCE = click.option("--force", "is_forced", is_flag=True, help="Do not ask or warn if a group loses its majority.")
 
@@ -190,16 +192,17 @@ def status_command(as_json: bool, watch: bool) -> None:
 @click.option(
     "--lines",
     type=click.IntRange(min=0),
-    default=LOG_LINES_DEFAULT,
-    show_default=True,
-    help="Number of existing lines to show per node.",
+    help=f"Number of existing lines to show per node. Default: {LOG_LINES_DEFAULT}, and all with --audit.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line, including the node id.")
 @click.option("--audit", is_flag=True, help="Show the audit log of administrative operations instead.")
-def logs_command(node: tuple[str, ...], follow: bool, lines: int, as_json: bool, audit: bool) -> None:
+def logs_command(node: tuple[str, ...], follow: bool, lines: int | None, as_json: bool, audit: bool) -> None:
     """Show the logs of the given nodes, or of all nodes, merged by time."""
     if audit and follow:
         raise UsageError("--audit cannot be combined with --follow.")
+    if lines is None:
+        # A cut could hide the line that the operator is looking for, and show another person's similar line.
+        lines = AUDIT_LINES_MAX if audit else LOG_LINES_DEFAULT
     backend = LauncherContext.from_environ().require_backend()
     nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node)] or list(backend.topology.nodes)
     colours = wants_colours(sys.stdout, os.environ)

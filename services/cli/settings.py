@@ -86,8 +86,10 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
         raise ClusterError(
             "Certificates are made by the package `cryptography`, which is not installed: pip install cryptography"
         ) from error
-    named = dict(map(_node, nodes)) or {node.id: () for each in TOPOLOGIES.values() for node in each.nodes}
     context = LauncherContext.from_environ()
+    cluster = context.home.cluster()
+    known = [*(each.nodes for each in TOPOLOGIES.values()), *(cluster.added.values() if cluster else ())]
+    named = dict(map(_node, nodes)) or {node.id: () for each in known for node in each}
     target = (folder or context.home.root / "certs").absolute()
     make_certificates(target, named, days)
     echo(f"Made in {target}, for {days} days: certificates for {', '.join(named)}.")

@@ -289,6 +289,6 @@ def _endpoints(calls: Calls, members: list[ClusterMember], group: str | None, no
     reachable = [member for member in members if member.report is not None]
     if not reachable and errors:
         raise ClusterError(errors[0])
-    # Try `node_id` last, because a node that is being removed may exit.
-    reachable.sort(key=lambda member: member.node.id == node_id)
+    # Try `node_id` last, because a node that is being removed may exit. A removed node has an outdated list.
+    reachable.sort(key=lambda member: (member.node.id == node_id, member.is_removed))
     return Endpoints(tuple(calls.address(member.node) for member in reachable), group, calls.access)

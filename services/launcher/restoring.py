@@ -81,6 +81,10 @@ def restore_cluster(home: Home, file: Path, topology_name: str = "") -> None:
     echo(
         f"Restored on {', '.join(folders)}. Start the cluster: `mufakat up --mode local --topology {topology_name}`."
     )
+    cluster = home.cluster()
+    later = cluster.added.get(topology_name, ()) if cluster else ()
+    if added := [node.id for node in later if name in node.groups]:
+        echo(f"The group has its initial members again. `mufakat member add` brings back {', '.join(added)}.")
 
 
 def _topology(home: Home, name: str) -> Topology:

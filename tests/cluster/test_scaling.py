@@ -11,7 +11,7 @@ from mufakat_server.services.launcher.local import LocalBackend
 from mufakat_server.services.launcher.members import NODES_MAX, Target, remove_member, scale
 from mufakat_server.services.launcher.topology import TOPOLOGIES, Node
 from tests.cluster.load import Clients
-from tests.cluster.tools import GROUPS, running
+from tests.cluster.tools import GROUPS, mufakat, running, running_cluster, wait_until
 
 
 @pytest.mark.cluster

@@ -38,12 +38,16 @@ def elections(now: float = 1_000.0, count: int = 1) -> dict[str, Any]:
 
 
 def findings(
-    *, default: dict[str, Any] | None = None, elected: Answers | None = None, dead: int = 0,
+    *, default: dict[str, Any] | None = None, elected: Answers | None = None, dead: int = 0, ready: int = 6,
+    holds: int = 79,
     addresses: tuple[str, ...] = LOCAL, groups: tuple[str, ...] = ("lock",), **nodes: dict[str, Any] | NoResponse,
 ) -> str:  # fmt: skip
     """Returns the findings for a cluster that is healthy except for the given changes."""
     answers: Answers = {**dict.fromkeys(NODES, default or status()), **nodes}
-    found = findings_of(answers, elected or {"a": elections()}, [{"queue": "jobs", "dead": dead}], addresses, groups)
+    queue = {"queue": "jobs", "dead": dead, "ready": ready, "in_flight": 1, "delayed": 0, "bytes": 300}
+    queue["settings"] = {"max_messages": 10, "max_bytes": 1_000}
+    limits = {"a": {"groups": {"lock": {"holds_max": {"used": holds, "value": 100}}}}, "b": AWAY}
+    found = findings_of(answers, elected or {"a": elections()}, [queue], addresses, groups, limits)
     return "\n".join(each.what for each in found)
 
 
@@ -78,12 +82,19 @@ DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"
         ({"b": status(version="1.1")}, "different releases: 1.0 on a, c; 1.1 on b."),
         ({"elected": {"a": elections(count=ELECTIONS_MANY)}}, f"`lock` had {ELECTIONS_MANY} elections"),
         ({"elected": {"a": elections(), "b": elections(1_060.0)}}, "clock of b is 1 min ahead of the clock of a."),
+        ({"ready": 7}, "The queue `jobs` is at 8 of 10, its limit `max_messages`."),
+        ({"holds": 80}, "`lock` is at 80 of 100, its limit `holds_max`."),
         ({"dead": DEAD_LETTERS_MANY}, f"The queue `jobs` has {DEAD_LETTERS_MANY} dead letters"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
 def test_each_problem_is_reported(site, what):
     assert what in findings(**site)
+
+
+def test_removed_node_that_is_stopped_is_no_problem():
+    assert "" == findings(old=AWAY)
+    assert "old does not respond" in findings(old=AWAY, groups=("lock", "queue"))
 
 
 def test_one_ready_node_proves_that_its_group_works():

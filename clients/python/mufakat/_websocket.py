@@ -330,6 +330,7 @@ async def open_websocket(
     headers: Mapping[str, str],
     node: str = "",
     *,
+    via: str = "",
     parse_float: ParseFloat | None = None,
     on_lost: OnLost | None = None,
 ) -> WebSocketLink:
@@ -337,6 +338,7 @@ async def open_websocket(
 
     Args:
         node: the id of another node, to which the node at `address` forwards the connection.
+        via: the id of a node that knows `node`, if the node at `address` does not.
         on_lost: called when the connection is lost.
 
     Raises:
@@ -348,7 +350,7 @@ async def open_websocket(
         async with asyncio.timeout(CONNECT_SECONDS):
             socket = await session.ws_connect(
                 f"{address}/stream",
-                params={"node": node} if node else None,
+                params={name: value for name, value in (("node", node), ("via", via)) if value},
                 headers=headers,
                 autoping=False,
                 compress=0,

@@ -5,6 +5,7 @@
 
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -52,20 +53,26 @@ def _check_cluster(cluster: Cluster) -> "tuple[list[Finding], str]":
     """Returns the problems of the cluster, and the message to print if there are no problems."""
     # Imported late, so that `--help` stays fast.
     from mufakat_cli.findings import findings_of
-    from mufakat_cli.site import NodeResponses, Site
+    from mufakat_cli.site import NodeResponses, Site, members_of
 
     async def ask() -> tuple[list[NodeResponses], tuple[str, ...]]:
         async with Site(cluster.connection_info) as site:
-            return await site.ask_all("node.status", "node.elections"), site.groups
+            status, elections = await site.ask_all("node.status", "node.elections")
+            limits: NodeResponses = {}
+            # Only an admin may read the limits.
+            with suppress(CommandFailed):
+                (limits,) = await site.ask_all("admin.limits")
+            return [status, elections, limits], site.groups
 
-    (status, elections), groups = cluster.finish(ask())
+    (status, elections, limits), groups = cluster.finish(ask())
     try:
         queues: list[Mapping[str, Any]] = cluster.read_pages("queue.list", "queues", QUEUES_MAX)["queues"]
     except CommandFailed:
         # Skip the queue checks. The other findings explain why the queue group is unavailable.
         queues = []
-    found = findings_of(status, elections, queues, cluster.connection_info.addresses, groups)
-    return found, f"Nothing is wrong: {len(status)} nodes respond and are ready."
+    found = findings_of(status, elections, queues, cluster.connection_info.addresses, groups, limits)
+    ready = {member.node for member in members_of(status) if member.state == "running"}
+    return found, f"Nothing is wrong: {len(ready)} nodes respond and are ready."
 
 
 def _examine() -> "Callable[[Path], list[Finding]]":

@@ -4,9 +4,10 @@ Each check is a pure function of the responses. A finding states the problem and
 understandable without knowledge of Raft.
 """
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
+from types import MappingProxyType
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -25,6 +26,14 @@ CLOCKS_SECONDS = 5.0
 #: A group is reported if it had this many elections within this time. A rolling restart causes fewer elections.
 ELECTIONS_MANY = 5
 ELECTIONS_SECONDS = 600.0
+#: A limit is reported from this share of it.
+LIMIT_SHARE = 0.8
+#: The limits at which a group rejects requests. At the other limits, it evicts old data.
+REJECTING_LIMITS = {
+    "lock": ("holds_max", "waiters_max", "bytes_max"),
+    "queue": ("queues_max", "bytes_max"),
+    "cache": ("fill_leases_max",),
+}
 #: A queue with at least this many dead letters is reported.
 DEAD_LETTERS_MANY = 100
 
@@ -60,9 +69,10 @@ class Finding:
 def findings_of(
     status: NodeResponses,
     elections: NodeResponses,
-    queues: Iterable[Mapping[str, Any]],
+    queues: Sequence[Mapping[str, Any]],
     addresses: Sequence[str],
-    groups: Iterable[str],
+    groups: Collection[str],
+    limits: NodeResponses = MappingProxyType({}),
 ) -> list[Finding]:
     """Returns all problems, the most serious first.
 
@@ -71,6 +81,7 @@ def findings_of(
         queues: the rows of `queue.list`.
         addresses: the addresses at which the cluster was reached.
         groups: all Raft groups of the cluster.
+        limits: the responses to `admin.limits`, if the token allows that operation.
     """
     members = members_of(status)
     responses = {node: response for node, response in status.items() if isinstance(response, dict)}
@@ -86,10 +97,12 @@ def findings_of(
             _too_old(too_new, members, responses),
             # A node that is too old has not lost its data, so its groups must get no advice to recover.
             _leaders([member for member in members if member.group not in too_new_anywhere]),
-            _nodes_down(status, members, responses),
+            _nodes_down(status, members, responses, groups),
             _disconnected_from_leader(responses),
             _not_ready(members, too_new),
             _disks(responses),
+            _limits(limits),
+            _full_queues(queues),
             _certificates(responses),
             _single_voter(members),
             _authentication(responses, addresses),
@@ -148,11 +161,15 @@ def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
 
 
 def _nodes_down(
-    status: NodeResponses, members: Sequence[Member], responses: Mapping[str, Mapping[str, Any]]
-) -> Iterator[Finding]:
+    status: NodeResponses, members: Sequence[Member], responses: Mapping[str, Mapping[str, Any]],
+    groups: Collection[str],
+) -> Iterator[Finding]:  # fmt: skip
+    # The settings of other nodes may still name a node that was removed. That is certain if all groups have a leader.
+    is_complete = all(leader_of(members, group) for group in groups)
+    expected = {member.node for member in members} if is_complete else status.keys()
     learners = {member.node for member in members if member.membership == "learner"}
     for node, response in status.items():
-        if isinstance(response, NoResponse):
+        if isinstance(response, NoResponse) and node in expected:
             advice = f"`mufakat start {node}` starts it, on the host where you ran `mufakat up`."
             if node in learners:
                 # A learner that does not respond may have been added with a wrong address, so mention that too.
@@ -201,6 +218,30 @@ def _disks(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
         if disk and disk["free_bytes"] < min(DISK_FREE_FRACTION * disk["total_bytes"], DISK_FREE_BYTES):
             what = f"The disk of {node} is nearly full: {in_bytes(disk['free_bytes'])} are left."
             yield Finding(what, f"Free space for {response['data_dir']}. A node with a full disk rejects writes.")
+
+
+def _limits(responses: NodeResponses) -> Iterator[Finding]:
+    groups = [each["groups"] for each in responses.values() if isinstance(each, dict)]
+    for group, limits in {group: limits for each in groups for group, limits in each.items()}.items():
+        for name in REJECTING_LIMITS.get(group, ()):
+            limit = limits.get(name)
+            if limit and limit["used"] is not None and limit["used"] >= LIMIT_SHARE * limit["value"]:
+                what = f"`{group}` is at {limit['used']} of {limit['value']}, its limit `{name}`."
+                yield Finding(what, "It rejects requests at the limit. Remove data, or raise it on the web page.")
+
+
+def _full_queues(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
+    for queue in queues:
+        used = {
+            "max_messages": queue["ready"] + queue["in_flight"] + queue["delayed"],
+            "max_bytes": queue["bytes"] - queue.get("dead_bytes", 0),
+        }
+        for setting, amount in used.items():
+            if (limit := queue.get("settings", {}).get(setting)) and amount >= LIMIT_SHARE * limit:
+                name = queue["queue"]
+                what = f"The queue `{name}` is at {amount} of {limit}, its limit `{setting}`."
+                command = f"`mufakat queue set {name} {setting}=...`"
+                yield Finding(what, f"It rejects messages at the limit. Add consumers, or raise it: {command}.")
 
 
 def _certificates(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:

@@ -73,6 +73,8 @@ class Site:
     async def ask_all(self, *operations: str, **body: Any) -> list[NodeResponses]:
         """Calls each operation on every node. Returns one mapping per operation, sorted by node id.
 
+        Nodes that were added after the gateway's start are found only if the first operation is `node.status`.
+
         Raises:
             NoCluster: no node can be reached.
             CommandFailed: the token is invalid or does not allow an operation.
@@ -83,6 +85,12 @@ class Site:
             nodes = sorted(gateway.nodes)
             found = await asyncio.gather(*(self._ask(gateway, node, operations, body) for node in nodes))
             answers = dict(zip(nodes, found, strict=True))
+            # The gateway does not know the nodes that were added to other groups, but their fellow members do.
+            added = {
+                node: via for via, (first, *_) in answers.items() for node in _members_in(first) if node not in nodes
+            }
+            found = await asyncio.gather(*(self._ask(gateway, node, operations, body, added[node]) for node in added))
+            answers = dict(sorted((answers | dict(zip(added, found, strict=True))).items()))
             if not isinstance(answers.get(gateway.node, [None])[0], NoResponse):
                 break
             # The gateway itself does not respond, so it cannot relay. Try another node.
@@ -90,13 +98,13 @@ class Site:
         return [{node: found[index] for node, found in answers.items()} for index in range(len(operations))]
 
     async def _ask(
-        self, gateway: WebSocketLink, node: str, operations: Sequence[str], body: Mapping[str, Any]
+        self, gateway: WebSocketLink, node: str, operations: Sequence[str], body: Mapping[str, Any], via: str = ""
     ) -> list[dict[str, Any] | NoResponse]:
         """Returns the responses of one node, in the order of the operations."""
         stream = gateway if node == gateway.node else self._streams.get(node)
         try:
             if stream is None or not stream.is_open:
-                stream = await open_websocket(self._session, gateway.address, self._headers, node)
+                stream = await open_websocket(self._session, gateway.address, self._headers, node, via=via)
                 self._streams[node] = stream
             if stream.node != node:
                 return [NoResponse(f"is not at its address: {stream.node} responds there")] * len(operations)
@@ -188,6 +196,10 @@ def members_of(responses: NodeResponses) -> list[Member]:
                 state = "removed" if membership == "none" and view["voters"] else "unready" if why else "running"
                 members.append(Member(node, group, state, membership, why, response["groups"].get(group)))
     return members
+
+
+def _members_in(response: Mapping[str, Any] | NoResponse) -> Iterable[str]:
+    return () if isinstance(response, NoResponse) else response.get("members", ())
 
 
 def _hosted(response: Mapping[str, Any]) -> tuple[str, ...]:

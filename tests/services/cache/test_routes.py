@@ -251,6 +251,14 @@ async def test_search_for_a_part_of_a_key_reads_a_limited_number_of_keys_per_pag
     assert ([row["key"] for row in rest["lines"]], rest["next"]) == (["c1"], None)
 
 
+async def test_search_matches_the_redis_key_of_an_escaped_name(cluster):
+    await cluster.post("/cache/put", {"key": "\x102:caf%C3%A9", "val": 1})
+
+    found = [len((await cluster.get(f"/cache/lines?contains={text}"))["lines"]) for text in ("caf%C3%A9", "2:", "C3")]
+
+    assert found == [1, 0, 0]
+
+
 async def test_metrics_count_reads_and_writes(cluster):
     """Any read that finds its key is a hit. This covers local hits, fills, stale reads and `mget`."""
     for key in "abc":
