@@ -63,6 +63,28 @@ def test_node_left_by_an_interrupted_scale_is_removed_and_stopped(combined, monk
     assert [len(now.members(group)) for group in GROUPS] == [3, 3, 3]
 
 
+@pytest.mark.cluster
+@pytest.mark.nightly
+def test_commands_follow_a_replaced_node_of_another_group(tmp_path):
+    """The lock node that `doctor` asks was started before the change."""
+    with running_cluster(tmp_path, topology="separated") as cluster:
+        home = cluster.surroundings.home
+
+        def doctor():
+            return mufakat(home, "doctor", "--node", f"127.0.0.1:{cluster.port('node1')}").output
+
+        scale(cluster.surroundings, "queue", 4)
+        assert mufakat(home, "member", "remove", "queue1").exit_code == 0
+
+        listed = mufakat(home, "member", "list", "--group", "queue").output
+        assert ("queue1" in listed, "queue4" in listed, "leader" in listed) == (False, True, True)
+        mufakat(home, "stop", "queue1")
+        wait_until(lambda: "Nothing is wrong: 9 nodes" in doctor())
+        mufakat(home, "kill", "queue4")
+        wait_until(lambda: doctor().startswith("- queue4 does not respond."))
+        assert "queue4" in mufakat(home, "certs").output
+
+
 def test_added_container_is_configured_like_the_others(tmp_path):
     """The container gets the shared compose settings, its own port and volume, and the addresses of its peers."""
     added = Node("queue4", ("queue",), 8103)

@@ -71,8 +71,20 @@ def test_a_killed_container_stays_down_and_another_node_leads(combined, capsys):
     assert combined.leader("lock") != victim
     printed = capsys.readouterr().out
     assert f"{victim} (pid" in printed and "leads lock now" in printed
+    ended = combined.backend.exit_of(combined.backend.topology.node(victim))
+    assert (ended.code, ended.reason) == (137, "it received SIGKILL")
     start_nodes(combined.surroundings, [victim])
     assert combined.backend.processes()[victim].is_running
+
+
+def test_audit_log_of_a_container_can_be_read(combined):
+    combined.leader("queue")
+    node = combined.backend.topology.nodes[0]
+    ask(node.client_port, "/queue/purge", {"queue": "audited"})
+
+    (line,) = map(json.loads, combined.backend.audit_tail(node, 1))
+
+    assert (line["operation"], line["request"]["queue"]) == ("queue.purge", "audited")
 
 
 def test_containers_are_hardened(combined):
