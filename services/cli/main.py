@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 from mufakat_cli.live import repeat, watch_option
 from mufakat_server.common.config import SETTINGS, Setting, SettingsError, load_settings
@@ -192,17 +193,19 @@ def status_command(as_json: bool, watch: bool) -> None:
 @click.option(
     "--lines",
     type=click.IntRange(min=0),
-    help=f"Number of existing lines to show per node. Default: {LOG_LINES_DEFAULT}, and all with --audit.",
+    default=LOG_LINES_DEFAULT,
+    show_default=True,
+    help="Number of existing lines to show per node. With --audit, the default is all.",
 )
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line, including the node id.")
 @click.option("--audit", is_flag=True, help="Show the audit log of administrative operations instead.")
-def logs_command(node: tuple[str, ...], follow: bool, lines: int | None, as_json: bool, audit: bool) -> None:
+def logs_command(node: tuple[str, ...], follow: bool, lines: int, as_json: bool, audit: bool) -> None:
     """Show the logs of the given nodes, or of all nodes, merged by time."""
     if audit and follow:
         raise UsageError("--audit cannot be combined with --follow.")
-    if lines is None:
+    if audit and click.get_current_context().get_parameter_source("lines") is ParameterSource.DEFAULT:
         # A cut could hide the line that the operator is looking for, and show another person's similar line.
-        lines = AUDIT_LINES_MAX if audit else LOG_LINES_DEFAULT
+        lines = AUDIT_LINES_MAX
     backend = LauncherContext.from_environ().require_backend()
     nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node)] or list(backend.topology.nodes)
     colours = wants_colours(sys.stdout, os.environ)

@@ -78,10 +78,12 @@ async def test_command_merges_the_audit_logs_of_all_nodes(cluster, site):
     for each, queue in ((site, "first"), (other, "second"), (site, "third")):
         await each.ask(ADMIN, "queue.purge", queue=queue)
     await other.close()
+    for _ in range(21):
+        await site.ask(ADMIN, "lock.force_release", key="later")
 
     result = await asyncio.to_thread(mufakat, cluster.surroundings.home, "logs", "--audit", "--json")
 
-    lines = map(json.loads, result.stdout.splitlines()[-3:])
+    lines = map(json.loads, result.stdout.splitlines()[-24:-21])
     assert [(line["node"], line["request"]["queue"]) for line in lines] == [
         ("node1", "first"), ("node3", "second"), ("node1", "third"),
     ]  # fmt: skip
