@@ -49,11 +49,11 @@ async def watch_disk(
     look: Callable[[Sequence[Path]], DiskSpace] = look,
     threads: Threads = SYSTEM_THREADS,
 ) -> None:
-    """Periodically reports the space of the first directory's file system, or None if the check fails.
+    """Periodically calls `report` with the space of the first directory's file system, or with None after an error.
 
     Args:
-        on_missing: called when one of the directories no longer exists. Writes to deleted files are lost at the
-            next start, so the node must stop acknowledging writes.
+        on_missing: called when one of the directories no longer exists. The node can still write to its open files,
+            but the data would be gone after a restart. So the node must stop acknowledging writes.
         look: performs one check. It runs on a thread from `threads`.
     """
     while True:

@@ -1,6 +1,6 @@
 """Reports the signals that would otherwise end a node's process without a message.
 
-This module imports little, so that it also covers the time in which the node imports its other modules.
+This module imports little, so that its handlers can be installed early, before the node's slow imports.
 """
 
 import contextlib
@@ -19,14 +19,14 @@ _NAMES = (
 
 
 def on_fatal_signals(report: Callable[[str, int], None]) -> None:
-    """Calls `report` with the name and number of such a signal, and then lets the signal end the process.
+    """Installs signal handlers that call `report(name, number)` and then let the signal end the process.
 
-    A later call replaces `report`. After a crash such as SIGSEGV no Python code can run, so the interpreter writes
-    the cause and the stack of each thread to stderr.
+    Calling this function again replaces `report`. A crash such as SIGSEGV cannot call `report`, because no Python
+    code can run. Instead, `faulthandler` writes the cause and the stack of each thread to stderr.
     """
     with contextlib.suppress(OSError, RuntimeError, ValueError):  # stderr is closed, or is not a file
         faulthandler.enable()
-    # The kernel discards these signals for the first process of a container, so they do not end it.
+    # Process 1 of a container needs no report: without a handler, the kernel discards these signals instead.
     if os.getpid() == 1:
         return
 

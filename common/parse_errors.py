@@ -1,7 +1,7 @@
 """Turns parser errors from msgspec and aiohttp into one sentence that explains how to fix the request.
 
-This code runs only for rejected requests. It matches the libraries' message formats, which tests pin down. An
-unknown msgspec message is passed through. An aiohttp message is never passed through, because it quotes the
+This code runs only for rejected requests. It depends on the wording of the libraries' errors, which tests check. An
+unknown msgspec message is shown to the client unchanged. An aiohttp message is never shown, because it quotes the
 malformed line, which may be a header with a secret.
 """
 
@@ -69,8 +69,7 @@ def describe_decode_error(
     error: Exception, kind: type[msgspec.Struct], *, noun: str = "field", whole: str = "body", text: bytes = b""
 ) -> str:
     """Returns the message for an error that msgspec raised while decoding the struct `kind`.
-    `whole` names the input ("body"), `noun` names its parts ("field"), and `text` is the raw JSON input, if any.
-    """
+    The message calls the input `whole` and its parts `noun`. `text` is the raw JSON input, if any."""
     if isinstance(error, UnicodeDecodeError):
         return f"The {whole} is not valid UTF-8: {_encoding(text) or 'send text encoded as UTF-8'}."
     if isinstance(error, RecursionError):

@@ -1,7 +1,7 @@
-"""Provides the parsers and the field declaration for `common.config.Settings`.
+"""Provides the parsers for the node's settings, and `setting`, which declares a field of `common.config.Settings`.
 
 A parser converts text to a value, or raises ValueError with a message that explains the valid form. The message
-never includes a secret. `read` adds the name of the variable to the message.
+never includes a secret. The function `read` adds the name of the environment variable to the message.
 """
 
 import ipaddress

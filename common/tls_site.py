@@ -1,10 +1,10 @@
-"""Accepts TLS connections for a listener: `TlsPort` for any protocol, and `TlsSite` for an aiohttp runner.
+"""Accepts TLS connections and passes them to a *listener*, the object that serves a protocol such as HTTP or Redis.
 
     accept ──first byte is TLS──> handshake ──> listener
-                   └──otherwise──> listener without TLS, restricted unless `is_plain_served`
+                   └──otherwise──> listener without TLS; it rejects most requests unless `is_plain_served`
 
-The listener's limits apply only after the handshake, so this module limits the number and duration of handshakes.
-If too many are pending, the client address with the most handshakes loses its oldest handshake.
+The listener's own limits apply only after the handshake, so this module limits the number and duration of handshakes.
+If too many are pending, it finds the client address with the most handshakes, and aborts the oldest of them.
 """
 
 import asyncio
@@ -33,11 +33,11 @@ log = SparseLog(get_logger("common.tls_site"))
 
 
 class PortLimits(Protocol):
-    """The part of a listener's limits that a port needs."""
+    """The limits of a listener that `TlsPort` reads."""
 
     @property
     def body_timeout_s(self) -> float:
-        """The time that a client has to read the rest of the last response."""
+        """How long a closing connection waits for the client to read the rest of the last response."""
 
 
 class PortListener(Protocol):
@@ -115,7 +115,7 @@ class TlsPort:
                 await asyncio.sleep(0)
 
     def _drop_oldest(self, address: str) -> None:
-        """Drops the oldest handshake of the address that has the most. A flooding client harms only itself."""
+        """Aborts the oldest handshake of the client with the most handshakes. A flood thus harms only its sender."""
         busiest = Counter([*self._handshakes.values(), address]).most_common(1)[0][0]
         oldest = next(task for task, source in self._handshakes.items() if source == busiest)
         del self._handshakes[oldest]

@@ -2,10 +2,10 @@
 
 - Writes become durable in the order of the `submit` calls. Their callbacks run in that order, on the event loop.
 - Writes that arrive while the disk is busy form the next batch (group commit). There is no timer.
+- This *log thread* does not write snapshot files; a separate *snapshot thread* does. When a snapshot is saved, the
+  log thread completes its earlier writes and then records that the log now starts at the snapshot.
 - A failed write or sync is fatal: `on_fatal` is called once, and neither thread writes anything afterwards.
 - A full disk is not fatal: no part of the batch was written, and the batch is retried until there is space.
-- A second thread writes and receives snapshot files. The log thread then marks the snapshot as the start of the
-  log, after it has completed all earlier writes.
 """
 
 import asyncio
@@ -28,8 +28,8 @@ Result = TypeVar("Result")
 
 #: A batch stops growing at this many bytes of entry data. A single larger write is still accepted.
 BATCH_BYTES_MAX = 16 * 1024 * 1024
-#: After this idle time the log is sealed (marked as complete), so that recovery can distinguish a corrupt last
-#: batch from a torn write.
+#: After this idle time the log is *sealed*: a record is appended which proves that the last batch was fully written.
+#: If that batch is damaged at the next start, the node then knows that the cause is corruption, not a torn write.
 SEAL_AFTER_SECONDS = 0.2
 #: Interval between retries of a write while the disk is full.
 FULL_RETRY_SECONDS = 0.25
@@ -108,15 +108,15 @@ class DiskQueue:
         #: Number of `submit` calls whose callback has not run yet.
         self._waiting = 0
         self._futures: set[asyncio.Future[Any]] = set()
-        #: An item that `_gather` took from the log queue but could not add to the batch. Disk thread only.
+        #: An item that `_gather` took from the log queue but could not add to the batch. Log thread only.
         self._put_back: list[_Task | None] = []
-        #: True if the log was written to since it was last sealed. Disk thread only.
+        #: True if the log was written to since it was last sealed. Log thread only.
         self._unsealed = False
         self._failure_reported = False
         self._full = False
         self._batches = 0
         self._written_bytes = 0
-        #: Monotonic start time of the current batch, or 0.0 if the disk is idle. The disk thread sets it.
+        #: Monotonic start time of the current batch, or 0.0 if the disk is idle. The log thread sets it.
         self._busy_since = 0.0
 
     def start(self) -> None:
@@ -131,8 +131,8 @@ class DiskQueue:
     def submit(self, persist: Persist, on_durable: Callable[[], None]) -> None:
         """Writes `persist` after all earlier submissions, and calls `on_durable` when it is durable.
 
-        An empty `Persist` is a barrier: its callback runs when all earlier writes are durable, or in the next loop
-        iteration if no write is pending. After a fatal error, all submissions are ignored.
+        Submit an empty `Persist` to wait until all earlier writes are durable. If no write is pending, its callback
+        runs in the next loop iteration. After a fatal error, all submissions are ignored.
         """
         assert self._loop is not None, "not started"
         if self._failed.is_set():
@@ -146,10 +146,10 @@ class DiskQueue:
     async def save_snapshot(
         self, meta: SnapshotMeta, chunks: Iterable[bytes], *, compact_index: Index | None = None
     ) -> None:
-        """Saves a local snapshot, then marks it as the start of the log, in order with the log writes.
+        """Saves a local snapshot. Then, after all earlier log writes, records that the log starts at the snapshot.
 
-        Deletes the log files that have no entry after `compact_index`. The default is the snapshot's index; pass a
-        lower index if a slow follower still needs entries. The snapshot thread consumes `chunks`.
+        Deletes the log files whose entries are all at or below `compact_index` (default: the snapshot's index). Pass
+        a lower index if a slow follower still needs entries. `chunks` is iterated on the snapshot thread.
 
         Raises:
             DiskFull: no snapshot was taken, and the log is unchanged.

@@ -2,10 +2,10 @@
 
     new ──ask──> requested with a context ──ReadState──> index known ──index applied──> completed
 
-All new reads share one request, which is identified by a context number. After a rejection or the loss of the
-leader, the reads become new again: a new request with a new context is always safe. If no reply arrives, the node
-sends another request but still accepts the first reply, because the round trip may be slow. A reply is valid for
-all reads that were waiting when its request was sent.
+All new reads share one request, which is identified by a number, its *context*. If the request is rejected or the
+leader is lost, its reads return to the state "new", because asking again is always safe. If the reply is late, the
+node sends another request, but still accepts the reply to the first request. A reply is valid for all reads that
+were waiting when its request was sent.
 
 Contexts start at a random number, so that a reply from before a restart is never matched to a current request.
 """
@@ -31,7 +31,7 @@ class ReadIndexClient:
         self._clock_ms = clock_ms
         self._context = random.getrandbits(61)
         self._new: list[Read] = []
-        #: The reads that wait for a reply: context of their first request -> (time of their last request, reads).
+        #: The reads that wait for a reply, as `first context -> (time of the latest request, reads)`.
         self._asked: dict[int, tuple[int, list[Read]]] = {}
         #: True if a request has had no reply for `ASK_AGAIN_MS`.
         self._is_overdue = False
@@ -67,7 +67,7 @@ class ReadIndexClient:
         if not state.index:
             self._new.extend(self._asked.pop(state.context, (0, []))[1])
             return
-        # A reply serves earlier requests too. A context above `_context` is from before a restart, so ignore it.
+        # A reply also answers all earlier requests. Ignore a context above `_context`: it is from before a restart.
         while self._asked and (first := next(iter(self._asked))) <= state.context <= self._context:
             self._known.append((state.index, self._asked.pop(first)[1]))
 
@@ -87,8 +87,8 @@ class ReadIndexClient:
         self._known = waiting
 
     def expire(self, now_ms: int, why: Callable[[], RaftError | None] = lambda: None) -> None:
-        """Fails overdue reads, and marks requests without a reply for a retry. `why` returns the error for the
-        reads, or None for the default, NoLeader."""
+        """Fails the reads whose deadline has passed, and schedules a retry of unanswered requests. The reads fail
+        with the error that `why` returns, or with NoLeader if it returns None."""
         for context in [c for c, (asked_ms, _) in self._asked.items() if now_ms - asked_ms > ASK_AGAIN_MS]:
             if kept := [read for read in self._asked[context][1] if not self._gave_up(read, now_ms, why)]:
                 self._asked[context], self._is_overdue = (now_ms, kept), True

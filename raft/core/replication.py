@@ -1,7 +1,8 @@
 """Log replication and commitment (paper 5.3, 5.4.2, 8).
 
-The leader sends once per `Ready` (`flush`), so all entries proposed since the previous `Ready` are batched. A new
-commit index is sent along with entries. If there are none, it is sent in an empty AppendEntries, a *commit notice*.
+As in etcd, the core hands its output to the I/O layer in batches (`Ready`). `flush` runs once per batch, and sends
+all entries that were proposed since the last batch. A new commit index normally travels with entries. If there are
+no entries to send, the leader sends the commit index in an empty AppendEntries, a *commit notice*.
 """
 
 from mufakat_server.raft.core import (
@@ -28,8 +29,8 @@ from mufakat_server.raft.core.types import Entry, EntryKind, NodeId, Role
 
 
 def broadcast_heartbeat(raft: Server) -> None:
-    """Sends each peer an empty AppendEntries at its `match_index`. The consistency check cannot fail at that index,
-    the peer needs no disk write, and the message never waits behind a large append."""
+    """Sends each peer an empty AppendEntries whose `prev_log_index` is the peer's `match_index`. The peer already has
+    that entry, so it can accept the heartbeat without a disk write, and without waiting for entries in flight."""
     for peer, progress in raft.progress.items():
         index = progress.match_index
         term = raft.log.term_at(index)
@@ -39,7 +40,7 @@ def broadcast_heartbeat(raft: Server) -> None:
 
 
 def flush(raft: Server) -> None:
-    """Sends every peer the entries that it lacks, as far as its window allows."""
+    """Sends every peer the entries that it lacks, up to the limit on unacknowledged messages and bytes."""
     log = raft.log
     for peer, progress in raft.progress.items():
         while progress.next_index <= log.last_index or progress.state is ProgressState.PROBE:
@@ -56,9 +57,11 @@ def flush(raft: Server) -> None:
 
 
 def _release_notice_is_due(raft: Server, peer: NodeId, progress: Progress) -> bool:
-    """Returns True if this follower needs a release notice now: its clients are waiting, or the leader needs its
-    applied index. The notice names the writes that may be acknowledged, because no node can still serve their old
-    values from its cache (`raft.core.leases`)."""
+    """Returns True if the leader must tell this follower now which writes are *released*.
+
+    A write is released when no node can still serve the old value from its cache (`raft.core.leases`). Only then may
+    the client get its response. The message is urgent if clients of the follower wait for a release, or if the leader
+    needs the follower's applied index from the reply."""
     return progress.released_index < progress.commit_wanted or raft.leases.wants_applied(peer)
 
 
@@ -133,8 +136,8 @@ def _send(
 
 
 def _send_tail_probe(raft: Server, peer: NodeId, progress: Progress) -> None:
-    """Sends an empty AppendEntries after the last entry sent. It carries the commit index, and the peer rejects it
-    if an earlier message was lost."""
+    """Sends an empty AppendEntries whose `prev_log_index` is the last entry sent. This delivers the commit index. It
+    also detects a lost message, because a peer that lacks that entry rejects the request."""
     index = progress.next_index - 1
     term = raft.log.term_at(index)
     if term is None:
@@ -148,7 +151,7 @@ def _send_snapshot(raft: Server, peer: NodeId, progress: Progress) -> None:
     snapshot = raft.log.snapshot
     progress.become_snapshot(snapshot.index, raft.log.counted_bytes(snapshot.index, raft.log.last_index))
     if not progress.snapshot_failed:
-        # Starting a snapshot counts as progress. A retry does not, or endless retries would look like progress.
+        # Record the first attempt as progress of the peer. Retries do not count, or a stuck peer would look healthy.
         progress.advanced_ms = raft.now_ms
     sequence = raft.next_sequence()
     progress.on_sent(sequence, raft.now_ms)
@@ -158,8 +161,7 @@ def _send_snapshot(raft: Server, peer: NodeId, progress: Progress) -> None:
 
 
 def on_append_entries(raft: Server, message: AppendEntries) -> None:
-    """Follower: handles AppendEntries (Figure 2). The caller has checked the term and that the sender is the
-    leader."""
+    """Follower: handles AppendEntries (Figure 2). The caller has checked that the current leader sent it."""
     if not _is_well_formed(message):
         raft.rejected_messages += 1
         return
@@ -194,8 +196,8 @@ def on_append_entries(raft: Server, message: AppendEntries) -> None:
 
 
 def _is_well_formed(message: AppendEntries) -> bool:
-    """Returns True if the indexes are consecutive, the terms never decrease or exceed the message's term, and all
-    configurations are valid. Call this before using any part of the message."""
+    """Returns True if the entries have consecutive indexes, non-decreasing terms up to the message's term, and valid
+    configurations. Call this before using any part of the message."""
     index, term = message.prev_log_index, message.prev_log_term
     if index < 0:
         return False
@@ -279,8 +281,8 @@ def on_append_entries_reply(raft: Server, message: AppendEntriesReply) -> None:
         maybe_commit(raft)
         transfer.maybe_finish(raft, message.sender)
     elif progress.match_index < raft.log.last_index and message.match_index <= progress.match_index:
-        # No progress, so check for lost messages. `==` would not be enough in this condition: if the entry at
-        # `progress.match_index` is compacted, the heartbeat and its reply carry index 0.
+        # The peer is behind and made no progress, so check for lost messages. The reply's index can be lower than
+        # `progress.match_index`: if that entry is compacted, the heartbeat and its reply use index 0.
         _recover_from_loss(raft, message.sender, progress)
 
 
@@ -292,12 +294,11 @@ def on_applied(raft: Server, message: Applied) -> None:
 
 
 def _recover_from_loss(raft: Server, peer: NodeId, progress: Progress) -> None:
-    """Checks if the entries in flight have arrived. This detects a lost message when the leader has nothing more to
-    send.
+    """Asks whether the entries in flight have arrived. Without this check, a lost message would go unnoticed until
+    the leader has new entries to send.
 
-    The check runs at most once per half heartbeat interval. That is short enough for every heartbeat reply to
-    trigger it (as in etcd), even a reply that arrives slightly early.
-    """
+    Every heartbeat reply should trigger the check, as in etcd. So the minimum time between checks is only half a
+    heartbeat interval, which allows for a reply that arrives slightly early."""
     if not progress.take_loss_check(raft.now_ms, raft.config.heartbeat_ms // 2):
         return
     if progress.state is ProgressState.PROBE:
@@ -338,8 +339,9 @@ def maybe_commit(raft: Server) -> None:
 
 
 def on_heartbeat_due(raft: Server) -> None:
-    """Leader: runs the periodic work and sends heartbeats. ReadIndex rounds do not postpone this, because a leader
-    that is busy with reads must still detect a hanging disk and abort a failed transfer."""
+    """Leader: sends heartbeats and runs periodic checks, such as for a hanging disk or a failed leadership transfer.
+    ReadIndex rounds also send heartbeats, but do not postpone this call. Otherwise a leader that is busy with reads
+    would never run the checks."""
     raft.heartbeat_deadline_ms = raft.now_ms + raft.config.heartbeat_ms
     if not election.check_leadership(raft):
         return

@@ -15,8 +15,8 @@ def meta_at(raft: Server, index: Index, time_ms: int) -> SnapshotMeta:
 
 
 def may_take(raft: Server, index: Index) -> bool:
-    """Returns True if a snapshot may be taken at `index`. A joining server knows no configuration before the entry
-    that added it, so a snapshot before that entry would wrongly list no voters."""
+    """Returns True if a snapshot may be taken at `index`. A new server learns the configuration from the entry that
+    adds it to the group. If it took a snapshot at an earlier index, that snapshot would wrongly list no voters."""
     return bool(raft.configurations.at(index).voters)
 
 
@@ -39,7 +39,7 @@ def would_install(raft: Server, message: InstallSnapshot) -> bool:
 
 
 def on_install_snapshot(raft: Server, message: InstallSnapshot) -> None:
-    """Follower: handles InstallSnapshot (Figure 13). The caller has checked the term and that the sender leads."""
+    """Follower: handles InstallSnapshot (Figure 13). The caller has checked that the current leader sent it."""
     snapshot, log = message.snapshot, raft.log
     if not snapshot.configuration.voters:
         # Ignore a snapshot without voters. If this server installed it, it could never campaign again, and it might

@@ -18,13 +18,13 @@ _ID = re.compile(rb"[A-Za-z0-9._-]{1,%d}" % CLUSTER_ID_LENGTH_MAX)
 
 
 def check_cluster(directory: Path, configured: str, *, files: Files = REAL_FILES) -> tuple[str, str]:
-    """Returns the cluster id to use and the id stored in the directory. Either may be empty. Writes nothing.
+    """Returns `(cluster id to use, cluster id stored in the directory)`. Either may be empty. Writes nothing.
 
     Args:
         configured: the cluster id from the settings, or an empty string.
 
     Raises:
-        WrongCluster: the two ids differ, or the file is invalid.
+        WrongCluster: the stored id differs from `configured`, or the file is invalid.
     """
     path = directory / CLUSTER_NAME
     try:

@@ -3,12 +3,12 @@ the directory of a Raft group. For the group named `queue`, a node's data direct
 
     queue                              the live data
     queue.damaged-20260131T120000      damaged data that `repair` set aside
-    queue.recovered-20260131T120000    the old data, which `recover` set aside after it built a new group from it
+    queue.recovered-20260131T120000    the old data, which `recover` set aside after building new live data from it
     queue.restoring                    output of a `restore` that is running or was interrupted
     queue.recovering-20260131T120000   output of a `recover` that is running or was interrupted
 
 A recovery ends with two renames: `queue` to `queue.recovered-*`, then `queue.recovering-*` to `queue`. If `queue`
-is missing and both side directories exist, the second rename must still be done.
+is missing and both of these side directories exist, the recovery was interrupted between the two renames.
 
 Group names contain no dot, so a directory with a dot in its name is a side directory. A node never opens a side
 directory, and only the command that wrote it may delete it.
@@ -26,7 +26,7 @@ from mufakat_server.raft.storage.files import REAL_FILES, Files
 
 #: Suffixes of directories that were set aside. A timestamp follows the suffix.
 DAMAGED_SUFFIX, RECOVERED_SUFFIX = ".damaged-", ".recovered-"
-#: Suffix of the directory that a recovery writes. It has the same timestamp as the directory that is set aside.
+#: Suffix of the directory that a recovery writes. Its timestamp equals that of the matching `.recovered-` directory.
 RECOVERING_SUFFIX = ".recovering-"
 #: Suffix of the directory that a restore writes.
 RESTORING_SUFFIX = ".restoring"
@@ -37,7 +37,7 @@ def is_side_directory(directory: Path) -> bool:
 
 
 def real(directory: Path) -> Path:
-    """Resolves a symlink, which may point to another disk. Callers rename or replace the target and keep the link."""
+    """Resolves a symlink, for example to another disk, so that callers rename the real directory and not the link."""
     return directory.resolve() if directory.is_symlink() else directory
 
 
@@ -103,9 +103,10 @@ def publish(temporary: Path, directory: Path, *, files: Files = REAL_FILES) -> N
 
 
 def copy_ownership(model: Path, temporary: Path) -> None:
-    """Gives the directory `temporary` and its files the owner and group of `model`. An administrator may have
-    written the files for a node that runs as another user. Does nothing if root owns `model`, because then the node
-    either runs as root or has access through the group, as on a Kubernetes volume."""
+    """Gives the directory `temporary` and its files the owner and group of `model`.
+
+    An administrator may have created the files, while the node runs as another user. Nothing changes if root owns
+    `model`: the node then runs as root, or has access through its Unix group, as on a Kubernetes volume."""
     owner = model.stat()
     if owner.st_uid == 0:
         return

@@ -36,7 +36,7 @@ from mufakat_server.raft.storage.record import (
 
 #: Approximate size of each write and read.
 BLOCK_BYTES = 256 * 1024
-#: Sync after every block of this size, because one large sync at the end would delay the syncs of the log.
+#: Sync each time this many bytes were written. One large sync at the end would delay the syncs of the Raft log.
 SYNC_BYTES = 8 * 1024 * 1024
 
 
@@ -182,7 +182,7 @@ def inspect(files: Files, path: Path) -> SnapshotInfo:
 
 
 def intact_bytes(file: File, path: Path) -> int:
-    """Returns the offset after the last intact record at the start of a snapshot file, or 0 if there is none."""
+    """Returns the length of the undamaged start of a snapshot file, or 0 if its first record is not intact."""
     seed = decode_file_header(file.read(0, FILE_HEADER_BYTES), SNAPSHOT_MAGIC, str(path))
     position = 0
     if seed is not None:
@@ -199,8 +199,7 @@ def _expect(record: Record, type: RecordType) -> bytes:
 
 
 def _read_records(file: ReadableFile, path: Path, seed: int) -> Iterator[Record]:
-    """Yields the records of a file. The caller must stop at the END record, because reading past the end of the
-    file raises CorruptSnapshot, as a damaged record does."""
+    """Yields the records of a file. Stop at the END record, because reading further raises CorruptSnapshot."""
     position, start, block = FILE_HEADER_BYTES, 0, b""
     size = file.size()
     while True:

@@ -1,14 +1,14 @@
 """Sends messages to one peer over a persistent stream, or by POST if they must not wait behind other messages.
 
-    stream  A WebSocket that this node opens to the peer's listener. It carries this node's messages for all groups,
-            many in each frame. Queued messages are written by `flush`, after each batch of work, unless the
-            stream is full. Replies arrive on the stream that the peer opens.
+    stream  A WebSocket that this node opens to the peer. It carries this node's messages for all Raft groups, many
+            in each frame. `send` queues a message, and `flush` later writes the queued messages. A stream is
+            one-way: replies arrive on a second stream, which the peer opens.
     POST    Used for all vote requests, and for heartbeats while the stream is down or backed up. The HTTP response
-            contains the reply. If a heartbeat would overtake entries that are still in the stream, it is dropped.
-            Otherwise the peer would reject it, and the leader would send all those entries again.
+            contains the reply. A heartbeat is dropped if it refers to entries that may still be in the stream. If
+            it arrived before them, the peer would reject it, and the leader would send all those entries again.
 
-`Forward` and `ReadIndex` are sent only while the peer's stream to this node is open. Otherwise the reply could not
-arrive, and the outcome of the request would be unknown.
+`Forward` (a client's command, passed on to the leader) and `ReadIndex` are sent only while the peer's stream to this
+node is open. Without that stream no reply could arrive, and the outcome of the request would be unknown.
 
 A message that cannot be sent now is dropped, which Raft allows, and `send` returns False. If the stream breaks or
 times out (`raft.transport.stream`), or a connection is refused, `peer_lost` is called on each group immediately.
@@ -62,8 +62,8 @@ from mufakat_server.raft.transport.stream import BINARY, SILENCE_MS, TEXT, Strea
 
 #: The stream counts as backed up when more bytes than this are queued or buffered for it.
 BACKLOG_BYTES_MAX = 256 << 10
-#: Limit on the unsent bytes in the kernel's socket buffer. By default the kernel accepts megabytes. On a slow link
-#: they delay all later messages, and this module cannot see that backlog.
+#: Limit on the unsent bytes in the kernel's socket buffer. By default the kernel accepts megabytes. On a slow link,
+#: that data would delay all later messages, and this module could not detect that the stream is backed up.
 KERNEL_BYTES_MAX = 64 << 10
 #: Maximum number of concurrent POST requests to one peer.
 POSTS_MAX = 16
@@ -71,7 +71,7 @@ POSTS_MAX = 16
 HEARTBEATS_MAX = 4
 POST_TIMEOUT_S = 1.0
 CONNECT_TIMEOUT_S = 1.0
-#: Timeout for one snapshot chunk. The reply to the last chunk waits for the follower's disk.
+#: Timeout for one snapshot chunk. The follower replies to the last chunk only after it has written the snapshot.
 CHUNK_TIMEOUT_S = 30.0
 #: Backoff before reconnecting the stream. It doubles with each failure, up to the maximum.
 RECONNECT_MIN_S = 0.02
@@ -104,10 +104,10 @@ class PeerLink:
         url: the URL of the peer's listener, such as `http://127.0.0.1:18001`.
         tls: the TLS settings, or None for plain connections.
         headers: the headers that identify this node in every request (`raft.transport.identity`).
-        lives: returns each group's *group identity*, a unique id of its log that changes when a backup is restored.
+        lives: returns the *group identity* of each group: the id of its log. Restoring a backup creates a new id.
         cluster: this node's cluster id.
-        is_trusted: takes `(group, peer, response headers)`, and returns True if the peer has the data directory
-            that the group knows for its id. Replies from a replaced disk must not count.
+        is_trusted: takes `(group, peer, response headers)`. Returns False if the peer's data directory is not the one
+            that the group has recorded for it. Replies from a peer whose disk was replaced must not count.
         silence_ms: the stream counts as broken if sent data is not acknowledged for this long.
     """
 
@@ -140,8 +140,8 @@ class PeerLink:
         self._stream: Stream | None = None
         #: The last text frame with this node's group identities and cluster id that was sent on the stream.
         self._sent_identity = ""
-        #: The cluster id in that frame, or None while a group identity is unknown. If it equals the current cluster
-        #: id, the frame is up to date, and `flush` skips `_send_identity`.
+        #: Lets `flush` skip `_send_identity` while this value equals the current cluster id. It is the cluster id
+        #: that was last sent, or None as long as a group identity is unknown and may still change.
         self._final_cluster_id: str | None = None
         #: Number of streams that the peer has open to this node. They carry the peer's replies.
         self._peer_streams = 0
@@ -325,7 +325,7 @@ class PeerLink:
         return self._decoded(decode_change_reply, body)
 
     async def inquire(self, group: str, question: bytes) -> bytes:
-        """Sends a service's query to the peer. Raises the same errors as `send_chunk`."""
+        """Sends the peer a query from a service, such as the cache. Raises the same errors as `send_chunk`."""
         return await self._ask(group, "inquiry", question, POST_TIMEOUT_S)
 
     async def _ask(

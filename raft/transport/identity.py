@@ -2,24 +2,24 @@
 
     Authorization           Bearer <cluster secret>
     X-Mufakat-Node          the node id
-    X-Mufakat-Address       the client address (host:port), so that a node can reply to an unknown sender
-    X-Mufakat-Incarnations  <group>=<id>,...: for each Raft group, the random id of its data directory
-    X-Mufakat-Lives         <group>=<life>,...: for each Raft group, the unique id of its log (*group identity*)
-    X-Mufakat-Known         the highest supported version of the log's commands; only in requests
+    X-Mufakat-Address       the node's host:port for clients, so that a peer that does not know the node can reply
+    X-Mufakat-Incarnations  <group>=<id>,...: for each Raft group, the random id of its data directory (*incarnation*)
+    X-Mufakat-Lives         <group>=<id>,...: for each Raft group, the id of its log (*group identity* or *life*).
+                            All members share this id. Restoring a backup creates a new id.
+    X-Mufakat-Known         the newest version of the log's command format that the node supports; only in requests
     X-Mufakat-Cluster       the cluster id, if known (`raft.cluster_id`); also in error responses
 
-Group identities and the cluster id can change while a stream is open. So they are also sent as a text frame,
-`<group>=<life>,...,cluster=<id>`, before the first message and after each change.
+Peers send most messages over a long-lived WebSocket (*stream*). Group identities and the cluster id can change while
+it is open, so the text frame `<group>=<id>,...,cluster=<id>` is sent before the first message and after each change.
 
 Replies and requests have different rules (docs/membership.md):
 
-- A reply counts only if the sender has the data directory that the receiver's Raft configuration records for the
-  sender's id, or if no directory is recorded yet. So a member with a wiped disk cannot count towards a quorum.
-- A request is accepted from a member whose replies count.
+- The Raft configuration records the incarnation of each member. A reply counts only if its sender still has that
+  incarnation, or if none is recorded yet. So a member with a wiped disk cannot count towards a quorum.
+- A request is accepted from a member that passes the same incarnation check.
 - A request is also accepted from the receiver's leader, or from any node if the receiver knows no leader. A receiver
   whose log is behind may not have the leader in its configuration yet (Raft thesis 4.1).
-
-Neither is ever accepted from a node with a different group identity or cluster id.
+- Requests and replies from a node with a different group identity or cluster id are always rejected.
 """
 
 from collections.abc import Callable, Mapping
@@ -89,8 +89,8 @@ class PeerClaims:
         self.known = _decode_known(headers.get(KNOWN_HEADER, ""))
         self._incarnations = _decode(headers.get(INCARNATIONS_HEADER, ""))
         self._lives = _decode(headers.get(LIVES_HEADER, ""))
-        #: Cache for `verdicts`: group -> (configuration, leader, this node's group identity, result). The identity
-        #: is None once it is known, because it can no longer change and needs no comparison.
+        #: Cache for `verdicts`: group -> (configuration, leader, this node's group identity, result). The result is
+        #: valid while the first three values are unchanged. None stands for a known identity, which cannot change.
         self._verdicts: dict[str, tuple[object, NodeId, str | None, tuple[bool, bool]]] = {}
 
     def update(self, frame: str) -> None:
@@ -139,7 +139,7 @@ def _decode(header: str) -> dict[str, str]:
 
 
 def _decode_known(header: str) -> int:
-    """Parses the version header. Returns `FIRST_VERSION` if it is invalid or missing, as in earlier releases."""
+    """Parses the version header. Returns `FIRST_VERSION` if it is invalid or missing. Old releases do not send it."""
     is_number = header.isascii() and header.isdigit() and len(header) <= _KNOWN_LENGTH_MAX
     return int(header) if is_number else FIRST_VERSION
 

@@ -1,19 +1,19 @@
-"""Queues the outgoing messages of a stream in lanes. The lanes are served round-robin, one frame at a time.
+"""Queues the messages for one peer in several FIFO queues (*lanes*), which take turns to send one frame each.
 
-Each group has one lane for forwarded commands and one lane for all other messages. On a slow link, one group may
-have megabytes to send. With lanes, other groups do not wait behind that data, and a follower's replies do not wait
-behind its forwarded commands. A lane is FIFO, so a message never overtakes the entries that it refers to.
+Each Raft group has one lane for client commands that are forwarded to the leader, and one for all other messages. On
+a slow link, one group may have megabytes to send. With lanes, other groups do not wait behind that data, and a
+follower's replies do not wait behind its forwarded commands. A group's Raft messages share a lane and stay in order.
 """
 
 from collections import deque
 from collections.abc import Iterator
 
-#: Maximum messages and bytes in a lane. Further messages are dropped. Log entries never reach the byte limit: a
-#: leader has at most `inflight_bytes_max` (8 MiB) plus one command unacknowledged for each follower.
+#: Maximum messages and bytes in a lane. Further messages are dropped. Log entries never reach the byte limit,
+#: because a leader stops sending when about 8 MiB (`inflight_bytes_max`) are unacknowledged by the follower.
 LANE_MAX = 4096
 LANE_BYTES_MAX = 16 << 20
-#: The lower byte limit of a lane for forwarded commands. Further commands are not sent, and the caller retries
-#: them. If such a command times out, its client can be sure that it was not executed.
+#: The byte limit of a lane for forwarded commands. It is small, so that further commands wait in the caller, which
+#: retries them. If a command times out there, it was never sent, so its client knows that it was not executed.
 FORWARDED_BYTES_MAX = 256 << 10
 
 
@@ -35,7 +35,7 @@ class _Lanes(dict[tuple[str, bool], Lane]):
 
 
 class SendQueue:
-    """The lanes of one stream. Hot path: `PeerLink` changes the fields directly, to save a call for each message."""
+    """The lanes for one peer. The sender, `PeerLink`, changes the fields directly, to save one call per message."""
 
     def __init__(self) -> None:
         self.lanes = _Lanes()

@@ -24,8 +24,9 @@ DETECT_TIMEOUT_SECONDS = 10.0
 #: Timeout of short commands, which inspect, start or stop containers.
 CALL_TIMEOUT_SECONDS = 60.0
 
-#: For long commands: the interval of progress updates, and how long a command may take to exit after Ctrl-C.
+#: Interval between the progress updates of a long command.
 PROGRESS_SECONDS = 0.5
+#: How long a command may take to exit after Ctrl-C.
 INTERRUPTED_SECONDS_MAX = 20.0
 
 #: Number of output lines that are shown when a command fails.
@@ -46,7 +47,7 @@ GIT_SECONDS_MAX = 5.0
 
 
 class ImageNotBuilt(ClusterError):
-    """The image build failed. Local mode may still work."""
+    """The image build failed. Running the nodes as local processes may still work."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +112,7 @@ def call_docker(*arguments: str, with_errors: bool = False) -> str:
 
 
 def follow_docker(*arguments: str) -> Generator[list[str], None, None]:
-    """Runs a `docker` command. Each iteration yields its new stdout and stderr lines; `close` kills it."""
+    """Runs a `docker` command, and yields lists of its new output lines. Closing the generator kills the command."""
     lines: queue.Queue[str | None] = queue.Queue(LINES_WAITING_MAX)
     try:
         process = subprocess.Popen(
@@ -180,8 +181,8 @@ def _await_end(process: "subprocess.Popen[bytes]", what: str, progress: Progress
                 continue
     except BaseException:
         # The CLI was interrupted, for example by Ctrl-C. Give the child time to undo its work, then kill it.
-        # Both waits need a timeout. An interrupt inside `Popen.wait` can leave the internal lock of `Popen` held,
-        # and a wait without a timeout would then block forever.
+        # Even the wait after `kill` needs a timeout. Ctrl-C inside `Popen.wait` can leave the internal lock of
+        # `Popen` locked, and a `wait` without a timeout would then block forever.
         for end in (process.terminate, process.kill):
             end()
             with contextlib.suppress(subprocess.TimeoutExpired):

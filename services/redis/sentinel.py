@@ -1,16 +1,17 @@
 """Emulates Redis Sentinel, so that client libraries fail over to another node when their node dies or freezes.
 
-Any available node can act as the master. A client's Sentinel should be another node than its master, because a frozen
-master cannot report its own failure. The master name selects a node from the order of `services.redis.availability`:
+Every node is a Sentinel, and any available node can be a master. A client should use two different nodes for these
+roles, because a frozen master cannot report its own failure. All nodes order the available nodes in the same way:
+longest available first. The master name that the client asks for selects a node:
 
-    `AGREED_NAME`    the first node. That node declines to be the Sentinel, so that the client asks another node.
-    a node id        that node, or the next available node while it is unavailable
-    any other name   the first node other than this one
+    `AGREED_NAME`    the first node. That node *declines* to answer as a Sentinel, so the client asks another node.
+    a node id        that node; while it is unavailable, the available node with the next id
+    any other name   the first node other than the Sentinel that is asked
 
-Some libraries close their connections, and repeat the running commands, if a Sentinel names another master than the
-previous Sentinel did. They need `AGREED_NAME`. It cannot be the default, because it requires a second Sentinel.
+Some libraries reconnect and repeat their running commands if two Sentinels report different masters. They need
+`AGREED_NAME`, for which all Sentinels agree. It is not the default, because the client must know two Sentinels.
 
-A node names only itself unless it has the setting `redis_site` (node id -> Redis address).
+Without the setting `redis_site` (node id -> Redis address), a node always reports itself as the master.
 """
 
 from collections.abc import Callable
@@ -42,7 +43,7 @@ class NodeAddress:
 
 
 class Sentinel:
-    """Chooses the masters, and announces changes. Calls `on_declining` when this node begins to decline."""
+    """Chooses the masters and announces changes. Calls `on_declining` when this node starts to decline clients."""
 
     def __init__(self, context: NodeContext, channels: Channels, on_declining: Callable[[], None]) -> None:
         self._on_declining = on_declining
@@ -50,9 +51,9 @@ class Sentinel:
         self._channels = channels
         self.availability = Availability(context, self.look)
         self._site = self.availability.addresses
-        #: The last master of each name. It is kept while no node is available, because clients may still use it.
+        #: Master name -> the node that was last chosen. Kept while no node is available: clients may still use it.
         self._named: dict[str, str] = {}
-        #: The result of `Availability.current` at the last check.
+        #: The available nodes at the last check, in order, each with the time since which it is available.
         self._serving: dict[str, float] = {}
         self._is_declining = False
         self.look()
@@ -77,7 +78,7 @@ class Sentinel:
                 self._announce(name, before)
         was_declining = self._is_declining
         is_master = len(self._serving) > 1 and self._choose(AGREED_NAME, self._serving) == self.node_id
-        # Another Sentinel helps the client only if the group can survive the failure of this node.
+        # Decline only if the group keeps its majority without this node. Otherwise no failover is possible anyway.
         self._is_declining = is_master and self.availability.is_spare()
         if self._is_declining and not was_declining:
             self._on_declining()
@@ -94,7 +95,8 @@ class Sentinel:
     def _choose(self, name: str, serving: dict[str, float]) -> str | None:
         if name in self._site:
             return min(serving, key=lambda node: (node < name, node), default=None)
-        # If this node has no address in `redis_site`, the other Sentinels cannot name it, so they would disagree.
+        # Prefer other nodes, except for `AGREED_NAME`. But always prefer them if this node is not in `redis_site`:
+        # the other Sentinels cannot choose it, so they would disagree with this Sentinel.
         avoided = self.node_id if name != AGREED_NAME or self.node_id not in self._site else None
         return min(serving, key=lambda node: (serving[node] == UNKNOWN, node == avoided), default=None)
 
@@ -125,8 +127,8 @@ class Sentinel:
         ]
 
     def sentinel_rows(self, name: str, reached: Address) -> list[Row]:
-        """Returns a row for each other node, except the master of `AGREED_NAME`. Redisson polls the listed Sentinels
-        at random, and would wait for a frozen master."""
+        """Returns a row for each other node. For `AGREED_NAME` the master is left out: the Java client Redisson asks
+        the listed Sentinels at random, and would hang if it asked a frozen master."""
         master = self._choose(name, self._serving) if name == AGREED_NAME else None
         addresses = [self._address(node, reached) for node in self._others(self.node_id) if node != master]
         return [
@@ -152,16 +154,17 @@ class Sentinel:
         }
 
     def _announce(self, name: str, before: dict[str, float]) -> None:
-        """Announces a new master of `name`, and the nodes that are down or up again."""
+        """Announces a new master of `name`, and each node that has failed or returned."""
         master = self._choose(name, self._serving)
         if master is None or master not in self._site:
             return
         previous, self._named[name] = self._named.get(name, master), master
         master_text = "{} {}".format(*self._site[master])
-        # Include the previous master, which may have failed while there was no other master to announce.
+        # Include the previous master. If it failed while no other node was available, that was never announced.
         down = {previous, *(node for node in before if node in self._site)} - self._serving.keys()
         up = {node for node in self._serving if node in self._site and node not in before}
-        # If the name is a node id, clients stay with a substitute after that node returns. Any node may be one.
+        # If `name` is a node id, clients may still use any node that once replaced that node as the master. So
+        # announce a switch away from every failed node.
         replaced = down if name in self._site else {previous} - {master}
         for node in sorted(replaced):
             self._channels.announce(SWITCHED, "{} {} {} {}".format(name, *self._site[node], master_text).encode())

@@ -4,15 +4,15 @@
     node = start(files=disk.files)      # a process
     disk.process_died()                 # invalidates its handles and locks; its writes stay readable
     node = start(files=disk.files)      # the next process; `disk.files` is now a new object
-    disk.power_lost()                   # the same, and unsynced data is kept, lost or torn
+    disk.power_lost()                   # like `process_died`, and unsynced data is kept, lost or torn
 
 Invariants:
 
 - A dead process cannot change the disk. Its `disk.files`, its open files and its pending operations raise `OSError`
   with EBADF.
-- A failed operation changes nothing. A failed sync behaves as on Linux (`Inode.forget_until`).
+- A failed operation changes nothing. The exception is a failed sync, which can lose data, as on Linux.
 - All randomness comes from the given `Random`. Nothing depends on memory addresses or hashes.
-- A rename stays within one directory, because a power loss could leave the file in either of two directories.
+- Only renames within one directory are supported. Otherwise a power loss could leave the file in either directory.
 
 `simulation.inodes` models the contents of the disk and the effects of a power loss.
 """
@@ -33,7 +33,7 @@ CAPACITY_BYTES = 1 << 30
 #: Interval at which a blocked operation checks whether the disk still hangs.
 HANG_STEP_SECONDS = 0.05
 
-#: The `generation` of a closed file or lock. A handle is valid only if its generation equals `Disk.generation`.
+#: An open file or lock is valid while its `generation` equals `Disk.generation`. Closing it sets this value.
 CLOSED = -1
 #: Marks an exclusive lock in `Disk.locks`.
 EXCLUSIVE = -1
@@ -52,8 +52,8 @@ class Disk:
         """
         Args:
             pause: blocks the calling thread for a number of seconds. During that time, other threads may use the
-                disk, the process may die and the power may fail. If the caller is an event loop, which cannot
-                block, `pause` returns True immediately.
+                disk, the process may die and the power may fail. An event loop cannot block, so when it is the
+                caller, `pause` returns True immediately.
             count: called with the name of each fault that took effect.
         """
         #: The file system of the current process. `process_died` and `power_lost` replace it.
@@ -62,11 +62,11 @@ class Disk:
         self.delay_s: tuple[float, float] = (0.0, 0.0)
         #: Sync throughput; 0 means unlimited.
         self.bytes_per_s = 0
-        #: If True, files cannot grow beyond their reserved space.
+        #: If True, a file can only use the space that it has already written or preallocated.
         self.is_full = False
         #: Incremented when a process dies. Handles with an older value are invalid.
         self.generation = 0
-        #: True if the disk hangs or the next sync will fail. Operations then call `wait`, which applies the fault.
+        #: True if the disk hangs or the next sync will fail. Operations then call `wait` to suffer the fault.
         self.is_troubled = False
         self.root = Directory()
         #: The locked files, each with `EXCLUSIVE` or its number of shared holders.
@@ -150,7 +150,7 @@ class Disk:
             raise os_error(errno.EIO, path)
 
     def lookup(self, path: Path, *error_paths: Path) -> Node:
-        """Returns the file or directory at `path`. An error names the paths in `error_paths`."""
+        """Returns the file or directory at `path`. If that fails, `error_paths` are the file names in the OSError."""
         assert path.is_absolute(), f"a disk has no current directory for {path}"
         node: Node = self.root
         for name in path.parts[1:]:

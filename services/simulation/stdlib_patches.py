@@ -1,8 +1,8 @@
 """Patches the standard library's clocks, thread pools and `random` for code that runs in a simulation.
 
 Code outside the simulated event loop still gets the real clocks and threads. The functions of `time` are replaced
-in place. That is impossible for the methods of `datetime`, which is a C type. `clocks_of` therefore yields a
-substitute class, and a test must patch it into each module that uses `datetime`.
+in place. The methods of `datetime` cannot be replaced, because it is a C type. So `clocks_of` yields a substitute
+class, which a test must patch into each module that uses `datetime`.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def clocks_of(world: World, now_s: float) -> Iterator[type[datetime]]:
 
 @contextmanager
 def threads_of(world: World) -> Iterator[None]:
-    """Makes thread pools use simulated threads in the simulation. Virtual time would not wait for a real thread."""
+    """Makes thread pools use simulated threads. The virtual clock would run ahead while a real thread works."""
     def submit_there(_: object, call: Callable[..., Any], /, *arguments: Any, **named: Any) -> Future[Any]:
         future: Future[Any] = Future()
 

@@ -37,7 +37,7 @@ CHOICES = {
 }
 #: `Policy` and `KmsMasterKeyId` have no effect. Auth tokens control access, and messages are stored unencrypted.
 TEXTS = ("Policy", "RedriveAllowPolicy", "KmsMasterKeyId")
-#: Size limit of each attribute. Most are stored as labels, which every snapshot includes.
+#: Size limit of an attribute's value. Most values are stored as labels, and labels make every Raft snapshot larger.
 TEXT_BYTES_MAX = 8_192
 #: Attributes that only FIFO queues have.
 FIFO_ONLY = ("ContentBasedDeduplication", "DeduplicationScope", "FifoThroughputLimit")
@@ -98,13 +98,13 @@ def read_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
 
 
 def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, Queue], now_s: int) -> Configure:
-    """Returns the command that sets attributes from `read_attributes` on an existing queue. An empty string removes
-    a policy. Raises `SqsError` for an invalid value."""
+    """Returns the command that sets `attributes` (a result of `read_attributes`) on an existing queue. An empty value
+    removes a policy attribute, such as `RedrivePolicy`. Raises `SqsError` for an invalid value."""
     changes: dict[str, Any] = {}
     labels: dict[str, str | None] = {MODIFIED: str(now_s)}
     for attribute, text in attributes.items():
         if attribute == "FifoQueue":
-            # The `.fifo` suffix decides the type, so do not store it. Accept a matching value: tools resend it.
+            # Tools resend this attribute. Only check it: the `.fifo` suffix of the name decides the queue type.
             _check_queue_type(name, text)
         elif attribute == "RedrivePolicy":
             changes |= redrive_settings(name, text, queues)
@@ -156,7 +156,7 @@ def _choice(name: str, attribute: str, text: str) -> str:
 
 
 def _text(attribute: str, text: str) -> str | None:
-    """Returns the label of a text attribute, or None if the request removes it."""
+    """Validates a text attribute. Returns the value to store, or None if `text` is empty, which removes it."""
     if text and attribute == "Policy" and policy_of(text) is None:
         raise _wrong_value(attribute)
     if text and attribute == "RedriveAllowPolicy":
@@ -174,7 +174,7 @@ def _check_queue_type(name: str, text: str) -> None:
 
 
 def _check_throughput_limit(attributes: Mapping[str, str], queue: Queue | None) -> None:
-    """Checks the combination of two attributes if the request changes one of them."""
+    """Checks that `FifoThroughputLimit` is compatible with `DeduplicationScope`, if the request sets either."""
     pair = ("FifoThroughputLimit", "DeduplicationScope")
     if not any(each in attributes for each in pair):
         return

@@ -1,8 +1,9 @@
-"""Applies cache entries by the rules of log version 0 (the old release `fc3f489`).
+"""Applies the cache's Raft log entries by the rules of log version 0, which the old release `fc3f489` wrote.
 
-In that version, the size of a cache line (one cached key) was only the length of its key, value and tags. A write
-evicted any number of lines. Every log entry removed up to `SWEPT_PER_ENTRY_MAX` outdated lines, even if a client
-was waiting. See also `services.replicated.versions`.
+Old entries must be replayed by their original rules (`services.replicated.versions`). These differ in three ways:
+- The size of a *line* (one cached key) is only the length of its key, value and tags, without any overhead.
+- One write can evict any number of lines.
+- Each log entry frees up to `SWEPT_PER_ENTRY_MAX` expired or invalidated lines, however small its command is.
 """
 
 from mufakat_server.raft.state_machine import ApplyContext
@@ -36,8 +37,8 @@ class Version0CacheMachine(CacheMachine):
             super()._evict(context)
 
     def hand_over(self, context: ApplyContext, to: CacheMachine) -> None:
-        """Transfers all state to `to`, which uses the current rules. These rules count more bytes per line, so
-        `bytes_max` is raised by the difference."""
+        """Transfers all state to the machine `to`, which uses the current rules. The same lines count as more bytes
+        there. The memory limit `bytes_max` is raised by that difference, so that the lines still fit."""
         vars(to).update({name: value for name, value in vars(self).items() if name not in _OWN})
         to._bytes = sum(map(to._bytes_of, to._lines.values()))
         more = to.used()["bytes_max"] - self.used()["bytes_max"]

@@ -1,11 +1,10 @@
 """Prefetches messages from the queues of one Celery channel.
 
-    wait list of queues ──free capacity──> request sent ──a message──> buffered ──> delivered to Celery
-       ^                                        └──the queue is empty, or other queues are waiting──┐
-       └────────────────────────────────────────────────────────────────────────────────────────────┘
+Each queue waits in a *wait list* until there is capacity to poll it. The poll puts the messages that it receives into
+a buffer, from which Celery takes them. Then the queue waits for its next poll.
 
-Requested and buffered messages count against the prefetch limit, like delivered messages. If the free capacity is
-smaller than the number of queues, the queues are polled in round-robin order.
+Celery's prefetch limit sets the capacity. Requested and buffered messages count against it, like delivered messages.
+If the free capacity is smaller than the number of queues, the queues are polled in round-robin order.
 """
 
 from __future__ import annotations
@@ -35,14 +34,14 @@ SHORT_POLL_SECONDS = 0.1
 
 
 class Waker:
-    """A socket pair that wakes a waiting thread or Celery's event loop, which can only wait for file descriptors."""
+    """Wakes a thread or Celery's event loop. Uses a socket pair, because that loop can only wait for descriptors."""
 
     def __init__(self) -> None:
         self._reader, self._writer = socket.socketpair()
         self._writer.setblocking(False)
 
     def notify(self) -> None:
-        # The socket may be closed. If its buffer is full, a wakeup is already pending.
+        # Errors are harmless: either the socket is closed, or its buffer is full and a wakeup is already pending.
         with suppress(OSError):
             self._writer.send(b"\0")
 
@@ -121,8 +120,8 @@ class Prefetcher:
                 # Cancel idle long polls, to free their capacity for the waiting queues.
                 if poll.is_long:
                     poll.answer.cancel()
-        # Each chosen queue gets capacity for one message. The capacity that is left is divided among the `full`
-        # queues, which had messages at their last poll. Only a queue that was empty gets a long poll.
+        # Request one message from each chosen queue. Divide the remaining capacity among the queues that had messages
+        # at their last poll (`full` counts them). Use a long poll only for an empty queue, if no other queue waits.
         full = sum(not self._wait_list[queue] for queue in chosen)
         more = int(free - poll_count) // full if full and free < inf else 0
         short_wait = SHORT_POLL_SECONDS if all(self._wait_list[queue] for queue in left) else 0.0

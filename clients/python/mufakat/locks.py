@@ -3,8 +3,11 @@
     waiting ──granted──> held ──renewed after each third of its TTL──> released
                           └──not renewed in time, or release forced──> lost: the `async with` block is cancelled
 
-If renewals fail, this process marks the lock as lost slightly before the TTL ends, so it stops before the cluster
-can grant the lock to another owner. Each task has its own owner name, so two tasks of one process exclude each other.
+If renewals fail, the client treats the lock as lost slightly before the TTL ends. The block thus stops before another
+owner can get the lock. Each asyncio task is a separate owner, so two tasks of one process exclude each other.
+
+A lock can have a *period*, a label such as `2026-12-20`, for work that must run only once. When that work has
+finished, the period is marked as *done*, and later attempts to lock it raise `AlreadyDone`.
 """
 
 from __future__ import annotations
@@ -30,22 +33,22 @@ Answer = TypeVar("Answer")
 DRIFT_SHARE = 0.05
 #: A lock is renewed after this fraction of its TTL.
 RENEWED_SHARE = 1 / 3
-#: Timeout per node for a renewal, as a fraction of the TTL. If a node is frozen, time remains to try others.
+#: How long a renewal waits for one node, as a fraction of the TTL. If that node hangs, time remains to try others.
 ASKED_SHARE = 0.15
 #: Renewal times are rounded up to this fraction of the renewal interval, so that renewals are batched.
 TOGETHER_SHARE = 0.1
-#: If a grant arrives after a third of the TTL has passed, the request is repeated to restart the TTL. This many
-#: requests are sent without a pause.
+#: If the grant of a lock arrives late (after a third of the TTL), the client asks again to restart the TTL. It backs
+#: off after this many requests in a row.
 ASKED_AT_ONCE = 2
-#: How long the end of a block waits for the release. The release then continues in the background.
+#: How long leaving an `async with` block waits for the release. A slower release continues in the background.
 RELEASE_SECONDS = 2.0
 #: Event loop iterations that a closing async generator needs to release its lock.
 TURNS_TO_CLOSE = 2
 #: Maximum `wait` of one request. Longer waits use several requests.
 WAIT_SECONDS_MAX = 3600.0
 
-#: The `id` of the task that last entered a lock. Python closes an abandoned async generator in a new task, which
-#: inherits this value. `Lock._exiting_caller` uses it to find the task that entered the block.
+#: The `id` of the task that last entered a lock's `async with`. If that block is in an abandoned async generator,
+#: Python exits it in a new task. The new task inherits this value, and uses it to find the lock to release.
 _ENTERED_BY: ContextVar[int] = ContextVar("mufakat_entered_by", default=0)
 
 logger: logging.Logger = logging.getLogger("mufakat")
@@ -69,7 +72,7 @@ class Held(Holder):
         token: the fencing token, which increases with each grant. Send it with your writes, and make the receiving
             system reject lower tokens.
         tokens: the fencing token of each key. `token` is the token of the first key.
-        owner: the owner name of this hold in the cluster.
+        owner: the name under which the cluster knows the holder.
     """
 
     def __init__(
@@ -142,7 +145,7 @@ class Held(Holder):
         return self.lost
 
     async def release(self, *, done: bool = False) -> bool:
-        """Releases the lock. Returns False if the lock was already lost, so that another owner may have held it.
+        """Releases the lock. Returns False if the lock was already lost; another owner may then have held it.
 
         The release continues if the caller is cancelled. If no node is reachable, the lock expires after its TTL.
 
@@ -164,7 +167,7 @@ class Held(Holder):
             for key in self.tokens:
                 self._client.owners.end(self._asker, key)
             if not self.lost and done:
-                # Wait for the confirmation. If the process exited before it, the work would be repeated.
+                # Wait until the cluster confirms `done`. If the process exited earlier, the work could be repeated.
                 await self._client.see_through(self._end_period(), self._until_s - now_s())
                 if not self._is_done:
                     self._lost.set()
@@ -176,7 +179,7 @@ class Held(Holder):
     def on_closed(self) -> None:
         """Marks the lock as lost and releases it, because a closed client cannot renew it."""
         if self._asker is asker():
-            # The holder itself is closing the client, so do not cancel it. It gets `LockLost` when its block ends.
+            # The task that holds the lock is closing the client. Do not cancel it: it gets `LockLost` on exit.
             self._body = None
         self._on_lost()
         self._client.background.start(self._release(), f"mufakat releases {self.key}")
@@ -281,7 +284,7 @@ class Lock:
         self._mode: dict[str, object] = {"mode": "shared" if shared else "exclusive"}
         if slots is not None:
             self._mode = {"slots": slots, "take": take}
-        #: Active `async with` blocks by task `id`. `Body` keeps the task alive, so its id cannot be reused.
+        #: Task `id` -> its active `async with` block. `Body` references the task, so Python cannot reuse the `id`.
         self._entered: dict[int, tuple[Held, Body]] = {}
 
     async def acquire(self) -> Held:
@@ -313,8 +316,7 @@ class Lock:
         return Leadership(self.for_leading())
 
     def for_leading(self) -> Lock:
-        """Returns an exclusive copy of this lock that waits without a limit. Raises `ValueError` if it has `slots`.
-        """
+        """Returns an exclusive copy of this lock that waits forever. Raises `ValueError` if the lock has `slots`."""
         if "slots" in self._mode:
             raise ValueError("`lead` requires an exclusive lock; omit `slots`.")
         return Lock(self._client, *self.keys, ttl=self._ttl, wait=None, shared=False)
@@ -368,15 +370,15 @@ class Lock:
             raise
         except BaseException as error:
             if was_granted or isinstance(error, Unavailable | asyncio.CancelledError):
-                # The lock may have been granted, so release it. This cannot affect holders with other owner names.
+                # The lock may have been granted, so release it. If another owner holds it, the release does nothing.
                 self._client.background.start(self._give_up(owner), f"mufakat gives up {self.key}")
             raise
 
     async def _ask(self, owner: str, until_s: float | None) -> Held | None:
         """Requests the lock and waits for it.
 
-        Returns None if the lock was granted but its remaining TTL is uncertain, because the request waited, the
-        response was delayed or this process was paused. Repeating the request restarts the TTL.
+        Returns None if the grant arrived so late that much of the TTL may be used up. That happens after a long wait,
+        a delayed response or a pause of this process. The caller then repeats the request, which restarts the TTL.
 
         Raises:
             LockTimeout: the lock was not free in time.
@@ -396,7 +398,7 @@ class Lock:
                 body |= {"key": self.key, **self._mode}
             if self.period is not None:
                 body["period"] = self.period
-            # No idempotency key is needed: a repeated request of the same owner continues its hold or its wait.
+            # No idempotency key is needed: an owner that repeats a request keeps its lock or its place in the queue.
             answer = await self._client.calls.ask(operation, body, changes=False, wait=wait)
             if answer["ok"] and now_s() - asked_s <= self._ttl * RENEWED_SHARE:
                 rows = answer.get("locks") or [{"key": self.key, "token": answer["token"]}]
@@ -421,7 +423,7 @@ class Lock:
                 )
 
     async def _pause(self, attempt: int, until_s: float | None) -> None:
-        """Backs off after grants that arrived too late to be used. Raises `Unavailable` if the wait is over."""
+        """Backs off after grants that arrived too late to be used. Raises `Unavailable` if `until_s` is too near."""
         pause_s = BETWEEN_CALLS.delay(attempt)
         detail = (
             f"Give `{self.key}` a longer `ttl` than {self._ttl:g} s: each time the lock was granted, too much "

@@ -7,9 +7,9 @@ Each node has one lane:
     node3  ──────────────····──────
            0 ms      200 ms    400 ms
 
-The characters mean leader (█), follower (─), no known leader (·) and candidate (▒). Records with the same group and
-final term belong to one election. Each node reports its steps by its own clock. It also reports its current time,
-so that the steps can be converted to this host's clock.
+The characters mean leader (█), follower (─), no known leader (·) and candidate (▒). Each node reports the events
+(*steps*) that it saw. Reports with the same Raft group and final term belong to one election. The nodes' clocks may
+differ, so each node also reports its current time, which is used to convert its timestamps to this host's clock.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -48,7 +48,7 @@ class Election:
     """One election of a Raft group. Times are by this host's clock.
 
     Attributes:
-        began_s: time of the last message from the old leader, or else of the first step.
+        began_s: time of the last message from the old leader. If that is unknown, the time of the first step.
         ended_s: time at which the group accepted writes again; None if it does not accept them yet.
     """
 
@@ -152,7 +152,7 @@ def render_election(election: Election, nodes: Sequence[str], steps_max: int) ->
 def _lane(election: Election, node: str, steps: Sequence[Step], length_s: float) -> Iterator[LaneStyle]:
     """Yields the state of the node for each column."""
     own = [step for step in steps if step.by == node]
-    # A node that was up when the election began first records `leader_lost` or `transfer`. Other nodes were down.
+    # If a node was up when the election began, its first step is `leader_lost` or `transfer`. Otherwise it was down.
     was_there = bool(own) and own[0].name in ("leader_lost", "transfer")
     look = DOWN if not was_there else LEADER if node == election.previous else FOLLOWER
     was_killed = not was_there and node == election.previous

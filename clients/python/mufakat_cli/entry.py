@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def main(find_server: "Callable[[], click.Group | None] | None" = None) -> None:
-    """Runs the command line. `find_server` returns the server's commands; by default, entry points are searched."""
+    """Runs the command line. `find_server` returns the commands of the server package, if that is installed."""
     was_default = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if was_default:
         signal.signal(signal.SIGINT, signal.SIG_DFL)

@@ -1,4 +1,4 @@
-"""Errors of the data commands. Each error prints one message on stderr and sets the exit code.
+"""Errors of the CLI commands that send requests to a cluster. Each prints one message and sets the exit code.
 
     CommandFailed        exit 1: the cluster rejected the request or could not perform it
     ├── BadUsage         exit 2: the cluster rejected an argument
@@ -7,8 +7,8 @@
     ├── NotFound         exit 5: for example, an empty queue, a missing key, or a lock that is not held
     └── UnknownOutcome   exit 6: the request may or may not have taken effect
 
-Other exit codes are 0 for success, 2 for invalid arguments and 130 for Ctrl-C. The commands that run a cluster use
-the same codes up to 4.
+Other exit codes are 0 for success, 2 for invalid arguments and 130 for Ctrl-C. The commands that start and stop a
+cluster use the codes 1 to 4 with the same meanings.
 """
 
 from collections.abc import Mapping
@@ -41,32 +41,22 @@ class CommandFailed(click.ClickException):
 
 
 class BadUsage(CommandFailed):
-    """An argument is invalid."""
-
     exit_code = 2
 
 
 class Conflict(CommandFailed):
-    """The request conflicts with the current state, such as a lock of another owner."""
-
     exit_code = 3
 
 
 class NoCluster(CommandFailed):
-    """The cluster is unavailable."""
-
     exit_code = 4
 
 
 class NotFound(CommandFailed):
-    """The requested key, message or hold does not exist."""
-
     exit_code = 5
 
 
 class UnknownOutcome(CommandFailed):
-    """The request may or may not have taken effect."""
-
     exit_code = 6
 
 

@@ -1,8 +1,8 @@
 """Orders the keys of the cache by their checksums, for Redis's `SCAN`.
 
-A cursor of `SCAN` is a number, so it cannot contain a key. It can contain a checksum, which is the same position on
-every node and stays valid while keys are added and removed. The order is derived from the keys, so snapshots do not
-contain it.
+A `SCAN` cursor is a number, so it cannot name the next key. Instead, the cursor contains that key's checksum. A
+checksum marks the same position on every node, even while keys are added and removed. Snapshots do not store this
+order, because it can be rebuilt from the keys.
 """
 
 from array import array
@@ -12,8 +12,8 @@ from zlib import crc32
 
 #: All checksums are less than this number.
 CHECKSUMS = 1 << 32
-#: The checksums of one bucket differ only in this many low bits. There are 4,096 buckets, so that adding or removing
-#: one of a million keys shifts about a hundred others.
+#: Keys are grouped into 4,096 buckets, by dropping this many low bits of the checksum. The buckets keep the lists
+#: short: with a million keys, an insertion or removal shifts only about a hundred list items.
 BUCKET_BITS = 20
 
 
@@ -21,7 +21,7 @@ class ChecksumOrder:
     __slots__ = ("_buckets",)
 
     def __init__(self) -> None:
-        #: Ascending checksums and the key of each, by the high bits of the checksum. No bucket is empty.
+        #: High bits of the checksum -> (sorted checksums, their keys in the same order). No bucket is empty.
         self._buckets: dict[int, tuple[array[int], list[str]]] = {}
 
     def add(self, key: str) -> None:
@@ -54,5 +54,5 @@ class ChecksumOrder:
 
 
 def in_order(keys: Iterable[str], first: int) -> list[tuple[int, str]]:
-    """Returns what `starting_at` yields for an order of just these keys."""
+    """Returns the sorted `(checksum, key)` pairs of those `keys` whose checksum is at least `first`."""
     return sorted((checksum, key) for key in keys if (checksum := crc32(key.encode())) >= first)

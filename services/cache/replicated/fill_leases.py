@@ -2,12 +2,13 @@
 
 See "Scaling Memcache at Facebook", section 3.2.1.
 
-A key has at most one lease. Its token permits a write only if nothing has happened that could make the computed
-value stale. A write or removal of the key ends the lease. A tag invalidation can make the value stale, too, but the
-value's tags are unknown until the write. So each invalidated tag is remembered while an older lease exists, and a
-write with that tag under such a lease is rejected.
+A key has at most one lease. The caller presents the lease's token when it writes the value (*fills* the key). The
+write is rejected if the value may have become stale while it was computed:
+- Another write or a removal of the key ends the lease.
+- A value can have tags, and invalidating a tag invalidates all its values. The tags of the new value are unknown
+  until the write. So invalidations are remembered, and the write fails if one of its tags was invalidated meanwhile.
 
-Times are cluster time. A token is the log index of the entry that took the lease, so tokens increase.
+Times are cluster time, from the Raft log. A token is the log index of the entry that took the lease.
 """
 
 from collections import OrderedDict
@@ -19,11 +20,11 @@ import msgspec
 
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 
-#: Maximum number of extra nodes through which a retried request can get its lease. After that, it must wait.
+#: A client may retry its request at other nodes. At most this many of them are also granted the client's lease.
 EXTRA_GRANTS_MAX = 16
 
-#: Maximum number of remembered tag invalidations. After an overflow, the oldest invalidation is forgotten. To be
-#: safe, a lease that was taken before that invalidation cannot write a value with any tag.
+#: Maximum number of remembered tag invalidations. Above it, the oldest invalidation is forgotten. Its tag is then
+#: unknown, so a lease that was taken before that invalidation can only write a value without tags.
 INVALIDATED_MAX = 10_000
 
 
@@ -35,23 +36,23 @@ class FillLease(msgspec.Struct, frozen=True, gc=False):
     token: int
     #: Cluster time at which the lease ends, in milliseconds.
     expires_at: int
-    #: Time of the bucket in `Deadlines` at which the expired lease is removed.
+    #: Time at which the expired lease is removed from memory: `expires_at`, rounded up.
     sweep_at: int
-    #: The node boot (one process run) to which the lease was last granted.
+    #: The node to which the lease was last granted. The id names one run of the node, so a restart changes it.
     asker: str
     #: Log index of the entry that last granted the lease.
     told: int
     #: `Idempotency-Key` of the request that took the lease, or empty.
     claim: str = ""
-    #: `(asker, told)` of other node boots that got the lease earlier and have not returned it, oldest first. The
-    #: client sent its request to each of these nodes, so any of them may have passed the lease to the client.
+    #: The earlier grants that other nodes still have, oldest first, as `(node, log index of the grant)`. The client
+    #: retried its request at each of these nodes, so any of them may have passed the lease to the client.
     beside: tuple[tuple[str, int], ...] = ()
 
     def belongs_to(self, asker: str, claim: str) -> bool:
         """Returns whether the lease belongs to the requester. `claim` is the request's `Idempotency-Key`, or empty.
 
-        Without a claim, the lease belongs to the node boot `asker`, which may get it again because the first result
-        may have been lost. That node must ensure that only one of its callers receives the lease.
+        A lease without a claim belongs to the node that took it. That node may get the lease again, because it may
+        have missed the first result. The node must then pass the lease to only one of its callers.
         """
         return claim == self.claim and (claim != "" or asker == self.asker)
 
@@ -89,8 +90,8 @@ class FillLeases:
     def grant_again(self, lease: FillLease, index: int, asker: str, *, beside: bool) -> FillLease | None:
         """Grants the lease to `asker` again, in the entry at `index`. The expiry does not change.
 
-        This grant replaces an earlier grant to `asker`, so returning the earlier grant has no effect. With
-        `beside`, the previous node also keeps the lease. Returns None if too many nodes would have it.
+        An earlier grant to `asker` is replaced, so `remove_grant` ignores it from now on. If `beside` is True, the
+        node that had the latest grant keeps its grant too. Returns None if too many nodes would then have a grant.
         """
         others = tuple(each for each in lease.beside if each[0] != asker)
         if beside and asker != lease.asker:
@@ -175,7 +176,7 @@ class FillLeases:
 
 
 def _row(lease: FillLease) -> list[Any]:
-    """Returns the snapshot fields of a lease. Omits trailing defaults, which keeps the format of older releases."""
+    """Returns the snapshot fields of a lease. Omits trailing default values, to match the format of old releases."""
     row = [lease.key, lease.token, lease.expires_at, lease.sweep_at, lease.asker]
     if lease.beside:
         return [*row, lease.told, lease.claim, lease.beside]

@@ -22,7 +22,7 @@ class Deadlocks:
         node.subscribe(DEADLOCK_TOPIC, self._last.appendleft)
 
     def to_answer(self, now_ms: int, prefixes: Prefixes) -> list[dict[str, Any]]:
-        """Returns the deadlocks of the locks with these prefixes, newest first. `now_ms` is cluster time."""
+        """Returns the deadlocks whose key starts with one of `prefixes`, newest first. `now_ms` is cluster time."""
         return [
             {
                 "ago_s": max(0, now_ms - each.time_ms) / 1000,
@@ -37,5 +37,5 @@ class Deadlocks:
 
 
 def visible_steps(cycle: Iterable[dict[str, str]], prefixes: Prefixes) -> list[dict[str, str]]:
-    """Omits the steps of a cycle that would reveal a lock outside a token's prefixes."""
+    """Returns the edges of a wait-for cycle that the client may see: their lock key starts with one of `prefixes`."""
     return [step for step in cycle if step["waits_for_key"].startswith(prefixes)]

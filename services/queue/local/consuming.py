@@ -1,14 +1,14 @@
 """Dequeues messages for a request, immediately or by long polling.
 
-Taking a message needs a Raft log entry. Reporting an empty queue needs only a linearizable read. One entry skips
-only a limited number of expired messages, so the node may have to propose a dequeue several times.
+Taking a message needs a Raft log entry. Reporting an empty queue needs only a linearizable read. A dequeue drops
+expired messages on its way, but only a limited number per log entry. So the node may have to propose it repeatedly.
 
-A long-polling consumer sleeps in a wait list of this node until a message is ready, the wait ends, or it
-disconnects.
+A long-polling consumer sleeps in a wait list of this node until a message is ready, it times out, or it disconnects.
 
 If a delivery is committed but the client has disconnected, the node requeues the message, with retries if
-necessary. Such a delivery does not count towards `max_deliveries`. Two cases are not requeued: a request with an
-`Idempotency-Key`, whose retry gets the stored response, and a pop, which has already removed the message.
+necessary. Such a delivery does not count towards `max_deliveries`. The node does not requeue in two cases:
+- The request has an `Idempotency-Key`. The client's retry then gets the stored response with the message.
+- The command is a `Pop`, which has already deleted the message.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.replicated.cancellations import Cancellations
 from mufakat_server.services.replicated.machine import machine_of
 
-#: A waiting consumer also polls at this interval, because messages from a Raft snapshot cause no wake-up.
+#: A waiting consumer also polls at this interval, because installing a Raft snapshot adds messages without waking it.
 RECHECK_S = 1.0
 #: Maximum number of entries that one request proposes in a row. This is enough to skip a million expired messages.
 ATTEMPTS_MAX = 1_500
@@ -42,7 +42,7 @@ def store_of(node: RaftNode) -> QueueStore:
 
 
 def consumer_args(call: Call, consumer: str | None) -> dict[str, Any]:
-    """Returns the `Dequeue` fields that identify the consumer. The result is empty until all nodes support them."""
+    """Returns the `Dequeue` fields that identify the consumer. Returns {} while an older node cannot read them."""
     name = consumer or call.asked_from
     if name is None or machine_of(call.node()).version < Dequeue.FIELDS_SINCE["consumer"]:
         return {}
@@ -67,7 +67,7 @@ async def consume(call: Call, command: Dequeue | Pop, wait_s: float) -> dict[str
 
 
 async def take_if_ready(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
-    """Like `take`, but saves the log entry if a linearizable read shows that the queue is empty."""
+    """Like `take`, but avoids writing a log entry if a linearizable read shows that the queue is empty."""
     if not _may_find(call, command.queue):
         await call.linearizable()
         if not _may_find(call, command.queue):
@@ -76,7 +76,7 @@ async def take_if_ready(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
 
 
 def _may_find(call: Call, queue: str) -> bool:
-    """Returns True if a message is ready, or if an overdue timer (such as a delay) may still make one ready."""
+    """Returns True if a message is ready, or may become ready when overdue timers (such as delays) are processed."""
     node = call.node()
     return queries.may_have_ready(store_of(node), queue, node.cluster_time_ms())
 
@@ -87,9 +87,9 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     Raises RaftError (see `RaftNode.propose`), or ApiError 429 if too many expired messages must be dropped first.
     """
     for _ in range(ATTEMPTS_MAX):
-        # Set `waits`, so that an empty result is not stored under the idempotency key and the loop can try again.
+        # With `waits`, an empty result is not stored under the idempotency key, so the next attempt really runs.
         result = await ask(call, replace(command, waits=True), command)
-        # A `Receive` at the limit of messages in flight has both fields. Proposing it again at once would not help.
+        # "waiting" with a "reason" means that an SQS queue has too many messages in flight. Retrying would not help.
         if "waiting" not in result or "reason" in result:
             return result
         store = store_of(call.node())
@@ -101,9 +101,9 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
 async def _find_nothing(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     """Returns the result for an empty queue.
 
-    A request with an idempotency key still goes through the log. It gets the response that is stored for the key,
-    or else stores its own. Otherwise, a delayed earlier `Dequeue` or `Pop` could take a message that no client
-    receives. A `Receive` accepts that risk, as Amazon SQS does.
+    A request with an idempotency key still goes through the log, to store this result or to get the stored result.
+    Without that, a delayed earlier attempt of the request could later take a message that no client receives. (An
+    SQS `Receive` ignores a stored empty result. It accepts this risk, as Amazon SQS does.)
     """
     return nothing_for(command) if call.given_key is None else await ask(call, command)
 
@@ -114,21 +114,21 @@ async def wait_ready(call: Call, node: RaftNode, queue: str, waiter: Waiter, giv
         if await waiter.wait_woken(min(left_s, RECHECK_S)):
             if not call.is_disconnected():
                 return True
-            # The client has disconnected. Mark the waiter as awake again, so that leaving the wait list passes the
-            # wake-up to the next waiter.
+            # The client has disconnected and cannot use this wake-up. Restore the wake-up, so that it passes to the
+            # next waiter when this waiter leaves the list.
             waiter.wake()
             return False
         if call.is_disconnected():
             return False
-        # An earlier attempt of this request may still wait here, and may have received the only wake-up.
+        # Check the idempotency key too: an earlier attempt of this request may have been woken and taken the message.
         if queries.has_ready(store_of(node), queue) or call.idempotency_key in machine_of(node).idempotency:
             return True
     return False
 
 
 async def ask(call: Call, command: Dequeue | Pop, original: Dequeue | Pop | None = None) -> dict[str, Any]:
-    """Replicates `command` and returns its result. If the client disconnects, the messages are requeued, except for
-    a pop or a request with an idempotency key. Retries with that key are compared with `original`."""
+    """Replicates `command` and returns its result. Requeues the messages if the client disconnects (see above).
+    `original` is the client's unmodified command. A retry with the same idempotency key must match `original`."""
     if isinstance(command, Pop) or call.given_key is not None:
         return await call.replicate_at(call.node(), command, original)
     undelivered = call.context.parts[UndeliveredMessages]

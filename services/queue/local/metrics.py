@@ -1,8 +1,8 @@
 """Prometheus metrics of the queues.
 
-Clients choose the queue names, so the number of series must be limited. Only some queues get their own label, and
-the rest are summed up as `other`. A scrape can name the queues that it wants. Otherwise, the oldest queues get the
-labels, so a queue keeps its label for as long as it exists.
+Clients can create any number of queues, but the number of time series must stay limited. So only some queues get
+their own label, and the rest are summed up as `other`. A scrape request can list the queues that it wants labelled.
+By default the oldest queues are labelled, so that a new queue never takes the label away from an existing queue.
 """
 
 from collections.abc import Collection, Iterable, Iterator
@@ -16,7 +16,7 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 
 #: Number of queues that get their own label if a scrape names no queue.
 QUEUE_LABELS_MAX = 100
-#: The label for the sum of all other queues. A queue with this name is part of the sum.
+#: The label for the sum of all other queues. A real queue that is named "other" is included in this sum.
 OTHER_QUEUES = "other"
 #: Number of queues with their own delivery counter. A queue gets a counter at its first delivery or scrape.
 QUEUES_COUNTED_MAX = 1_000
@@ -25,8 +25,8 @@ QUEUES_COUNTED_MAX = 1_000
 class Deliveries:
     """Counts the messages that this node has delivered since it started.
 
-    The counter of a queue never decreases, even if the queue is deleted. `other` is the total minus the queues that
-    a scrape shows. So `other` can decrease if two scrapes name different queues.
+    The counter of a queue never decreases, even if the queue is deleted. The count for `other` is the total minus the
+    counts of the labelled queues. It can therefore decrease if a scrape lists other queues than the previous scrape.
     """
 
     def __init__(self) -> None:
@@ -41,8 +41,7 @@ class Deliveries:
             self._by_queue[queue] = count
 
     def rows(self, named: Collection[str]) -> Iterator[tuple[str, int]]:
-        """Yields `(queue, count)` for `named` (default: the first `QUEUE_LABELS_MAX` queues), and last for `other`.
-        """
+        """Yields `(queue, count)` for each queue in `named` (default: the first queues), and then for `other`."""
         for queue in named:
             self.add(queue, 0)
         left = self._total
@@ -58,7 +57,7 @@ def count_enqueued(call: Call, count: int) -> None:
 
 
 def count_deliveries(call: Call, queue: str, deliveries: list[int]) -> None:
-    """Counts messages that this node delivers. `deliveries` has the delivery count of each message."""
+    """Counts messages that this node delivers. `deliveries` has one number per message: 1 for a first delivery."""
     metrics = call.context.metrics
     metrics.served.queue_pop += len(deliveries)
     call.context.parts[Deliveries].add(queue, len(deliveries))
@@ -68,7 +67,7 @@ def count_deliveries(call: Call, queue: str, deliveries: list[int]) -> None:
 def measure(
     metrics: Metrics, store: QueueStore, wait_lists: WaitLists, named: Collection[str], now_ms: int
 ) -> Iterable[Sample]:
-    """Yields the gauges of the queues and of the consumers that wait at this node. `now_ms` is cluster time."""
+    """Yields the gauges of each queue, such as its depth and its waiting consumers. `now_ms` is cluster time."""
     gauges = (
         metrics.queue_depth, metrics.queue_in_flight, metrics.queue_dead, metrics.mufakat_queue_consumers,
     )  # fmt: skip

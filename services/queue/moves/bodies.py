@@ -1,4 +1,4 @@
-"""Request structs of the move operations, and their conversion to commands."""
+"""Defines the requests that start, list and cancel a *move*: a background transfer of messages between queues."""
 
 from collections.abc import Container
 from typing import Annotated

@@ -2,9 +2,10 @@
 
 An id is reserved in one of two ways:
 
-- Until done: while the message (the id's *holder*) is in the queue and is not a dead letter. Snapshots do not store
-  these reservations, because they can be derived from the messages.
-- For a window: for `dedup_window` after the enqueue, even if the message is done. Snapshots store these.
+- Until done: as long as the message is in the queue and is not a dead letter. The message is the id's *holder*.
+  Snapshots do not store these reservations, because they can be derived from the messages.
+- For a window: for a fixed time (`dedup_window`) after the enqueue, even if the message is gone. Snapshots store
+  these reservations.
 
 An id can get a second holder if a dead letter is requeued or a message is moved here from another queue. The id is
 then reserved until all holders are done.
@@ -34,24 +35,23 @@ class DedupIds:
     __slots__ = ("_by_age", "_queued", "_recent", "bytes")
 
     def __init__(self) -> None:
-        #: Maps a `dedup_id` to the message id of its holder, or to a set if there are several holders. The ids in a
-        #: set are negated, so that the newest comes first.
+        #: Maps a `dedup_id` to the message id of its holder, or to a set if there are several holders. A sorted set
+        #: stores negated message ids, so that the newest message comes first.
         self._queued: ShardedTable[int | SortedSet[int]] = ShardedTable()
         #: Maps a `dedup_id` to its window reservation.
         self._recent: ShardedTable[Recent] = ShardedTable()
         #: The window reservations as `(message_id, since_ms, dedup_id)`, oldest first.
         self._by_age: SortedSet[tuple[int, int, str]] = SortedSet()
-        #: Accounted size of the window reservations. The other reservations count as part of their messages.
+        #: Estimated memory of the window reservations. An "until done" reservation counts as part of its message.
         self.bytes = 0
 
     def recent_of(self, dedup_id: str, after_ms: int) -> int | None:
-        """Returns the id of the message that reserved `dedup_id` for a window that began after `after_ms`. Returns
-        None if there is no such message."""
+        """Returns the id of the message that reserved `dedup_id`, if its window began after `after_ms`, or None."""
         recent = self._recent.get(dedup_id)
         return None if recent is None or recent.since_ms <= after_ms else recent.message_id
 
     def holders_of(self, dedup_id: str) -> Sequence[int]:
-        """Returns up to `DEDUP_HOLDERS_CHECKED_MAX` messages that hold this id until they are done, newest first."""
+        """Returns the message ids of the holders of `dedup_id`, newest first, at most `DEDUP_HOLDERS_CHECKED_MAX`."""
         holders = self._queued.get(dedup_id)
         if holders is None:
             return ()
@@ -101,7 +101,7 @@ class DedupIds:
         return size
 
     def forget_recent(self) -> list[Any]:
-        """Removes all window reservations. Returns their containers, each small enough to be freed quickly."""
+        """Removes all window reservations. Returns the old data in small parts, for the caller to free gradually."""
         self.bytes = 0
         return [*self._recent.take_parts(), *self._by_age.take_parts()]
 

@@ -1,11 +1,12 @@
 """The state machine of the queue service.
 
 A handler validates before it changes anything, so a rejected command has no effect. The state depends only on the
-log. The only clock is cluster time, which the leader writes into each entry. Deadlines up to that time are
-processed before the command.
+log. The only clock is cluster time, which the leader writes into each entry. Before a command runs, the deadlines
+that have passed by that time are processed, such as delays and visibility timeouts.
 
-Waiting consumers are not replicated. Their dequeue returns `{"waiting": True}`. When messages become ready, the
-state machine emits their number as an event on the topic `queue:<name>`, and each node wakes its own consumers.
+The state does not record which consumers are long polling. On an empty queue, their dequeue returns
+`{"waiting": True}`. When messages become ready, an event on the topic `queue:<name>` makes each node wake its own
+consumers. The event contains the number of messages that became ready.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -49,8 +50,8 @@ HANDLERS = {**schedule_handlers.HANDLERS, **move_handlers.HANDLERS, **delays.HAN
 
 
 class QueueMachine:
-    """Applies commands to all queues. Results have the form of the HTTP responses, except that `payload` and `item`
-    are JSON text as bytes, and deliveries are always a list under `messages`."""
+    """Applies commands to all queues. A result looks like the HTTP response, with two differences: `payload` and
+    `item` are still encoded (JSON as bytes), and dequeued messages are always in a list, `messages`."""
 
     COMMANDS: tuple[type, ...] = (
         commands.Enqueue, commands.EnqueueBatch, commands.Dequeue, commands.Pop, commands.Ack, commands.AckBatch,
@@ -117,8 +118,8 @@ class QueueMachine:
         return {**answer, "messages": [without_content(result) for result in answer["messages"]]}
 
     def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer | None:
-        """Returns the stored result `kept` for a retry, without deliveries that have since ended or were cancelled.
-        Returns None if the retry of a `Receive` counts as a new command."""
+        """Returns the result for a retried command: the stored result `kept`, without the messages that are cancelled
+        or no longer in flight. Returns None if the command is an SQS `Receive` that must be executed again."""
         if "messages" not in kept:
             return kept
         current = []
@@ -134,9 +135,8 @@ class QueueMachine:
         return {**kept, "messages": [with_content(delivery, message) for delivery, message in current]}
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
-        """Processes the deadlines up to `context.time_ms`. If work remains, `next_due_ms` is in the past.
-
-        The work per entry is limited, so that a million simultaneous deadlines do not block the node.
+        """Processes the deadlines up to `context.time_ms`. The work per log entry is limited, so that a million
+        simultaneous deadlines do not block the node. If work remains, `next_due_ms` returns a time in the past.
         """
         store = self.store
         now_ms = store.time_ms = context.time_ms
@@ -253,7 +253,7 @@ class QueueMachine:
     # Ending a delivery
 
     def _current(self, message_id: int, receipt: str | None) -> Message | Answer:
-        """Returns the message if it is in flight and `receipt` is current or None, or else an error result."""
+        """Returns the message if it is in flight with this receipt (None matches any). Otherwise returns an error."""
         message = self.store.messages.get(message_id)
         if message is not None and message.state == IN_FLIGHT:
             if receipt is None or receipt == str(message.receipt):

@@ -17,7 +17,7 @@ from mufakat_server.services.replicated.limits import text_bytes
 #: Limits for the number and the total size of the schedules.
 SCHEDULES_MAX = 100_000
 SCHEDULES_BYTES_MAX = 128 << 20
-#: Measured bytes per schedule, in addition to its strings and its payload.
+#: Memory that a schedule needs in addition to its strings and its payload, as measured.
 SCHEDULE_OVERHEAD_BYTES = 850
 
 Outcome = Literal["fired", "missed", "refused"]
@@ -37,7 +37,7 @@ class Scheduled(Struct, frozen=True):
     #: The last due time and its outcome. They are 0 and None before the first due time.
     last_ms: int = 0
     outcome: Outcome | None = None
-    #: Number of enqueued messages, and of due times that found the queue full.
+    #: `fired` counts the enqueued messages. `refused` counts the due times at which the queue was full.
     fired: int = 0
     refused: int = 0
 
@@ -81,8 +81,7 @@ class Schedules:
             if before.next_ms:
                 self._next.remove((before.next_ms, name))
             if before.said is not schedule.said:
-                # Recompute the size only for a new definition. The most common change, a firing, keeps the
-                # definition.
+                # Only a new definition changes the size. Most calls just record that the schedule has fired.
                 self.bytes += schedule.counted_bytes - before.counted_bytes
         self._by_name[name] = schedule
         if schedule.next_ms:
@@ -105,7 +104,7 @@ class Schedules:
         return None if first is None else first[0]
 
     def due(self, now_ms: int) -> Iterator[Scheduled]:
-        """Yields the schedules that are due at `now_ms`, earliest first. Do not change any during the iteration."""
+        """Yields the schedules that are due at `now_ms`, earliest first. Change no schedule while iterating."""
         for next_ms, name in self._next:
             if next_ms > now_ms:
                 return
@@ -117,7 +116,7 @@ class Schedules:
         return (self._by_name[name] for name in self._names.begins_with(prefix, after))
 
     def records(self) -> Iterator[list[Any]]:
-        """Returns the current snapshot records: `["schedules", last revision]`, then `["schedule", ...]` each."""
+        """Returns the snapshot records: `["schedules", last revision]`, then one `["schedule", ...]` per schedule."""
         if not self._last_revision:
             return iter(())
         return self._records(self._last_revision, list(self._by_name.values()))

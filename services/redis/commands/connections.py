@@ -22,7 +22,7 @@ from mufakat_server.services.version import VERSION
 CLIENT_NAME_BYTES_MAX = 256
 
 _WRONG_PASSWORD = "WRONGPASS invalid username-password pair or user is disabled."
-#: redis-py compares this whole text, so it cannot have a hint.
+#: Do not change or extend this text: redis-py recognizes the error by comparing the whole message.
 _NO_PASSWORD = (
     "ERR AUTH <password> called without any password configured for the default user. Are you sure your "
     "configuration is correct?"
@@ -38,7 +38,7 @@ _CONFIG_SUBCOMMANDS = {b"GET": -3, b"HELP": 2, b"RESETSTAT": -2, b"SET": -4}
 
 
 def _help(name: str, subcommands: Mapping[bytes, int]) -> list[str]:
-    """Returns the reply to `HELP`, to which the error for an unknown subcommand refers."""
+    """Returns the reply to the `HELP` subcommand: a list of all subcommands."""
     return [f"{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", *map(bytes.decode, subcommands)]
 
 
@@ -79,8 +79,8 @@ def select(session: Session, arguments: Arguments) -> Any:
 
 @connection("wait", 3)
 def wait(session: Session, arguments: Arguments) -> Any:
-    """Returns the number of other nodes that certainly have the client's writes. A write is acknowledged only when a
-    majority has it, so there is nothing to wait for."""
+    """Returns at once, because a majority already has every acknowledged write. The result is the number of other
+    nodes in such a majority, for example 1 in a cluster of 3."""
     integer(arguments[1])
     at_least(0, arguments[2], "timeout is negative or not an integer")
     return len(session.call.node().status().core.voters) // 2
@@ -196,7 +196,7 @@ def _described(session: Session) -> bytes:
 
 @data("memory", -2, (2, 2, 1), subcommands={b"USAGE": -3})
 def memory(staged: StagedChanges, arguments: Arguments) -> Any:
-    """Returns the bytes that a key counts against the limit of the cache, without its tags."""
+    """Returns how many bytes of the cache's memory limit a key uses. The key's invalidation tags are not included."""
     integer(options(arguments[3:], valued="SAMPLES").get("SAMPLES", b"0"))
     stored = staged.stored(arguments[2])
     return None if stored is None else LINE_OVERHEAD_BYTES + len(arguments[2]) + len(stored)
@@ -252,7 +252,7 @@ def info(session: Session, arguments: Arguments) -> Any:
             "tcp_port": context.settings.redis_port,
         },
         "Clients": {"connected_clients": int(clients), "blocked_clients": len(context.parts[Waiters])},
-        # Job queues warn unless they find `noeviction`. It is true for their data; only plain strings are evicted.
+        # Job queue libraries warn unless they see `noeviction`. Their data is safe: only plain strings are evicted.
         "Memory": {"used_memory": found.bytes, "maxmemory_policy": "noeviction", "mufakat_evicts": "plain strings"},
         "Persistence": {"loading": 0, "aof_enabled": 1},
         "Stats": {"evicted_keys": found.evicted, "expired_keys": found.expired},

@@ -13,7 +13,7 @@ from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments, data
 from mufakat_server.services.redis.values import whole_number
 
-#: Up to these limits, a hash keeps its fields in the order of insertion. Redis does so too, and programs rely on it.
+#: A hash within both limits keeps its fields in insertion order. Programs rely on this order in small Redis hashes.
 SMALL_COUNT_MAX, SMALL_BYTES_MAX = 128, 16 << 10
 
 

@@ -15,7 +15,7 @@ from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.staging import StagedChanges, TooMuchWork
 from mufakat_server.services.redis.table import TWO_KEYS, Arguments, connection, data
 
-#: Number of members in each part of a removal that is too much work for one log entry.
+#: A removal that is too large for one Raft log entry is split into parts of this many members.
 REMOVED_PER_PART = 2000
 
 #: A parsed range. It returns `(start, stop)`, the ranks that it covers in a sorted set.
@@ -81,7 +81,8 @@ def _remove(arguments: Arguments, count_max: int | None, staged: StagedChanges) 
 @connection("zremrangebyscore", 4)
 @connection("zremrangebylex", 4)
 async def zremrange_in_parts(session: Session, arguments: Arguments) -> Any:
-    """These commands have no `LIMIT`, so a periodic cleanup could never get past a range that is too large."""
+    """Removes a range, in several parts if it is too large for one Raft log entry. These commands have no `LIMIT`,
+    so if a large range were rejected, a periodic cleanup would fail every time."""
 
     def remove(count_max: int | None, staged: StagedChanges) -> int:
         staged.call, staged.database = session.call, session.database
@@ -96,7 +97,7 @@ async def zremrange_in_parts(session: Session, arguments: Arguments) -> Any:
         if removed < REMOVED_PER_PART:
             return total
         if arguments[0].upper() == b"ZREMRANGEBYRANK":
-            # The remaining members have moved toward the removed ones.
+            # Ranks have shifted. After 2000 removals, 0..4999 becomes 0..2999, and -5000..-1 becomes -3000..-1.
             first, last = int(arguments[2]), int(arguments[3])
             if -removed <= first < 0 or 0 <= last < removed:
                 return total
@@ -123,8 +124,7 @@ def zrangestore(staged: StagedChanges, arguments: Arguments) -> Any:
 
 
 def _select(staged: StagedChanges, name: bytes, arguments: Arguments) -> tuple[SortedSet, int, int, bool, bool]:
-    """Parses `key start stop options`. Returns the set, the ranks `start` and `stop`, whether the order is reversed,
-    and whether scores are wanted."""
+    """Parses `key start stop options`. Returns `(set, start rank, stop rank, is reversed, include scores)`."""
     is_general = name in (b"ZRANGE", b"ZRANGESTORE")
     parse, is_reversed, has_scores, offset, limit = _parser_of(name), b"REV" in name, False, 0, -1
     at = 3
