@@ -75,12 +75,12 @@ _REQUIRED_TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key",
 
 CLUSTER_SECRET_LENGTH_MIN = 16
 
-#: The default audit log has the name of the log file with the suffix, or else this name in the data directory.
+#: By default, the audit log is `<log_file>.audit`. Without a log file, it is `<data_dir>/audit.log`.
 AUDIT_SUFFIX, AUDIT_NAME = ".audit", "audit.log"
 
 #: Minimum similarity (`difflib` ratio) at which a name counts as a misspelling: about one wrong letter in eight.
 SIMILARITY_MIN = 0.87
-#: Similarity above which an error suggests a setting, such as MUFAKAT_AUTH_TOKENS for MUFAKAT_TOKENS.
+#: Minimum similarity for a "perhaps you mean" hint, such as MUFAKAT_AUTH_TOKENS for MUFAKAT_TOKENS.
 HINT_SIMILARITY_MIN = 0.84
 
 
@@ -307,7 +307,7 @@ class Settings:
 
     @property
     def client_ports(self) -> range:
-        """The client ports that have a valid peer port."""
+        """The client ports for which the peer port (client port + offset) is between 1 and 65535."""
         return range(max(1, 1 - self.peer_port_offset), min(65_536, 65_536 - self.peer_port_offset))
 
     def address_of(self, node_id: str) -> str:
@@ -349,9 +349,9 @@ def check_names(variables: Iterable[str]) -> None:
         if variable in known or _is_for_commands(variable) or not _resembles_prefix(name[: len(VARIABLE_PREFIX)]):
             continue
         near = get_close_matches(name, known | COMMAND_VARIABLES, n=1, cutoff=SIMILARITY_MIN)
-        # Without the exact prefix, it may be another program's variable. Reject it only if it is like a setting.
+        # A name without the exact prefix may belong to another program. Reject it only if it resembles a setting.
         if variable.startswith(VARIABLE_PREFIX) or known.intersection(near):
-            # Prefer a node setting as the hint. The CLI's MUFAKAT_TOKEN, for example, does not protect a node.
+            # Prefer a node setting as the hint. A user who set the CLI's MUFAKAT_TOKEN would leave the node open.
             near = setting_near(name, known) or near
             hint = f"perhaps you mean {near[0]}" if near else "check the spelling"
             raise SettingsError(variable, f"there is no such setting; {hint}")

@@ -18,7 +18,7 @@ RPC_OPERATIONS = ("request_vote", "append_entries", "install_snapshot")
 
 #: A sample: the metric, the label values and the number.
 Sample = tuple[GaugeFamily | CounterFamily, tuple[str, ...], float]
-#: A callback that returns samples for a scrape. Its argument names the queues that should get their own series.
+#: A callback that returns samples for a scrape. It receives the names of the queues to report individually.
 Read = Callable[[Collection[str]], Iterable[Sample]]
 
 
@@ -169,8 +169,8 @@ class Metrics:
             yield each.collect(found.get(each.name, ()))
 
     def scrape(self, queues: Collection[str] = ()) -> "Scrape":
-        """Returns a collector for a `prometheus_client` encoder. `queues` names the queues that get separate
-        series. If `queues` is empty, the node chooses the queues."""
+        """Returns a collector for a `prometheus_client` encoder. The queues in `queues` are reported individually,
+        each with its own series. If `queues` is empty, the node chooses which queues to report."""
         return Scrape(self, self._process, queues)
 
 

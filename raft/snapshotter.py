@@ -3,12 +3,12 @@
     take     The state machine is copied in one step. The copy is encoded in slices on the event loop, so that
              heartbeats are not delayed. A thread writes the file, and then the log is compacted.
     send     The newest file is sent to a follower in chunks, and can be resumed (`raft.snapshot_transfer`).
-    receive  Chunks go to a temporary file. After the last chunk, the core receives the InstallSnapshot.
+    receive  Chunks go to a temporary file. Then the Raft core (the protocol logic) gets the InstallSnapshot.
     restore  After the log is reset to the snapshot, a thread rebuilds the state machine. The node still replies to
              heartbeats, but committed entries wait until the restore is done.
     load     A restore from the node's own snapshot at startup (`raft.loading`).
 
-A node takes one snapshot at a time, and restores one at a time. A failed take or transfer is retried later.
+A node takes one snapshot at a time, and restores one at a time. A failed snapshot or transfer is retried later.
 """
 
 import asyncio
@@ -33,9 +33,9 @@ from mufakat_server.raft.yielding import PAUSE_SECONDS, in_slices
 
 #: Maximum number of chunks that are encoded but not written yet.
 ENCODED_MAX = 16
-#: A snapshot of this many bytes costs at most one work unit, the measure for the cost of applying entries. The next
-#: snapshot is not triggered by `snapshot_work` until applying has cost as much as the last snapshot. Otherwise a
-#: busy node with a large state would spend most of its time on snapshots.
+#: The cost of applying entries is counted in work units of about 10 us, and enough work triggers a snapshot. Taking a
+#: snapshot costs at most one unit per this many bytes. The trigger waits until applying has cost as much as the last
+#: snapshot did. Otherwise a busy node with a large state would spend most of its time on snapshots.
 BYTES_PER_WORK = 128
 #: After a failed snapshot, the next attempt waits for this many more entries.
 RETRY_ENTRIES = 1_000
@@ -77,7 +77,7 @@ class Snapshotter:
         self._receiving = SnapshotReceiving(node, storage)
         self.taking = False
         self._not_before: Index = 0
-        #: `Applier.work` at the last snapshot or restore, and the size of the last snapshot in bytes.
+        #: The work units counted up to the last snapshot or restore, and the size of the last snapshot in bytes.
         self._work_before = self._bytes = 0
         #: True while the in-memory log retains extra entries for followers that are catching up.
         self.retains_extra_entries = False
@@ -181,7 +181,7 @@ class Snapshotter:
         )
 
     def release_log(self) -> None:
-        """Drops the extra entries once each lagging follower has caught up or is no longer waited for."""
+        """Drops the entries kept for lagging followers, once they have caught up or the leader gives up on them."""
         core = self._node.core
         retain_from = self._retain_from(core.log.snapshot.index)
         if catching_up.needed_from(core) >= retain_from:
@@ -199,7 +199,7 @@ class Snapshotter:
 
     @property
     def not_ready_reason(self) -> str:
-        """The state of a snapshot that is being received or restored, or "" if there is no such snapshot."""
+        """Describes the progress of receiving or restoring a snapshot. "" if neither is happening."""
         if self.restoring is None:
             return self._receiving.not_ready_reason
         whose = "this node's" if self.restoring is self._own else "the leader's"
@@ -213,7 +213,7 @@ class Snapshotter:
         self.restore(snapshot)
 
     def restore(self, snapshot: SnapshotMeta) -> None:
-        """Rebuilds the state machine from `snapshot`, the new start of the log. Entries wait until it is done."""
+        """Starts rebuilding the state machine from `snapshot`. No entries are applied until the rebuild is done."""
         again = self.restoring is not None
         self.restoring = snapshot
         self._node.proposals.on_snapshot_installed(snapshot.index)
@@ -260,7 +260,7 @@ class Snapshotter:
     def _on_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         error = None if task.cancelled() else task.exception()
-        # Ignore DiskClosed. If the disk queue has failed, it has already reported the error to the node.
+        # Ignore DiskClosed: either the node is stopping, or a disk error has already been reported to it.
         if error is not None and not isinstance(error, DiskClosed):
             self._node.fail(error)
 

@@ -1,9 +1,9 @@
-"""Connects the core's read leases with a service that withholds responses until stale cached copies are unusable.
+"""Delays the response to a write until no node can serve the old value from its cache.
 
-A read lease lets a node serve cached values for a limited time (`raft.core.leases`). So the response to a write is
-*withheld* until no node can serve the old value, and then it is *released*. The service knows which nodes may have
-cached that value. The core knows how far each node has applied the log, and when its lease expires. On the leader,
-`Publisher` combines both, and *publishes* the released responses: the core sends them to the followers.
+A read lease lets a node serve cached values for a limited time. So the response to a write is *withheld* until no
+node can serve the old value, and then it is *released*. The service (the cache) knows which nodes may have cached
+that value. The Raft core knows how far each node has applied the log, and when its lease expires. On the leader,
+`Publisher` combines these facts. It then *publishes*: it tells the followers which responses they may send.
 """
 
 from collections.abc import Callable
@@ -21,8 +21,8 @@ class Withheld(Protocol):
     """Tracks, on the leader, the nodes that each withheld response waits for. The service implements it."""
 
     def begin(self) -> None:
-        """Called when this node becomes the leader. Responses that earlier leaders withheld need no tracking,
-        because a new leader releases nothing while an old lease could still serve stale data."""
+        """Called when this node becomes the leader. Responses that earlier leaders withheld need no tracking. The
+        new leader releases no response until the leases from earlier leaders can no longer serve stale data."""
 
     def end(self) -> None:
         """Called when this node is no longer the leader."""
@@ -36,14 +36,14 @@ class Withheld(Protocol):
 
 
 class Publisher:
-    """Passes the released responses from the service's `Withheld` tracker to the core. The driver calls it."""
+    """Tells the Raft core which responses are released. The node calls it before and after applying entries."""
 
     def __init__(self, core: RaftCore) -> None:
         self._core = core
         self._is_done: IsDone = partial(leases.is_done, core)
-        #: The first index of the term in which this node leads, or 0 if it is not the leader.
+        #: The index of this leader's first entry in its term, or 0 if this node is not the leader.
         self._led_from = 0
-        #: The applied index at which no response was withheld any more, or 0. `after_apply` skips its work there.
+        #: All responses up to this index are released (0: unknown). `after_apply` is idle until more is applied.
         self._settled_index: Index = 0
 
     def before_apply(self, withheld: Withheld) -> None:

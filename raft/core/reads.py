@@ -1,14 +1,14 @@
 """Implements linearizable reads without a log entry (ReadIndex, thesis 6.4).
 
-The leader records its commit index as the read index. It returns that index once a quorum has acknowledged a round
-of AppendEntries that was *sent afterwards*. A new leader does not know the commit index until it has committed an
-entry of its own term, so reads wait for its no-op (etcd#7331). One round serves all reads that were waiting when it
-started. Later reads wait for the next round, and rounds may overlap (`raft.core.read_rounds`). Each read has an id,
-its *context*, which the driver chooses and which is unique across restarts (etcd-io/raft#397).
+The leader records its commit index as the read index. It then confirms its leadership with a *round*: it sends new
+AppendEntries and waits for a quorum of replies. One round serves all reads that were waiting when it started. Later
+reads wait for the next round, and rounds may overlap. A new leader does not know the commit index until it has
+committed an entry of its own term, so reads wait for its no-op (etcd#7331). The caller gives each read an id, its
+*context*, which must be unique across restarts (etcd-io/raft#397). A read index of 0 means that the read is rejected.
 
-A follower's read needs no round if that follower and the leader form a quorum, as with three voters. The ReadIndex
-request proves that the follower was still in the leader's term after the read arrived. A new leader would have
-needed the vote of one of these two nodes. The request does not confirm other reads, which may have arrived later.
+A follower's read needs no round if that follower and the leader form a quorum, as with three voters. Both nodes were
+still in the leader's term after the read began, as the follower's request proves. Any newer leader needs the vote of
+one of them, so no newer leader existed when the read began. This proves nothing for other reads, which may be newer.
 """
 
 from mufakat_server.raft.core.messages import ReadIndex, ReadIndexReply
@@ -69,7 +69,7 @@ def _answer(raft: Server, asker: NodeId, context: int, index: Index) -> None:
     else:
         progress = raft.progress.get(asker)
         if index and progress is not None:
-            # The follower must apply the index before it can read, so it needs the commit index quickly.
+            # The follower can read only after it has applied the entry at `index`, so tell it of the commit soon.
             progress.want_commit(index, raft.now_ms)
         raft.send(
             ReadIndexReply(sender=raft.id, to=asker, term=raft.state.term, sequence=context, index=index)
@@ -77,8 +77,8 @@ def _answer(raft: Server, asker: NodeId, context: int, index: Index) -> None:
 
 
 def maybe_start_round(raft: Server) -> bool:
-    """Starts a round for the waiting reads, unless the previous round is too recent or the no-op is not committed.
-    If this returns True, the messages that are sent next belong to the round."""
+    """Starts a round for the waiting reads and returns True. The next AppendEntries messages form the round.
+    Returns False if no read waits, the previous round is too recent, or the leader's no-op is not committed."""
     if not raft.reads.may_start(raft.now_ms) or not _knows_commit(raft):
         return False
     raft.reads.start(raft.last_sequence + 1, raft.log.commit_index, raft.now_ms)

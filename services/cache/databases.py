@@ -1,4 +1,4 @@
-"""Maps the keys of Redis clients, which are any bytes in one of 16 databases, to the text keys of the cache.
+"""Maps Redis keys to cache keys. A Redis key is arbitrary bytes in one of 16 databases, and a cache key is text.
 
 A key of database 0 that is a valid cache key stays as it is. Every other key gets an escaped name: the character
 U+0010, the number of its database, a colon, and the percent-encoded key. A valid cache key has no control character,
@@ -12,7 +12,7 @@ from urllib.parse import quote_from_bytes, unquote_to_bytes
 DATABASES = 16
 ESCAPE = "\x10"
 
-#: Repeats the rule in `common.names` on purpose. Stored names depend on this pattern, so it must never change.
+#: A deliberate copy of the pattern in `common.names`. Stored names depend on this copy, so it must never change.
 _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _ESCAPED = re.compile(rf"{ESCAPE}(1[0-5]|[0-9]):([ -~]*)")
 _UNQUOTED = bytes(range(0x20, 0x7F)).replace(b"%", b"")
@@ -42,8 +42,8 @@ def key_in(name: str) -> tuple[int, bytes]:
 
 @cache
 def stored_prefixes(prefixes: tuple[str, ...]) -> tuple[str, ...]:
-    """Returns the sorted beginnings of the cache keys whose Redis key, in any database, has one of a token's
-    prefixes. The empty prefix already covers all keys."""
+    """Converts the key prefixes that an access token allows into sorted prefixes of cache keys. Adds the escaped form
+    of each prefix for every database, except for the empty prefix, which already covers all keys."""
     in_databases = [escaped(number, each.encode()) for each in prefixes if each for number in range(DATABASES)]
     return tuple(sorted([*prefixes, *in_databases]))
 

@@ -1,8 +1,8 @@
 """Sends the CLI's HTTP requests to nodes, with the admin token and TLS if they are configured.
 
 With TLS, the token is sent only to a server with a trusted certificate. The host name is not verified for loopback
-addresses, because certificates rarely list them. For a local cluster, `services.launcher.calls` checks the node id
-instead. This module uses the blocking `http.client` of the standard library, because the CLI must start fast.
+addresses, because certificates rarely list them. For a local cluster, the caller checks the id of the responding node
+instead. This module uses the standard library's blocking `http.client`, because the CLI must start fast.
 """
 
 import functools
@@ -23,7 +23,6 @@ _SCHEMES = {"https://": True, "http://": False}
 
 #: Default request timeout. It is long, because a membership change may have to transfer leadership in each group.
 CALL_TIMEOUT_SECONDS = 30.0
-#: Maximum number of bytes that are read from a response.
 ANSWER_BYTES_MAX = 4 << 20
 
 #: Pseudo status codes for a server that did not respond, and for a server with an untrusted certificate.
@@ -65,7 +64,7 @@ class Access:
         return encrypted
 
 
-#: For public routes: no token and no TLS.
+#: For routes that need no authentication. Uses no token and no TLS.
 PUBLIC = Access()
 
 
@@ -154,7 +153,7 @@ def _tls_context(ca: str, is_name_checked: bool) -> ssl.SSLContext:
     except OSError as error:
         raise UsageError(f"MUFAKAT_TLS_CA: {ca} cannot be read, or has no certificate in PEM form.") from error
     if ca:
-        # Turn strict verification off, as the nodes do, because it rejects a CA made with `openssl req -x509`.
+        # Strict verification would reject a CA made with `openssl req -x509`. The nodes turn it off too.
         context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     context.check_hostname = is_name_checked
     return context

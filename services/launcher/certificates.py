@@ -3,8 +3,8 @@
     FOLDER/ca.pem, ca.key         the CA; created once and reused
     FOLDER/node1.pem, node1.key   a node's certificate and key, for both clients and peers
 
-Another call issues new certificates from the same CA, and running nodes reload them. Only the owner can read the
-keys. This module requires the optional package `cryptography`.
+A second run issues new certificates from the same CA, and running nodes reload them. Only the file owner can read
+the keys. This module requires the optional package `cryptography`.
 """
 
 import datetime
@@ -25,7 +25,6 @@ from mufakat_server.services.launcher.home import write_file
 
 #: Base name of the CA's files. The base name of a node's files is the node id.
 AUTHORITY = "ca"
-#: Validity of the CA certificate.
 AUTHORITY_DAYS = 3_650
 #: Certificates are backdated by this much to allow for clock skew.
 CLOCK_MINUTES = 10

@@ -1,6 +1,6 @@
-"""Resolves the DIR argument of offline commands, and converts read errors to user messages.
+"""Resolves the DIR argument of commands that read a node's files, and converts read errors to user messages.
 
-DIR is either a node's data directory, which has one folder per group, or the folder of one group.
+DIR is either a node's data directory, which has one folder per Raft group, or the folder of one group.
 """
 
 import contextlib
@@ -32,7 +32,7 @@ def reading_under(root: Path) -> Iterator[None]:
 
 
 def found_in(root: Path) -> Found:
-    """Returns the directories with a Raft log: `root` or its subfolders. Raises UsageError if there are none.
+    """Finds the Raft logs in `root` or in its subfolders. Raises UsageError if there is no log.
 
     Raises:
         OSError: a directory cannot be read.
@@ -49,7 +49,7 @@ def found_in(root: Path) -> Found:
 
 
 def group_folders(root: Path, group: str = "") -> dict[str, Path]:
-    """Returns the folder of each group: `root` itself or its subfolders. A non-empty `group` selects one group.
+    """Maps each group name to its folder (`root` or a subfolder). If `group` is given, returns only that group.
 
     Raises:
         OSError: a directory cannot be read.

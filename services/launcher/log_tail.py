@@ -25,7 +25,7 @@ class LogTail:
         self._partial = b""
 
     def last_lines(self, count: int) -> list[str]:
-        """Returns the last `count` complete lines, using the rotated file if needed. Call before `new_lines`."""
+        """Returns the last `count` complete lines, also from FILE.1 if needed. Call before `new_lines`."""
         lines: list[str] = []
         if self._open():
             assert self._file is not None
@@ -35,7 +35,7 @@ class LogTail:
         return lines[-count:] if count else []
 
     def rest(self) -> list[str]:
-        """Returns and consumes the unterminated last line, if there is one."""
+        """Returns the buffered last line that has no newline yet, if there is one, and clears the buffer."""
         rest, self._partial = self._partial, b""
         return [_text(rest)] if rest else []
 
@@ -97,7 +97,7 @@ def _lines_of_older(path: Path, count: int) -> list[str]:
 
 
 def _end_of(file: BinaryIO, count: int) -> bytes:
-    """Returns the end of a file with at least `count` complete lines, or the whole file if it has fewer.
+    """Reads at least the last `count` complete lines of a file, or the whole file if it has fewer lines.
 
     The result includes an unterminated last line. The file position is left at the end of the result.
     """

@@ -52,7 +52,7 @@ class LogLine:
 
 
 def by_time(logs: Mapping[str, Sequence[str]]) -> list[LogLine]:
-    """Merges the logs (lines by node id) by time. Each node's lines keep their order, even if its clock jumped."""
+    """Merges the lines of all nodes in time order. Each node's lines keep their order, even if its clock jumped."""
     placed = []
     for node_id, raws in logs.items():
         latest = _NEVER
@@ -65,7 +65,6 @@ def by_time(logs: Mapping[str, Sequence[str]]) -> list[LogLine]:
 
 
 def wants_colours(stream: TextIO, environ: Mapping[str, str]) -> bool:
-    """Returns True if `stream` is a terminal that supports colours and NO_COLOR is not set."""
     return stream.isatty() and not environ.get("NO_COLOR") and environ.get("TERM") != "dumb"
 
 

@@ -1,7 +1,7 @@
 """Starts, finds and stops detached operating system processes.
 
 The system reuses process ids, so a process is identified by its id and its start time (`common.start_mark`). Both
-are checked immediately before a signal is sent.
+are checked immediately before a signal is sent. A node's process holds a file lock on its data directory.
 """
 
 import contextlib
@@ -29,7 +29,6 @@ NAME_SECONDS_MAX = 15.0
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """Identifies one process, even if its id is reused later."""
 
     pid: int
     #: The start time from the operating system. It distinguishes processes that have the same id.
@@ -38,7 +37,7 @@ class Process:
     data_dir: Path | None = None
 
     def is_alive(self) -> bool:
-        """Returns True if the process is running. A zombie is not running."""
+        """Returns True if the process is running and is not a zombie."""
         return start_mark(self.pid) == self.started
 
     def send(self, signal_number: int) -> bool:
@@ -57,7 +56,7 @@ class Process:
     def wait_end(self, timeout_seconds: float) -> bool:
         """Waits until the process has exited and released its data directory. Returns False on timeout."""
         until = time.monotonic() + timeout_seconds
-        # Check the lock too. A multithreaded process can appear as a zombie before it has closed its files.
+        # A multithreaded process can appear as a zombie before it has released its file lock, so check the lock too.
         while self.is_alive() or (self.data_dir is not None and self._holds(self.data_dir)):
             if time.monotonic() > until:
                 return False
@@ -67,7 +66,7 @@ class Process:
 
     def _holds(self, data_dir: Path) -> bool:
         seen = probe_any_release(data_dir)
-        # A new process may have taken the lock and written its own start time to the file, so compare the times.
+        # The lock may already belong to a new process. The start time in the lock file shows whose lock it is.
         return seen.is_held and (seen.record is None or seen.record.started == self.started)
 
 
@@ -78,7 +77,7 @@ def reap(pid: int) -> None:
 
 
 def holder(data_dir: Path) -> Process | None:
-    """Returns the process that has locked the data directory, or None. Waits for a new process to write its id.
+    """Returns the process that has locked the data directory, or None. May wait for its id to be written.
 
     Raises:
         TimeoutError: the directory is locked, but the process cannot be identified.

@@ -1,8 +1,8 @@
 """Implements `mufakat recover`, which turns one surviving disk into a single-node Raft group.
 
-The command first reads all groups, shows what may be lost and asks for confirmation. The only change before the
-confirmation is to complete an earlier recovery that was confirmed and then interrupted. This module is slow to
-import, because it loads the services.
+The command first reads all groups, shows what may be lost and asks for confirmation. Before that, it changes nothing,
+except that it completes an earlier recovery that was confirmed and then interrupted. This module is slow to import,
+because it loads the services.
 """
 
 import contextlib
@@ -40,7 +40,7 @@ class GroupDisk:
 
 
 def recover(root: Path, group: str, *, node: str, agree: Callable[[], bool]) -> None:
-    """Recovers the groups in a data directory or a group's folder as single-node groups.
+    """Turns each group in `root` into a single-node group. `root` is a data directory or the folder of one group.
 
     Args:
         group: the group to recover. If empty, all groups in `root` are recovered.
@@ -101,7 +101,7 @@ def _load(group: str, folder: Path, given: str) -> GroupDisk:
 
 
 def _disk_owner(folder: Path, configuration: Configuration, given: str) -> str:
-    """Returns the id of the node that owns the disk: from the PROCESS file, from `given` or from the path."""
+    """Returns the id of the node that owns the disk. Tries the id recorded on disk, then `given`, then the path."""
     members = configuration.members
     recorded = recorded_node(folder)
     if recorded and given not in ("", recorded):
@@ -168,6 +168,6 @@ def _commands(found: list[GroupDisk]) -> list[str]:
 
 
 def _former(found: GroupDisk) -> tuple[tuple[str, str], ...]:
-    """Returns the id and address of each other member."""
+    """Returns the id and address of each member except the disk's owner."""
     members = found.disk.meta.configuration
     return tuple((id, members.address_of(id) or "HOST:PORT") for id in members.members if id != found.node)

@@ -1,4 +1,4 @@
-"""Formats the output of `mufakat status` as a table or JSON, and the hints that `up` prints."""
+"""Formats the output of `mufakat status` as a table or JSON, and the hints that `mufakat up` prints."""
 
 import json
 import shlex
@@ -164,7 +164,7 @@ def _versions(view: ClusterView) -> dict[str, str]:
 
 
 def version_remarks(view: ClusterView) -> list[str]:
-    """Returns a note for each group that must keep an old log format, because some members lack the newest one."""
+    """Returns a note for each group that keeps an old log format because some members do not support the new one."""
     remarks = []
     for group in dict.fromkeys(group for member in view.nodes for group in member.memberships):
         members = view.members(group)
@@ -181,7 +181,7 @@ def version_remarks(view: ClusterView) -> list[str]:
 
 
 def _authentication(backend: Backend, view: ClusterView) -> str:
-    """Returns "on" or "off", and mentions a changed setting that takes effect after a restart."""
+    """Returns "on" or "off" for the running nodes. Adds a note if a restart will change that state."""
     words = {True: "on", False: "off"}
     reports = [member.report.authentication for member in view.nodes if member.report]
     states = sorted({words[report] for report in reports if report is not None})
@@ -222,7 +222,6 @@ def _row(backend: Backend, member: ClusterMember, group: str) -> tuple[str, ...]
 
 
 def next_steps(backend: Backend) -> str:
-    """Returns example commands to try on a new cluster."""
     node = backend.topology.members("lock")[0]
     credentials = access(backend.cluster.settings)
     url = f"{'https' if credentials.is_encrypted else 'http'}://{backend.host}:{node.client_port}"

@@ -1,6 +1,6 @@
 """Defines the topologies of a local cluster.
 
-A topology is a named list of nodes. Each node has an id, the groups that it hosts and a client port; all other
+A topology is a named list of nodes. Each node has an id, the Raft groups that it hosts and a client port. All other
 addresses are derived from these. To add a topology, add it to `TOPOLOGIES`.
 """
 
@@ -16,8 +16,8 @@ PORT_MAX = 65_535
 #: The default Redis port of the first node that hosts the cache, in every topology.
 REDIS_PORT = 6380
 
-#: The choices for the difference between peer ports and client ports, best first. The later ones are not round, so
-#: that clusters whose port offsets are multiples of 1000 never share a port.
+#: Candidates for the offset in "peer port = client port + offset", best first. The odd values keep clusters on one
+#: host from sharing a port, provided that their client ports are shifted by multiples of 1000.
 PEER_PORT_OFFSETS = (PEER_PORT_OFFSET, -9_500, -19_450, -29_425)
 #: The client ports of all topologies, with room for added nodes.
 CLIENT_PORTS = range(8000, 8225)
@@ -31,7 +31,7 @@ class Node:
     client_port: int
     #: Empty if the node is reached at the default host of the cluster (`Backend.host`).
     host: str = ""
-    #: Set only for a node that was started manually on this host. The launcher chooses the folder of its own nodes.
+    #: The data directory of a node that was started manually on this host. Empty for all other nodes.
     data_dir: str = ""
 
 
@@ -48,7 +48,6 @@ class Topology:
         return node.client_port + self.peer_port_offset
 
     def node(self, node_id: str) -> Node:
-        """Returns the node with this id. Raises UsageError if there is none."""
         for node in self.nodes:
             if node.id == node_id:
                 return node
@@ -72,7 +71,7 @@ class Topology:
         return tuple(dict.fromkeys(group for node in self.nodes for group in node.groups))
 
     def companions(self, node: Node) -> tuple[Node, ...]:
-        """Returns the nodes in MUFAKAT_CLUSTER of `node`: the initial members of its groups, and the node itself."""
+        """Returns `node` and the initial members of its groups. They form the node's MUFAKAT_CLUSTER setting."""
         return tuple(
             other
             for other in self.nodes
@@ -104,7 +103,8 @@ class Topology:
 
 
 def choose_peer_port_offset(port_offset: int) -> int:
-    """Returns an offset that gives peer ports which no outgoing connection can take, or the default if none does."""
+    """Returns the first offset that keeps all peer ports out of the ephemeral port range, where an outgoing
+    connection could occupy them. Returns the default offset if no candidate fits."""
     for offset in PEER_PORT_OFFSETS:
         ports = [port + port_offset + offset for port in CLIENT_PORTS]
         # Only root may listen on a port below 1024.

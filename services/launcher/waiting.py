@@ -31,7 +31,7 @@ ELECTION_SECONDS_MAX = 10.0
 
 POLL_SECONDS = 0.1
 
-#: Maximum length of a node's reason in a progress line, which is printed repeatedly. Errors have the whole reason.
+#: The progress line shortens the reason why a node is not ready to this length. Errors show the whole reason.
 REASON_LENGTH_MAX = 80
 
 #: Number of log lines that are shown when a node exits unexpectedly.
@@ -50,7 +50,7 @@ def wait_for_shutdown(backend: Backend, nodes: Sequence[Node]) -> Sequence[Node]
     """Waits for nodes that are shutting down, for example after an interrupted `stop`.
 
     Such a node is running but does not respond. Returns the nodes that are still in this state after
-    `STOP_GRACE_SECONDS`. These nodes hang, or are starting and reading a long log.
+    `STOP_GRACE_SECONDS`. Either they hang, or they are starting and still reading a long Raft log.
     """
     silent = nodes
     for _ in poll(STOP_GRACE_SECONDS):
@@ -85,8 +85,8 @@ def wait_ready(
 ) -> tuple[float, ClusterView]:
     """Waits until each node is ready in all groups of which it is a member. Ignores removed nodes.
 
-    Returns the elapsed seconds and the final view of the cluster. Fails early if a node's data is damaged or too
-    new, because that node never becomes ready.
+    Returns the elapsed seconds and the final view of the cluster. Fails early if a node can never become ready,
+    because its data is damaged or was written by a newer release.
     """
     progress = ProgressLine()
     ids = {node.id for node in nodes}
@@ -98,12 +98,12 @@ def wait_ready(
             waiting = {each.node.id: _words(why) for each in asked if not each.is_removed and (why := each.reasons())}
             if not waiting:
                 return waited, found
-            # Wait until all nodes respond, so that the error names all that are too old.
+            # Raise only after all nodes have responded, so that the error lists every node whose release is too old.
             if all(each.report for each in asked) and (too_old := found.too_old(waiting)):
                 raise ClusterError(too_old)
             reports = {each.node.id: each.report for each in asked if each.report}
             damaged = {id: each.refused for id, each in reports.items() if each.refused and not each.needed_releases}
-            # Give the other nodes time to become ready, because a repair needs them.
+            # Before reporting damage, give the healthy nodes time to become ready, because a repair needs them.
             if damaged.keys() & waiting and (waiting.keys() <= damaged.keys() or waited > ELECTION_SECONDS_MAX):
                 raise ClusterError(_describe_damage(damaged))
             first, *others = (f"{id} ({textwrap.shorten(why, REASON_LENGTH_MAX)})" for id, why in waiting.items())
@@ -171,9 +171,9 @@ def find_during_election(
     group: str,
     needed: Callable[[ClusterView], int] = lambda _: 1,
 ) -> tuple[Found, ClusterView]:
-    """Polls a group until `look` returns at least `needed(view)` nodes. Returns these nodes and the last view.
+    """Polls a group until `look` finds enough nodes, such as a leader. Returns these nodes and the last cluster view.
 
-    The result has fewer nodes if too few are running, or if an election takes longer than `ELECTION_SECONDS_MAX`.
+    `needed` says how many are enough. Gives up if too few nodes are running, or after `ELECTION_SECONDS_MAX`.
     """
     for _ in poll(ELECTION_SECONDS_MAX):
         view = cluster_view_of(backend, group)

@@ -1,7 +1,7 @@
 """Deletes the data of a cluster's nodes, and reports everything that could not be deleted.
 
-The folders are nested as TOPOLOGY/NODE/data/GROUP. An operator may move any of these four to another disk and leave
-a symbolic link. Such a link is kept, and the content of its target is deleted. Any other link is just deleted.
+The folders are nested as TOPOLOGY/NODE/data/GROUP. An operator may replace a folder at any of these levels with a
+symbolic link to another disk. Such a link is kept, and its target is emptied. Any other link is just deleted.
 """
 
 import os
@@ -34,7 +34,7 @@ def holds_anything(topology_folder: Path) -> bool:
 
 
 def _empty(folder: Path, depth: int, problems: list[str]) -> bool:
-    """Deletes a folder's content and appends failures to `problems`. Returns True if it exists and is now empty."""
+    """Empties a folder and appends failures to `problems`. Returns True if the folder exists and is now empty."""
     try:
         entries = list(os.scandir(folder))
     except FileNotFoundError:

@@ -1,7 +1,7 @@
 """Restores a Raft group from a backup by writing the data directories of stopped nodes.
 
-All nodes get the same initial snapshot, the same members and the same new group identity (`life`, see
-`raft.group_identity`). The whole backup is verified and loaded before the first write. No data is overwritten.
+All nodes get the same initial snapshot, the same members and the same new `life`. A life is an id that distinguishes
+the restored group from the original. The whole backup is verified before the first write. No data is overwritten.
 
 A restored group must not reuse a counter value: a fencing token, message id, receipt, log index or version. Clients
 may have received such values from the original group or from an earlier restore. Each counter therefore jumps to a
@@ -10,9 +10,9 @@ value that is based on the wall clock time of the restore, which is recorded in 
     floor      = microseconds since NUMBERS_SINCE_US
     next value = max(floor, value in the backup + NUMBERS_SKIPPED + microseconds since the backup was taken)
 
-The floor grows by a million per second, which is faster than a state machine can issue values. So a later restore
-starts above all earlier values, whichever backup it uses, and needs no record of earlier restores. The second
-argument of `max` is for a backup whose counters are above the floor, which a wrong clock can cause. The floor
+The floor grows by a million per second, faster than a state machine can issue values. So a later restore starts above
+all earlier values, whichever backup it uses, and needs no record of earlier restores. If a clock was wrong, the
+counters in a backup may already be above the floor. The second argument of `max` covers that case. The floor
 reaches `NUMBERS_MAX` in the year 2305.
 """
 
@@ -44,8 +44,8 @@ NUMBERS_SKIPPED = 10_000_000
 NUMBERS_MAX = 2**53
 #: Maximum time by which this host's clock may be behind the timestamp of the backup.
 CLOCK_BEHIND_US_MAX = NUMBERS_SKIPPED // 2
-#: All nodes must be restored within one day. After that, a node with an empty directory may already have run in the
-#: restored group and lost its data. Restoring it again would make it forget its votes.
+#: All nodes must be restored within one day of the first. Later, an empty directory may belong to a node that has
+#: already voted in the restored group and then lost its disk. If it were restored, it could vote twice in one term.
 LIFE_AGE_US_MAX = 86_400_000_000
 
 
@@ -110,7 +110,7 @@ def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> Resto
 
     Args:
         life: the group identity, if another node was already restored. If empty, a new identity is created.
-        has_begun: True if other restored nodes have started, but this node never has. Skips the age check of `life`.
+        has_begun: skips the one-day limit. Pass True if other restored nodes have started, but this node never has.
 
     Raises:
         CorruptSnapshot: the backup is damaged or invalid.
@@ -154,7 +154,7 @@ def write_group(
     voters: Sequence[str],
     before_publishing: Callable[[], None] = lambda: None,
 ) -> SnapshotMeta:
-    """Writes the data directories of the group's nodes, and returns the start of their log.
+    """Writes the data directories of the group's nodes, and returns the metadata of their initial snapshot.
 
     All directories are written under temporary names and then renamed. An interruption between two renames leaves
     some nodes empty. That is safe: if a majority is restored, the empty nodes join it. Otherwise the group waits.
@@ -191,7 +191,7 @@ def write_group(
 
 
 def write_initial_log(directory: Path, meta: SnapshotMeta, chunks: Sequence[bytes], *, term: Term = 0) -> None:
-    """Durably creates a data directory that starts at this snapshot. The term is at least the snapshot's term.
+    """Durably creates a data directory with this snapshot. Stores `term`, or the snapshot's term if that is higher.
 
     Raises:
         DiskFull, OSError: a write failed.

@@ -50,7 +50,7 @@ class ConfigBody(Struct, forbid_unknown_fields=True):
 
 
 def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) -> Configure:
-    """Builds a `Configure`. `queues` has the existing queue names. Raises ApiError 400 for an invalid field."""
+    """Builds the command. `queues` contains the existing queue names. Raises ApiError 400 for an invalid field."""
     check_queue(body.queue, queues, name_bytes_max)
     if body.dead_letter_queue:
         check_queue(body.dead_letter_queue, queues, name_bytes_max, "dead_letter_queue")

@@ -8,7 +8,7 @@ from mufakat_server.services.redis.errors import not_an_integer, syntax_error
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.values import NUMBER_MAX, whole_number
 
-#: Numbers with a larger decimal exponent, positive or negative, are rejected.
+#: `sum_text` rejects operands whose decimal exponent is above 300 or below -300.
 _DIGITS_MAX = 300
 #: A sum keeps 17 digits after the decimal point.
 _SUM_DIGITS = Decimal(1).scaleb(-17)
@@ -34,7 +34,7 @@ def pop_count(arguments: list[bytes]) -> int:
 
 
 def signed_count(text: bytes) -> int:
-    """Parses a number whose sign selects a mode. Its absolute value must also be a 64-bit integer."""
+    """Parses a count that may be negative, as in `SRANDMEMBER`. Rejects -2**63, whose absolute value overflows."""
     number = integer(text)
     if number < -NUMBER_MAX:
         raise RedisError(f"ERR value is out of range, value must between {-NUMBER_MAX} and {NUMBER_MAX}")
@@ -141,7 +141,8 @@ def choice(word: bytes, both: tuple[bytes, bytes]) -> bool:
 
 
 def multi_pop_options(words: list[bytes], ends: tuple[bytes, bytes]) -> tuple[list[bytes], bool, int]:
-    """Parses `numkeys key ... end [COUNT count]`. Returns the keys, the `choice` of the end, and the count."""
+    """Parses `numkeys key ... end [COUNT count]`, where `end` is one of `ends`, such as LEFT or RIGHT.
+    Returns `(keys, end == ends[0], count)`."""
     end = 1 + at_least(1, words[0], "numkeys should be greater than 0")
     if end >= len(words):
         raise syntax_error()

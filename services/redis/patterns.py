@@ -5,9 +5,8 @@ from functools import lru_cache
 
 from mufakat_server.services.redis.replies import RedisError
 
-#: Maximum length of a pattern.
 PATTERN_BYTES_MAX = 1024
-#: Matching compares this many pairs of bytes in about 0.1 us.
+#: For estimating CPU time: matching does this many byte comparisons in one "step" of about 0.1 us.
 PAIRS_PER_STEP = 100
 
 
@@ -15,8 +14,7 @@ PAIRS_PER_STEP = 100
 def glob(pattern: bytes) -> re.Pattern[bytes]:
     """Compiles a glob pattern to a regular expression. Raises `RedisError` if the pattern is too long.
 
-    Matching takes O(key length * pattern length) time, because atomic groups prevent backtracking into earlier
-    stars.
+    Matching takes O(key length * pattern length) time, because atomic groups stop backtracking into an earlier `*`.
     """
     if len(pattern) > PATTERN_BYTES_MAX:
         raise RedisError(f"ERR a pattern has at most {PATTERN_BYTES_MAX} bytes")

@@ -1,10 +1,12 @@
 """Provides the view of the keys that Redis commands read and write before their changes are replicated.
 
-Commands run in order on one `StagedChanges`, which reads rows (stored values with their versions) and collects the
-changes. The changes become one `Commit` log entry, which succeeds only if the rows still have the same versions.
+A batch of commands runs in order on one `StagedChanges`, which reads rows (stored values with their versions) and
+collects the changes. These become one `Commit` log entry, which succeeds only if no row has a new version by then.
+All methods are synchronous, so the same code runs a command alone, in a pipeline, in `MULTI` and in a script.
 
-All methods are synchronous. So one implementation of a command works alone, in a pipeline, in `MULTI` and in a
-script.
+A *collection* is a value with elements, such as a list or hash. A *splice* replaces a range of its elements. A
+*draft* is a collection with its uncommitted splices. A *pinned* key is never evicted. *Messages* are for Pub/Sub.
+A *long run* is a second attempt at a slow command, during which the command may pause to let other tasks run.
 """
 
 from collections.abc import Callable, Iterator, Mapping
@@ -31,19 +33,19 @@ from mufakat_server.services.redis.values import from_json, to_json
 #: Maximum bytes of values that one command, transaction or script reads and writes. This limits the size of the
 #: reply and the time for which the event loop is blocked.
 VALUES_BYTES_MAX = 16 << 20
-#: Maximum number of elements that one command, transaction or script returns, sorts or writes. A field with its value
-#: counts twice, and a member with its score five times. The node handles these elements without a pause.
+#: Maximum number of elements that one command, transaction or script returns, sorts or writes. It cannot pause during
+#: this work. A hash field with its value counts as two elements, and a sorted-set member with its score as five.
 ELEMENTS_MAX = 250_000
 #: Work on collections is counted in steps of about 0.1 us. These are the costs of an element and of a splice.
 ELEMENT_STEPS, SPLICE_STEPS = 5, 200
-#: Maximum work without a pause, and maximum work of a long run (`services.redis.long_runs`).
+#: Maximum steps between two pauses, and maximum steps of a whole long run.
 SLICE_STEPS, WORK_STEPS_MAX = 100_000, 10_000_000
 #: Cache size of `name_of`. Most keys are used repeatedly.
 NAMES_MAX = 16_384
 #: The version that is reported for a key that this batch has already changed. No stored row has this version.
 CHANGED = -1
 
-#: A `Change` of a commit, but the value may be a draft.
+#: `(key, value, ttl_ms, tags, is_pinned)`. A value of None removes the key.
 StagedChange = tuple[str, bytes | Draft | None, int | None, tuple[str, ...], bool]
 #: A savepoint: the lengths of the undo log and of the list of messages.
 Mark = tuple[int, int]
@@ -64,7 +66,7 @@ class TooMuchWork(RedisError):
 
 
 class NotUpgraded(Exception):
-    """A command needs collections or messages, and a member of the group may not support them."""
+    """A command needs collections or messages, but some node may run an older release without them."""
 
 
 class ScriptRunner(Protocol):
@@ -89,11 +91,10 @@ class StagedChanges:
 
     Args:
         find: returns the row of a key, or None if the key does not exist.
-        now_ms: cluster time, as this node estimates it.
-        interpreter: runs scripts.
+        now_ms: this node's estimate of the Raft group's clock, on which keys expire.
         find_script: returns the text of a loaded script by its digest.
         is_upgraded: all members of the group support collections and messages.
-        is_partial: the replica may be outdated, and the commands will not run again after it has caught up.
+        is_partial: makes `replica()` raise `RowNotRead`, because this node's copy of the cache may be outdated.
     """
 
     def __init__(
@@ -117,7 +118,7 @@ class StagedChanges:
         self.interpreter = interpreter
         self._find_script = find_script
         self._is_upgraded, self._is_partial = is_upgraded, is_partial
-        #: Set if the commands may pause.
+        #: Set during a long run.
         self.long_run: LongRun | None = None
         #: Changes of all commands, by key. `has_drafts` is False if none of them has a draft.
         self.changes: dict[str, StagedChange] = {}
@@ -125,29 +126,29 @@ class StagedChanges:
         self.messages: list[Message] = []
         #: All keys that were read or changed.
         self.names: set[str] = set()
-        #: Scripts that the batch loads, by digest. The value `FLUSH` means that all earlier scripts are removed.
+        #: Scripts that the batch loads, by digest. The entry `"": FLUSH` stands for `SCRIPT FLUSH`.
         self.loaded: dict[str, bytes | None] = {}
-        #: `changed_bytes` counts `changes`, `messages` and the loaded scripts. `values_bytes` counts all values read
-        #: or written.
+        #: Size of the changes, messages and loaded scripts; and size of all values that were read or written.
         self.changed_bytes = self.values_bytes = 0
-        #: Number of commands, and the CPU time of their scripts and their work in steps of 0.1 us.
+        #: Number of commands in the batch, and their total cost in steps.
         self.commands = self.steps = 0
-        #: If a transaction watches a missing key: the log index since which that key must have stayed missing.
+        #: For `WATCH` on a missing key: the commit fails if the key has existed at any time since this log index.
         self.absent_since = 0
-        #: True while every command that has changed a key has consumed elements, and so may use the reserve.
+        #: True if all writing commands so far consume elements, as `LPOP` does. The batch may then exceed the memory
+        #: quota of pinned keys, so that workers can still empty a job queue when the cache is full.
         self.uses_reserve = True
         # The remaining attributes describe the current command, transaction or script.
         self.database = 0
-        #: The client whose permissions apply. None for a step of a command whose keys were checked before.
+        #: The client whose permissions apply. None if the keys were already checked, as for `FLUSHDB`.
         self.call: RedisCall | None = None
         #: Versions of the rows that the command has read.
         self.versions: dict[str, int] = {}
-        #: Steps that the command's scripts took (`services.redis.scripts.lua`), and steps of its work.
+        #: The command's cost in steps: for running Lua code, and for the work that `spend` counts.
         self.script_steps = self.work_steps = 0
         self._elements, self._pause_steps = 0, SLICE_STEPS
-        #: `misses_script`: the command needed a script that this node does not know. `reads_replica`: see `replica`.
+        #: Whether the command needed a script that this node does not know, and whether it called `replica()`.
         self.misses_script = self.reads_replica = False
-        #: `consumes`: the command takes elements from a queue. `_has_spliced`: it has changed a collection.
+        #: Whether the command consumes elements (see `uses_reserve`), and whether it has changed a collection.
         self.consumes = self._has_spliced = False
         #: Undo log of the command. `replaced` has the previous change of each key that the command changed.
         #: `_new_names` has the keys that it added to `names`. `_loaded_before` is the previous value of `loaded`.
@@ -158,8 +159,8 @@ class StagedChanges:
         self._values_bytes_max = VALUES_BYTES_MAX
 
     def name(self, key: bytes) -> str:
-        """Returns the cache key for a Redis key. Every read and write uses this method, so its check also covers
-        the keys that a script or a `SORT` pattern computes."""
+        """Returns the cache key for a Redis key, and checks that the client may access it. Every read and write calls
+        this method, so keys that a script or a `SORT` pattern computes are checked too."""
         if self.call is not None and self.call.is_limited:
             self.call.check_key(key)
         return name_of(key, self._name_bytes_max, self.database)
@@ -210,14 +211,15 @@ class StagedChanges:
         self.steps += max(self.script_steps, self.work_steps)
         self.uses_reserve &= self.consumes or not self.replaced
         if self._has_spliced and len(self.replaced) > 1:
-            # Job queues keep counters, such as the next job id, in strings. These must not be evicted either.
+            # Collections are never evicted. Also pin the strings without a TTL that were written with them, because
+            # job queue libraries keep counters there, such as the next job id.
             for name in {name: None for name, _ in self.replaced}:
                 _, value, ttl_ms, tags, _ = self.changes[name]
                 if isinstance(value, bytes) and ttl_ms in (None, KEEP_EXPIRY):
                     self.changes[name] = name, value, ttl_ms, tags, True
 
     def reject(self) -> None:
-        """Undoes everything since `begin`."""
+        """Discards the current command: undoes everything since `begin`."""
         self.undo()
         self.versions = {}
         self.names.difference_update(self._new_names)
@@ -226,7 +228,7 @@ class StagedChanges:
         self.loaded = self._loaded_before
 
     def spend(self, steps: int) -> None:
-        """Counts work. Call this before the work. May pause, or raise `NeedsLongRun` or `TooMuchWork`."""
+        """Records the cost of work that is about to start. May pause, or raise `NeedsLongRun` or `TooMuchWork`."""
         self.work_steps += steps
         if self.work_steps > self._pause_steps:
             if self.long_run is None:
@@ -251,8 +253,8 @@ class StagedChanges:
     # Reading
 
     def replica(self) -> LineStore:
-        """Returns this node's replica, for a command that no version can validate, such as `KEYS`. The command then
-        runs again after the replica has caught up."""
+        """Returns this node's copy of the cache, for commands such as `KEYS` that do not read specific rows. No row
+        version would reveal a stale result, so the command is run again once this node has caught up."""
         if self._is_partial:
             raise RowNotRead
         self.reads_replica = True
@@ -268,7 +270,7 @@ class StagedChanges:
         return self.versions[name]
 
     def stored(self, key: bytes) -> bytes | Collection | None:
-        """Returns the value as stored, in JSON or as a collection. A missing key gives None."""
+        """Returns the stored value (JSON or a collection), or None if the key is missing."""
         name = self.name(key)
         change = self.changes.get(name)
         if change is not None and (value := change[1]) != KEEP_VALUE:
@@ -278,7 +280,7 @@ class StagedChanges:
         return None if row is None else row.value
 
     def get(self, key: bytes) -> bytes | None:
-        """Returns a string as Redis clients see it. A missing key gives None, and another type an error."""
+        """Returns a string as Redis clients see it, or None for a missing key. Raises WRONGTYPE for other types."""
         stored = self.stored(key)
         if stored is None:
             return None
@@ -291,7 +293,7 @@ class StagedChanges:
         return b"".join(stored.read(0, stored.count)[1])
 
     def collection(self, key: bytes, kind: str) -> Collection:
-        """Returns a collection, which is empty if the key is missing. Another type gives an error."""
+        """Returns a collection, which is empty if the key is missing. Raises WRONGTYPE for other types."""
         stored = self.stored(key)
         if stored is None:
             return Collection(kind)
@@ -312,7 +314,7 @@ class StagedChanges:
         return None if row is None or row.expires_at is None else max(1, row.expires_at - self.now_ms)
 
     def copy_of(self, key: bytes) -> tuple[bytes | Draft, int | None, bool] | None:
-        """Returns the value, the time to live and the pin of a key, for `store`. A missing key gives None."""
+        """Returns `(value, ttl_ms, is_pinned)` of a key, to be passed to `store`. Returns None for a missing key."""
         name, stored = self.name(key), self.stored(key)
         if stored is None:
             return None
@@ -356,8 +358,8 @@ class StagedChanges:
         self.store(key, self._json_of(value), KEEP_EXPIRY, tags=self._tags(self.name(key)))
 
     def splice(self, key: bytes, before: Collection, splice: Splice) -> Collection:
-        """Changes the collection `before`, which is the key's value or empty. Returns the result. The key keeps its
-        expiry and tags, but is removed if no element remains."""
+        """Applies a splice and returns the new collection. `before` is the key's value, or empty for a missing key.
+        The key keeps its expiry and tags, but is removed if no element remains."""
         self._check_upgraded()
         self.spend(SPLICE_STEPS)
         after, name = before.splice(*splice), self.name(key)
@@ -383,7 +385,7 @@ class StagedChanges:
         self._change((name, before[1], ttl_ms, before[3], _stays_pinned(before, ttl_ms)))
 
     def remove(self, key: bytes, *, is_deletion: bool = True) -> None:
-        """Removes a key. Only a deletion is reported to the subscribers of key events."""
+        """Removes a key. With `is_deletion=False`, keyspace notifications report no deletion, as after `RENAME`."""
         name = self.name(key)
         before = self.changes.get(name)
         if before is not None and before[1] is None:
@@ -471,7 +473,7 @@ class StagedChanges:
 
 
 def _stays_pinned(before: StagedChange, ttl_ms: int | None) -> bool:
-    """A pinned key (one that is never evicted) stays pinned unless it loses its expiry, as in the store."""
+    """Returns True if the key was pinned and stays pinned. Removing a key's expiry unpins the key."""
     return before[4] and (ttl_ms is not None or before[2] in (None, KEEP_EXPIRY))
 
 

@@ -12,11 +12,11 @@ _MESSAGES = {
     "JSON.": "There is no JSON module here; values are JSON already, see POST /cache/put",
 }
 
-#: The commands of Redis Cluster. Redis knows them even without a cluster, and rejects them with this beginning.
+#: The commands of Redis Cluster. A standalone Redis rejects them with the first sentence of `NO_CLUSTER`.
 CLUSTER_COMMANDS = frozenset({"CLUSTER", "ASKING", "READONLY", "READWRITE"})
 NO_CLUSTER = "ERR This instance has cluster support disabled. Connect to any node, or use Sentinel"
 
 
 def unsupported_message(name: str) -> str:
-    """Returns the hint for an unsupported command (in upper case), or "" if the command is unknown."""
+    """Returns the hint for an unsupported command, or "" if there is no hint. `name` must be in upper case."""
     return next((text for prefix, text in _MESSAGES.items() if name.startswith(prefix)), "")

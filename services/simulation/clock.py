@@ -20,15 +20,13 @@ class ComputerClock:
         self._suspended_us = 0
 
     def monotonic_us(self, true_us: int) -> int:
-        """Returns the clock that stops during suspend."""
         return self._local_us + (true_us - self._true_us) * self._rate_permille // 1000
 
     def boottime_us(self, true_us: int) -> int:
-        """Returns the clock that includes suspend."""
         return self.monotonic_us(true_us) + self._suspended_us
 
     def true_us_at(self, monotonic_us: int) -> int | None:
-        """Returns the true time at which the monotonic clock shows `monotonic_us`, or None if it stopped earlier."""
+        """Returns the true time at which the monotonic clock shows `monotonic_us`, or None if it never will."""
         ahead_us = monotonic_us - self._local_us
         if ahead_us <= 0:
             return self._true_us

@@ -1,8 +1,8 @@
 """The SQS operations on received messages: DeleteMessage, ChangeMessageVisibility and their batch forms.
 
-A receipt handle such as `17-42` is a message id and a receipt, the number that identifies one delivery. In a FIFO
-queue, a third number is the end of the first visibility timeout, in cluster time: `17-42-930000`. It shows that a
-handle has expired even if another consumer has deleted the message since.
+A receipt handle such as `17-42` consists of a message id and a receipt. A receipt is a number that identifies one
+delivery. FIFO queues append the time at which the initial visibility timeout ends: `17-42-930000`. With this time,
+a node can tell that a handle has expired, even after another consumer has deleted the message.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ _NOT_IN_FLIGHT = "Message does not exist or is not available for visibility time
 class Handle(NamedTuple):
     message_id: int
     receipt: str
-    #: The end of the first visibility timeout, or None if the handle does not have it.
+    #: The end of the initial visibility timeout, on the Raft group's clock. None if the handle has only two numbers.
     due_ms: int | None
 
     def is_overdue(self, now_ms: int) -> bool:
@@ -66,11 +66,11 @@ async def delete_message_batch(call: SqsCall, params: shapes.DeleteMessageBatch)
 
 
 async def _delete(call: SqsCall, queue: Queue, handles: Sequence[Handle]) -> list[bool]:
-    """Deletes messages. Returns for each handle whether it has expired, which happens only in a FIFO queue."""
+    """Deletes messages. Returns one flag per handle: True if the handle has expired. Only FIFO handles expire."""
     command = AckBatch(tuple((each.message_id, each.receipt) for each in handles))
     now_ms = call.node().cluster_time_ms()
-    # A retry is harmless and stored responses take memory, so a delete usually has no idempotency key. But if the
-    # handle is overdue by the time of the retry, only the key shows that the first attempt has succeeded.
+    # An idempotency key makes the nodes store the response, which takes memory. So use a key only if a handle may
+    # expire before the SDK retries. Without the key, that retry would report "expired" for a successful delete.
     needs_key = any(each.is_overdue(now_ms + RETRY_MS) for each in handles)
     answer = await (call.replicate(command) if needs_key else call.replicate_without_key(command))
     check(answer)

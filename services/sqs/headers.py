@@ -2,7 +2,7 @@
 
 A String attribute is a JSON string and a Number is a JSON number, so both kinds of clients can read each other's
 messages. Other types (`Binary`, or a custom type such as `String.label`) become objects with SQS's field names.
-System attributes are stored in the same object under the prefix `AWS.`, which user attributes may not have:
+System attributes are stored in the same object under the reserved prefix `AWS.`. For example:
 
     {"color": "red", "size": 3, "icon": {"DataType": "Binary", "BinaryValue": "AQI="}, "AWS.SentTimestamp": 17}
 """
@@ -19,7 +19,6 @@ from mufakat_server.services.sqs.errors import SHOWN_MAX, SqsError
 from mufakat_server.services.sqs.shapes import MessageAttributes, MessageAttributeValue
 from mufakat_server.services.sqs.texts import check_text, is_valid_text
 
-#: Maximum number of attributes in a message.
 ATTRIBUTES_MAX = 10
 
 #: Prefix of the headers that store system attributes.
@@ -32,7 +31,7 @@ _NAME = re.compile(r"(?!aws\.|amazon\.)(?!\.)(?!.*\.\.)[a-z0-9_.-]{1,256}(?<!\.)
 _TYPE = re.compile(r"(String|Number|Binary)(\..+)?")
 _NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?")
 _JSON_NUMBER = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
-#: Maximum length of a data type, including its label.
+#: Maximum length of a data type, including a custom suffix such as `.label`.
 TYPE_MAX = 256
 
 _decode = msgspec.json.Decoder(dict[str, Raw]).decode

@@ -1,6 +1,6 @@
 """The SQS operations AddPermission and RemovePermission, which edit the attribute `Policy`.
 
-The policy is stored and returned, but not enforced. The role of the token controls access.
+The policy is stored and returned, but not enforced. Access depends only on the client's access token.
 """
 
 import json
@@ -79,7 +79,7 @@ def _check_permission(params: shapes.AddPermission) -> None:
 
 
 def _one_or_list(values: list[str]) -> str | list[str]:
-    """Returns a single value without its list, as Amazon writes it in a policy."""
+    """Returns "a" for ["a"], as Amazon does in a policy. A longer list is returned unchanged."""
     return values[0] if len(values) == 1 else values
 
 

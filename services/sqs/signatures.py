@@ -1,7 +1,7 @@
 """Verifies AWS Signature Version 4 in the `Authorization` header.
 
-The access key is the role or the name of a token, and the secret key is that token's secret. The signature
-covers the method, the path and query, some headers and the body. So a proxy must not change the path or `Host`.
+Clients sign with one of the cluster's access tokens. The AWS access key is the token's role or name, and the AWS
+secret key is the token's secret. A proxy must not change the path or `Host`, because the signature covers them.
 """
 
 import re
@@ -97,7 +97,7 @@ def _digest_of(request: Signed, signed: Sequence[str]) -> str:
     parameters = sorted(each if "=" in each else f"{each}=" for each in query.split("&") if each)
     canonical = (
         request.method,
-        # The signature escapes the already escaped path a second time.
+        # Signature Version 4 requires the path to be percent-encoded twice. `path` is already encoded once.
         quote(path, safe="/~", errors="surrogateescape"),
         "&".join(parameters),
         *(f"{name}:{','.join(map(_trimmed, request.headers.getall(name, ())))}" for name in signed),

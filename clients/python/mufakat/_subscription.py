@@ -14,8 +14,8 @@ from mufakat._nodes import Link
 from mufakat.backoff import BETWEEN_CALLS
 from mufakat.errors import Unavailable
 
-#: A subscription counts as established after its first event, or after this time without an error. The time is long
-#: enough to receive a rejection or to detect a node that does not respond.
+#: A subscription counts as established after its first event, or after this time without an error. Within this time,
+#: a rejection would have arrived, and a node that does not respond would have been detected.
 BEGUN_SECONDS = 4.0
 #: A warning is logged if no node accepts the subscription for this time. A normal election is shorter.
 OUTAGE_SECONDS = 5.0
@@ -24,7 +24,7 @@ logger = logging.getLogger("mufakat")
 
 
 class Subscription:
-    """Subscribes on the first `next`. Once established, it survives node failures until it or the client is closed.
+    """Subscribes on the first call of `next`. Once established, the subscription reconnects until it is closed.
 
     Args:
         body: returns the request body. It is called again for each new node.
@@ -91,7 +91,7 @@ class Subscription:
         return [] if self._events is None else self._events.drain()
 
     def allow(self, count: int) -> None:
-        """Lets the node send `count` more events. Does nothing during a failover: a new node gets its own credit."""
+        """Lets the node send `count` more events. Does nothing during a failover: `credit` is asked again then."""
         if self._events is not None:
             self._events.allow(count)
 
@@ -102,7 +102,7 @@ class Subscription:
         return [] if events is None else events.close()
 
     def _classify(self, trouble: NodeLost | Unreachable | Ended) -> FailedAttempt:
-        """Returns a retryable failure, or raises `MufakatError` if other nodes would fail in the same way."""
+        """Describes a failure that is worth a retry. Raises `MufakatError` if another node would not help."""
         if self._link is None or isinstance(trouble, Unreachable):
             return FailedAttempt(Unavailable(f"No node of `{self._group}` can be reached ({trouble})."))
         if isinstance(trouble, Ended):
@@ -114,7 +114,7 @@ class Subscription:
 
 
 class _Outage:
-    """Logs one warning when a subscription loses all nodes, and one when it recovers."""
+    """Logs one warning when no node accepts a subscription, and another warning when the subscription recovers."""
 
     def __init__(self, operation: str) -> None:
         self._operation = operation
@@ -123,7 +123,7 @@ class _Outage:
         self._recovery_timer: asyncio.TimerHandle | None = None
 
     def on_subscribed(self) -> None:
-        """Ends the outage after `BEGUN_SECONDS` without a failure. A working subscription may get no events."""
+        """Starts a timer that ends the outage, because a working subscription may never get an event that ends it."""
         if self._has_warned:
             self._recovery_timer = asyncio.get_running_loop().call_later(BEGUN_SECONDS, self.end)
 

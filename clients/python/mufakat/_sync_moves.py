@@ -14,7 +14,8 @@ class Moving:
     _queue: Queue
 
     def move(self, to: str | None = None, *, per_second: int | None = None) -> str:
-        """Starts moving the ready messages to `to`, or back to their source queues. Returns the id of the move."""
+        """Starts a background job (a "move") that transfers the ready messages to the queue `to`, and returns its id.
+        Without `to`, each message returns to the queue that it came from."""
         return self._portal.run(self._queue.move(to, per_second=per_second))
 
     def moves(self) -> list[Move]:
@@ -22,5 +23,5 @@ class Moving:
         return self._portal.run(self._queue.moves())
 
     def cancel_move(self, move_id: str) -> bool:
-        """Cancels a move from any queue. Returns False if the move is not running."""
+        """Cancels a move, even one that another queue started. Returns False if the move is not running."""
         return self._portal.run(self._queue.cancel_move(move_id))

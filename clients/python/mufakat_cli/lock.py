@@ -1,7 +1,7 @@
 """The `mufakat lock` commands. `mufakat_cli.running` implements `lock run`.
 
-`lock acquire` exits and leaves the lock held until its `--ttl` ends or it is released. Each `acquire` uses a new
-owner name by default, so two scripts of the same user on the same host exclude each other.
+After `lock acquire` exits, the lock stays held until it expires or is released. By default, each `acquire` uses a
+new owner name, so even two scripts of the same user and host exclude each other. A "hold" is one grant of a lock.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from mufakat_cli.wait_graph import WaitGraph, deadlock
 if TYPE_CHECKING:
     from mufakat import Client, Lock
 
-#: The longest wait that the cluster allows.
+#: The largest value of `--wait` that the cluster allows.
 WAIT_SECONDS_MAX = 3600.0
 #: Timeout for releasing the lock after Ctrl-C.
 RELEASE_SECONDS = 2.0
@@ -87,10 +87,10 @@ def acquire_command(
     period: str | None,
     period_start: str | None,
 ) -> None:
-    """Acquire the lock KEY and print its token.
+    """Acquire the lock KEY and print its fencing token.
 
     The lock is not renewed. It is held for --ttl seconds, or without --ttl until it is released. Exit code 3 means
-    that another owner holds it, or that its --period is done.
+    that another owner holds the lock, or that it was already released with --done in this --period.
     """
     name = f"{_me()}:{token_hex(3)}" if owner is None else owner
     fields: dict[str, Any] = {"key": key, "client_id": name, "mode": "shared" if shared else "exclusive"}
@@ -127,8 +127,8 @@ def acquire_command(
 def release_command(cluster: Cluster, key: str, token: int | None, owner: str | None, *, done: bool) -> None:
     """Release the lock KEY.
 
-    TOKEN is the token that `acquire` printed. It is optional with --owner. Exit code 5 means that the hold has
-    already ended, and 3 that another owner holds the lock.
+    TOKEN is the token that `acquire` printed. It is optional with --owner. Exit code 5 means that you no longer
+    hold the lock. Exit code 3 means that another owner holds it.
     """
     owner, token = _hold(cluster, key, token, owner)
     response = cluster.ask("lock.release", key=key, client_id=owner, token=token, done=done or None)
@@ -299,9 +299,9 @@ def run_command(
     The lock is renewed as long as COMMAND runs. If it is lost, or this process is killed, COMMAND and its child
     processes are ended.
 
-    With --once, exit code 0 of COMMAND marks the period as done for all hosts. If the period is already done, COMMAND
-    is not run, and the exit code is 0. If COMMAND failed or its host died, the next caller runs it. Calls shortly
-    before and after the start of a period count for the same period.
+    With --once, COMMAND runs once per period (such as a day) across all hosts. After it has succeeded, later calls in
+    that period skip it and exit with 0. If COMMAND failed or its host died, the next caller runs it. Two calls just
+    before and after the start of a period, such as at 23:50 and 00:05, count as the same period.
 
     The exit code is that of COMMAND (128 plus the signal number if a signal ended it), or
 
@@ -348,7 +348,7 @@ async def _take(
 ) -> dict[str, Any]:
     """Acquires a lock that stays held after this process exits. Returns the response, in which `ok` may be false.
 
-    A lock must not stay held if its token was not printed, so it is released on Ctrl-C or if printing fails. After
+    Ctrl-C or a failure to print the token releases the lock, because the user would not know that it is held. After
     the token is printed, Ctrl-C is ignored, because the command has succeeded and is about to exit.
 
     Args:
@@ -361,7 +361,7 @@ async def _take(
     """
     from mufakat import MufakatError
 
-    # Check if this owner already holds the lock. Unlike a long wait, this fails fast if no node is reachable.
+    # Check if this owner already holds the lock. This request also fails fast if no node is reachable.
     status = await client.ask("lock.status", {"key": fields["key"]}, changes=False)
     had_it = any(each["owner"] == fields["client_id"] for each in status["holders"])
     try:
@@ -369,7 +369,7 @@ async def _take(
         if response["ok"]:
             print_response(response)
             signal.signal(signal.SIGINT, signal.SIG_IGN)
-            # Deliver a pending Ctrl-C while the lock can still be released.
+            # If Ctrl-C was pressed just before, asyncio raises it here, and the handler below releases the lock.
             await asyncio.sleep(0)
     except MufakatError:
         raise
@@ -383,7 +383,8 @@ async def _take(
 async def _acquire(
     client: "Client", fields: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
 ) -> dict[str, Any]:
-    """Returns the response to `lock.acquire`. Acquires again if the call turns out to belong to another period."""
+    """Sends `lock.acquire` and returns the response. If `period.confirm` corrects the period's name (for example
+    around midnight), releases the lock and acquires it again with the new name."""
     from mufakat import MufakatError
 
     until_s = time.monotonic() + wait

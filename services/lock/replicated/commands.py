@@ -1,8 +1,10 @@
 """Defines the commands of the lock state machine. A hold is one grant of a key to an owner.
 
 `OP` and the order of the fields are stored on disk. Never rename or reuse an `OP`, and add new fields at the end,
-with a default. Durations are whole milliseconds of cluster time. The API has already validated all names. `SINCE`
-is the log version that added a command. For added fields, `FIELDS_SINCE` has the version, `ADDED` the default.
+with a default. Durations are in milliseconds of the Raft group's clock. The API has already validated all names.
+
+`SINCE` is the version of the log format that introduced a command. For fields that were added to a command later,
+`FIELDS_SINCE` gives that version, and `ADDED` gives the default value.
 """
 
 from typing import Any, ClassVar
@@ -30,8 +32,8 @@ class Acquire(Struct, frozen=True):
     #: The node that received the request, and its boot id, which changes with each restart.
     node: str = ""
     boot: str = ""
-    #: Optional label, such as a date, for work that runs only once. If a `Release` has marked this period as done,
-    #: the lock is not granted.
+    #: Optional label, such as a date, for a job that must run only once per period. After a `Release` with `done`,
+    #: the lock is not granted again for the same label.
     period: str = ""
     #: Makes the lock a semaphore with this many slots. 0: a normal lock. Never combined with `exclusive`.
     slots: int = 0
@@ -74,8 +76,8 @@ class AcquireMany(Struct, frozen=True):
 
 
 class Release(Struct, frozen=True):
-    """Releases the hold of `owner` on `key`. With `token`, the hold must have that token. `done` marks the hold's
-    period as done, so the lock is not granted for that period again."""
+    """Releases the lock `key` of `owner`. If `token` is given, it must be the fencing token of the hold. With `done`,
+    the lock is not granted again for the `period` that it was acquired with."""
 
     OP: ClassVar[str] = "release"
     ADDED: ClassVar[dict[str, Any]] = {"token": None, "done": False}
@@ -110,9 +112,9 @@ class ForceRelease(Struct, frozen=True):
 
 
 class CancelWait(Struct, frozen=True):
-    """Cancels the request with the id `waiter` after its client has disconnected. If the request was granted in the
-    meantime, its hold ends, unless another request also got that hold. For an `AcquireMany`, `key` is any of its
-    keys."""
+    """Cancels the request with the id `waiter` after its client has disconnected. If the lock was granted in the
+    meantime, it is released, unless another request of the same owner shares the hold. For an `AcquireMany`, `key` is
+    any of its keys."""
 
     OP: ClassVar[str] = "cancel_wait"
 
@@ -131,7 +133,7 @@ class CancelWaits(Struct, frozen=True):
 
 
 class DropWaiters(Struct, frozen=True):
-    """Removes the waiting requests from earlier boots of `node`, because their connections are lost. One entry
+    """Removes the waiting requests of a restarted or unreachable `node`, whose client connections are lost. One entry
     removes at most `DROPPED_PER_ENTRY_MAX` requests; `more` in the result is true if others remain."""
 
     OP: ClassVar[str] = "drop_waiters"

@@ -1,6 +1,7 @@
-"""The leader task that runs moves (transfers of messages between queues) by proposing steps at the given rate.
+"""Runs "moves" on the leader. A move is a background job that transfers messages from one queue to another.
 
-The progress of a move is in the replicated state, so a new leader continues where the old leader stopped.
+A move advances in steps, and each step transfers a few messages through the Raft log. The progress is replicated, so
+a new leader continues where the old leader stopped.
 """
 
 import asyncio
@@ -15,11 +16,11 @@ from mufakat_server.services.queue.moves.commands import MoveOn, Step
 from mufakat_server.services.queue.moves.state import MoveRecord
 from mufakat_server.services.replicated.envelope import propose
 
-#: Maximum number of messages that one entry moves. Each takes 20 us, or 100 us in a message group.
+#: Maximum number of messages that one log entry transfers. A message takes 20 us, or 100 us in a FIFO message group.
 COUNT_MAX = 250
 #: Target interval between the steps of a rate-limited move. A step moves at least one message.
 STEP_S = 0.1
-#: Interval at which the leader checks for new moves and other nodes check for leadership.
+#: How often a node checks whether it is the leader and has new moves to run.
 POLL_S = 0.5
 
 
@@ -39,7 +40,7 @@ async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
 
 
 class RateLimiter:
-    """Rate limiter that tracks when each move may take its next step, in event loop time."""
+    """Tracks when each move may take its next step, in event loop time."""
 
     def __init__(self) -> None:
         self._next_s: dict[int, float] = {}

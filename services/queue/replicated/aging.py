@@ -1,4 +1,4 @@
-"""Removes expired messages, excess dead letters, expired `dedup_id` reservations, and idle queues.
+"""Removes expired messages, excess dead letters, expired deduplication ids, and idle queues.
 
 Items are kept in order of age, so only the oldest is checked. No search is needed, and a changed setting applies
 immediately to any number of existing messages.
@@ -6,11 +6,11 @@ immediately to any number of existing messages.
 - A ready message without its own TTL is dropped when it is older than `message_ttl` and reaches the head of the
   queue, as in RabbitMQ. Until then it takes space, but is never delivered. A delayed message is checked when its
   delay ends, and a message in flight when it is requeued.
-- Dead letters are sorted by id, which is their enqueue order. The oldest are dropped after `dead_ttl`, or when a
-  limit of the queue or of the Raft group is exceeded.
+- Dead letters are sorted by id, which is their enqueue order. The oldest are dropped after `dead_ttl`, or when there
+  are too many dead letters in one queue or in all queues together.
 
-`Queue.due_ms` is the time of the next cleanup of a queue. Every log entry recomputes this time for the queues that
-it changed (`QueueStore.changed_queues`).
+`Queue.due_ms` is the time of the next cleanup of a queue. After each log entry, `update_due_times` recomputes it for
+the queues that the entry changed.
 """
 
 from collections.abc import Iterator
@@ -37,9 +37,9 @@ def advance(store: QueueStore, count_max: int) -> int:
 
 
 def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
-    """Drops up to `count_max` dead letters while their total size exceeds `bytes_max`, and returns their number.
+    """Drops dead letters while those of all queues together exceed `bytes_max`. Returns the number dropped.
 
-    Picks the queue whose dead letters take the most bytes, and drops its oldest dead letters.
+    Drops at most `count_max`, oldest first, from the queue whose dead letters take the most bytes.
     """
     dropped = 0
     if store.dead_bytes > bytes_max and count_max > 0:

@@ -9,7 +9,7 @@ Answer = dict[str, Any]
 
 
 def with_content(delivery: Answer, message: Message) -> Answer:
-    """Returns the delivery with the message's payload and headers, and with `suspect` if it may crash consumers."""
+    """Adds the payload and headers to a delivery. Sets `suspect` if the message may have crashed its consumers."""
     result = {**delivery, "payload": message.payload}
     if message.details is not None and message.details.headers:
         result["headers"] = message.details.headers

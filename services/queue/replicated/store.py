@@ -1,6 +1,7 @@
 """The life cycle of a message: delivery, requeuing, dead-lettering and expiry.
 
-The methods are built on the basic operations of `QueueContents`. Nothing here reads a clock: time is an argument.
+Nothing here reads a clock: time is an argument. The "log version" selects the rules by which all replicas apply
+log entries. The `*_SINCE` constants keep the old behavior for entries of older versions.
 """
 
 from msgspec.structs import replace
@@ -24,8 +25,8 @@ from mufakat_server.services.queue.replicated.state import Queue
 FAILURES_SINCE = 7
 #: From this log version on, deliveries that end by a timeout or disconnect are counted in `Details.unanswered`.
 UNANSWERED_SINCE = 8
-#: From this log version on, a message in a `dead_letter_queue` follows later changes of that queue's TTL. In older
-#: versions, it gets a fixed TTL when it arrives.
+#: From this log version on, changing the TTL of a `dead_letter_queue` also affects the messages that are already in
+#: it. In older versions, a message gets a fixed TTL when it arrives.
 ARRIVAL_SINCE = 8
 
 
@@ -47,10 +48,10 @@ class QueueStore(QueueContents):
         self.drop(queue, *self.oldest_dead(queue))
 
     def take(self, queue: Queue) -> tuple[int, Message] | None:
-        """Pops the next message from the delivery order. The caller must then pass it to `move` or `drop`.
+        """Pops the next ready message and its id. The caller must then pass the message to `move` or `drop`.
 
-        Returns None if no message is ready, or if this log entry may drop no more expired messages
-        (`expiry_budget`).
+        Drops expired messages on the way. Returns None if no message is ready, or if the current log entry has
+        reached its limit of dropped messages (`expiry_budget`).
         """
         if not queue.ready:
             return None
@@ -63,8 +64,8 @@ class QueueStore(QueueContents):
                 may_expire = message.expires_ms or queue.settings.message_ttl_ms
                 if not may_expire or not self.is_expired(queue, message):
                     return message_id, message
-                # The periodic cleanup (`aging`) has not dropped this expired message yet. It drops only a limited
-                # number per entry, and only at the head of the queue.
+                # The message has expired. The periodic cleanup can miss it, because that cleanup checks only the
+                # head of the queue and drops a limited number of messages per log entry.
                 self.drop(queue, message_id, message)
                 queue.counters.expired += 1
                 self.expiry_budget -= 1
@@ -73,7 +74,7 @@ class QueueStore(QueueContents):
         return None
 
     def extend(self, queue: Queue, message_id: int, message: Message, due_ms: int) -> None:
-        """Sets the end of the visibility timeout of a message in flight."""
+        """Makes the visibility timeout of an in-flight message end at `due_ms`."""
         extended = message.moved(IN_FLIGHT, due_ms, message.receipt, message.deliveries, message.consumer)
         self.move(queue, message_id, message, extended)
 
@@ -114,8 +115,9 @@ class QueueStore(QueueContents):
         if not unseen and context.version >= UNANSWERED_SINCE:
             before, count = 0 if back.details is None else back.details.unanswered, 0
             if is_late or is_abandoned:
-                # Always mark a message as suspect before its last allowed delivery. Consumers process a suspect
-                # message alone, so it cannot become a dead letter because another message crashed the consumer.
+                # After `SUSPECT_UNANSWERED` such deliveries in a row, a message is "suspect": it may crash consumers,
+                # so they process it alone. Also make it suspect before its last allowed delivery. Otherwise a crash
+                # caused by another message could turn this one into a dead letter.
                 is_last = deliveries + 1 == settings.max_deliveries
                 count = SUSPECT_UNANSWERED if is_last else min(before + 1, SUSPECT_UNANSWERED)
             if count != before:

@@ -1,9 +1,9 @@
 """Applies the commands that process a whole queue in steps: purge, delete, and redrive (requeue the dead letters).
 
 Each log entry does one step. If its result has `"more": True`, the caller proposes the command again, with the
-`before_id` and `after_id` of that result. The first step sets `before_id` to the next unused message id, so
-messages that are enqueued later are not affected. The state machine keeps nothing between steps. If the caller
-stops, the command stays unfinished.
+`before_id` and `after_id` of that result. `after_id` is the last message id that was scanned. `before_id` is the next
+unused message id at the first step, so messages that are enqueued later are not affected. The state machine keeps
+nothing between steps. If the caller stops, the command stays unfinished.
 """
 
 from itertools import islice, takewhile
@@ -25,8 +25,7 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 Answer = dict[str, Any]
 
-#: Scanning this many messages is one unit of work for `context.spend`. After enough units, the node lets other
-#: tasks run.
+#: Scanning this many messages counts as one unit of work. After enough units, the node lets other tasks run.
 SCANNED_PER_WORK = 8
 
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
@@ -41,8 +40,8 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
     ttl_ms = queue.settings.message_ttl_ms
     ids = [each for each in sorted(set(command.ids)) if each in queue.dead] if command.ids else queue.dead
     moved = list(islice(takewhile(before_id.__gt__, ids), _most(context)))
-    #: Number of consumers to wake: one per message without a message group. For messages with a message group,
-    #: `activate_groups` wakes the consumers later.
+    #: Number of requeued messages that belong to no FIFO message group. Each wakes one consumer. Consumers for the
+    #: other messages are woken at the end of the log entry.
     alone = 0
     for message_id in moved:
         dead = store.messages.get(message_id)
@@ -78,8 +77,8 @@ def purge(store: QueueStore, context: ApplyContext, command: Purge) -> Answer:
 def delete(store: QueueStore, context: ApplyContext, command: Delete) -> Answer:
     """Runs one step of a delete. The last step deletes the queue.
 
-    Only the first step checks for messages in flight, so a later delivery does not stop the delete. Messages that
-    were enqueued in the meantime remain, in a queue with default settings.
+    Without `force`, the first step fails if messages are in flight. Later steps do not check this again. If messages
+    were enqueued after the first step, the queue survives with these messages, and its settings are reset.
     """
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id

@@ -1,10 +1,11 @@
-"""Implements the Redis commands on whole databases: they list, count, delete or swap all keys.
+"""Implements the Redis commands that list, count, delete or swap all keys of a database.
 
-Each iteration of the event loop handles one page of keys. Keys are listed in a fixed order, so a listing returns
-every key that exists during the whole listing. `SCAN` orders them by checksum, and the other commands by name. In a
-transaction or script, a command gets only one page.
+Each iteration of the event loop handles one page of keys. Keys are listed in a fixed order, so no key is missed
+unless it is created or deleted meanwhile. `SCAN` orders keys by checksum, and the other commands by name. In a
+transaction or script, a command gets only one page. An access token may limit a client to certain key prefixes.
 
-A client whose token has prefixes sees, counts and deletes only the keys with these prefixes.
+A key is stored under a *name*. A text key of database 0 is its own name (a *plain* name). Every other key gets an
+*escaped* name, which consists of `ESCAPE`, the database number and the percent-encoded key.
 """
 
 import asyncio
@@ -31,15 +32,15 @@ from mufakat_server.services.redis.table import NO_KEYS, Arguments, connection, 
 
 #: Maximum number of keys that `KEYS` returns, and that `SWAPDB` swaps.
 KEYS_RETURNED_MAX = 100_000
-#: Maximum number of keys that one `SCAN` examines, or one command of a transaction or script.
+#: Maximum number of keys that one `SCAN` examines. Also applies to each command in a transaction or script.
 SCANNED_MAX = 10_000
-#: If at most this many keys have the prefix of a `SCAN`, it orders just these keys and examines no others.
+#: If at most this many keys start with the pattern's literal prefix, `SCAN` sorts only these keys by checksum.
 ORDERED_MAX = 1_000
-#: A cursor of `SCAN` is this number plus the checksum at which the scan continues. JavaScript can represent it
-#: exactly. Any other cursor restarts the scan, which may repeat keys but omits none. That includes the cursors of
-#: nodes of older releases, which are random numbers up to 2**47.
+#: A `SCAN` cursor is this number plus the checksum at which the scan continues. The sum fits a JavaScript number.
+#: Any other cursor restarts the scan, which may repeat keys but omits none. For example, older releases issue random
+#: cursors up to 2**47.
 CURSOR_BASE = 1 << 48
-#: A page of `SWAPDB` ends after the key that reaches this size.
+#: `SWAPDB` starts a new page after it has written this many bytes.
 SWAPPED_BYTES_MAX = 1 << 20
 
 #: All escaped names sort before this string, and all other names after it.
@@ -47,14 +48,14 @@ _ESCAPED_END = chr(ord(ESCAPE) + 1)
 
 
 class NameRanges(NamedTuple):
-    """The sorted beginnings of the stored names of some keys of one database."""
+    """Sorted name prefixes that select keys of one database. Each prefix stands for a range of names."""
 
     escaped: tuple[str, ...]
     plain: tuple[str, ...]
 
 
 def ranges_of(database: int, allowed: tuple[bytes, ...], prefix: bytes = b"") -> NameRanges:
-    """Returns ranges with all keys that begin with `prefix`, and perhaps others. All begin with one of `allowed`."""
+    """Returns ranges that cover the keys with `prefix`, within the `allowed` prefixes. They may cover extra keys."""
     prefixes = narrowed(allowed, prefix)
     plain = [each for each in prefixes if not database and ESCAPE.encode() not in each]
     return NameRanges(
@@ -64,13 +65,12 @@ def ranges_of(database: int, allowed: tuple[bytes, ...], prefix: bytes = b"") ->
 
 
 def _page(store: LineStore, ranges: NameRanges, after: str, count: int) -> list[str]:
-    """Returns the next names in the ranges."""
     names = page_in(ranges.escaped, store.page, after, count)
     return names + page_in(ranges.plain, store.page, max(after, _ESCAPED_END), count - len(names))
 
 
 def scan_page(store: LineStore, ranges: NameRanges, cursor: int, count: int) -> tuple[int, list[str]]:
-    """Returns the next cursor, and about `count` of the names that `_page` lists. May return none before the end."""
+    """Returns the next cursor and about `count` names from the ranges. A page may be empty even if more follow."""
     first = cursor - CURSOR_BASE if 0 <= cursor - CURSOR_BASE < CHECKSUMS else 0
     few = max(count, ORDERED_MAX)
     names = _page(store, ranges, "", few + 1)
@@ -80,8 +80,8 @@ def scan_page(store: LineStore, ranges: NameRanges, cursor: int, count: int) -> 
 
 
 def _take(ordered: Iterable[tuple[int, str]], ranges: NameRanges, count: int) -> tuple[int | None, list[str]]:
-    """Collects the names in the ranges, until it has `count` or has examined `SCANNED_MAX`. Returns the checksum of
-    the first name that remains, or None if there is none, and the collected names."""
+    """Collects names that are in the ranges. Stops after finding `count` names or examining `SCANNED_MAX`.
+    Returns `(checksum at which to continue, names)`. The checksum is None at the end of the scan."""
     found: list[str] = []
     previous = None
     for examined, (checksum, name) in enumerate(ordered):
@@ -133,7 +133,7 @@ def _staged_keys(staged: StagedChanges, database: int, pattern: bytes = b"*") ->
 
 
 def _keys_in(staged: StagedChanges, database: int, names: Iterable[str]) -> dict[str, bytes]:
-    """Returns the Redis keys for those names that are in the database and that the client may see."""
+    """Maps names to Redis keys. Omits keys of other databases, and keys that the client may not see."""
     allowed = staged.key_prefixes
     found = ((name, *key_in(name)) for name in names)
     return {name: key for name, number, key in found if number == database and key.startswith(allowed)}
@@ -252,8 +252,9 @@ def _swapped(arguments: Arguments) -> tuple[int, int]:
 
 
 def _swap(databases: tuple[int, int], found: list[bytes], bytes_max: float, staged: StagedChanges) -> int:
-    """Swaps keys until it has written `bytes_max`, and returns their number."""
-    # Escaped names are longer, and a full cache must not stop the command halfway.
+    """Swaps keys between the two databases until `bytes_max` bytes are written. Returns the number of keys."""
+    # A key grows when it leaves database 0, because its name is escaped. `consumes` lets the command use reserve
+    # memory, so that a full cache does not stop it halfway.
     staged.consumes, before = True, staged.changed_bytes
     for count, key in enumerate(found):
         if staged.changed_bytes - before > bytes_max:

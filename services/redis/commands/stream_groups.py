@@ -11,7 +11,7 @@ from mufakat_server.services.redis.streams import Group, Pending, State, Stream,
 from mufakat_server.services.redis.table import Arguments, data
 from mufakat_server.services.redis.values import whole_number
 
-#: `XAUTOCLAIM` examines this many pending entries for each one that it may claim.
+#: `XAUTOCLAIM` examines at most this number times `COUNT` pending entries.
 ATTEMPTS_PER_CLAIM = 10
 #: `XPENDING` with `IDLE` examines this many entries at a time.
 PENDING_PER_PAGE = 256
@@ -32,7 +32,7 @@ def _group(staged: StagedChanges, arguments: Arguments) -> Group:
 
 
 def _group_options(arguments: Arguments, subcommand: bytes) -> tuple[bool, int | None]:
-    """Returns `MKSTREAM` and `ENTRIESREAD`."""
+    """Parses the options of `XGROUP`. Returns whether `MKSTREAM` was given, and the value of `ENTRIESREAD`."""
     creates, read, rest = False, -1, iter(arguments[5:])
     for word in map(bytes.upper, rest):
         if word == b"MKSTREAM" and subcommand == b"CREATE":
@@ -121,7 +121,7 @@ def _summary(group: Group) -> Any:
 
 
 def _claim_options(words: Arguments, now_ms: int) -> dict[bytes, int]:
-    """Parses the options of `XCLAIM`. `IDLE` becomes `TIME`."""
+    """Parses the options of `XCLAIM`. Converts the duration `IDLE` to the timestamp `TIME`."""
     given, rest = {}, iter(words)
     for word in rest:
         name = word.upper()
