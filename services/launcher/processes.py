@@ -29,7 +29,6 @@ NAME_SECONDS_MAX = 15.0
 
 @dataclass(frozen=True, slots=True)
 class Process:
-
     pid: int
     #: The start time from the operating system. It distinguishes processes that have the same id.
     started: str
