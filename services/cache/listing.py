@@ -5,11 +5,11 @@ a version whose write has not been acknowledged yet. `pending` lists the nodes t
 Only the leader knows these nodes. One query fetches them for all rows, and `pending` is null if no leader replies.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
-from mufakat_server.common.tokens import Prefixes, narrowed, page_in
-from mufakat_server.raft.yielding import in_slices
+from mufakat_server.common.tokens import narrowed
 from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.search import search
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.answers import Row
 from mufakat_server.services.cache.bodies import LinesQuery
@@ -19,10 +19,6 @@ from mufakat_server.services.cache.local.invalidations import pending_of
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.node.context import NodeContext
-
-#: The number of keys that one batch reads, and the maximum number of keys that one page of a search reads.
-SLICE_SIZE = 500
-LOOKED_AT_MAX = 100_000
 
 
 async def row_of(call: Call, key: str) -> Row | None:
@@ -34,35 +30,14 @@ async def row_of(call: Call, key: str) -> Row | None:
 async def page_of(call: Call, query: LinesQuery) -> tuple[list[Row], str | None]:
     """Returns one page of rows, sorted by key, and the cursor of the next page."""
     machine = await call.linearizable()
-    keys, more = await _matching(machine, query, narrowed(stored_prefixes(call.prefixes), query.prefix))
+    prefixes = narrowed(stored_prefixes(call.prefixes), query.prefix)
+    keys, more = await search(machine.page, prefixes, query.after, query.limit, query.contains, _shown)
     return await _with_pending(call.context, _rows(call.context, machine, keys)), more
 
 
-async def _matching(machine: CacheMachine, query: LinesQuery, prefixes: Prefixes) -> tuple[list[str], str | None]:
-    """Returns the first matching keys, and the cursor of the next page (None on the last page)."""
-    found: list[str] = []
-    last, looked_at = query.after, 0
-    async for keys in in_slices(_keys(machine, query, prefixes)):
-        for key in keys:
-            if len(found) == query.limit or looked_at == LOOKED_AT_MAX:
-                return found, last
-            last, looked_at = key, looked_at + 1
-            if query.contains in (_shown(key) if key[:1] == ESCAPE else key):
-                found.append(key)
-    return found, None
-
-
 def _shown(name: str) -> str:
-    """Returns the Redis key of an escaped name, as a person would search for it."""
-    return key_in(name)[1].decode(errors="replace")
-
-
-def _keys(machine: CacheMachine, query: LinesQuery, prefixes: Prefixes) -> Iterator[list[str]]:
-    """Yields the keys that follow `after`, in batches. Keys may be added or removed between two batches."""
-    after, count = query.after, SLICE_SIZE if query.contains else query.limit + 1
-    while keys := page_in(prefixes, machine.page, after, count):
-        yield keys
-        after = keys[-1]
+    """Returns the Redis key of a stored name, as a person would search for it."""
+    return key_in(name)[1].decode(errors="replace") if name[:1] == ESCAPE else name
 
 
 async def _with_pending(context: NodeContext, rows: list[Row]) -> list[Row]:

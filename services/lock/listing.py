@@ -1,8 +1,4 @@
-"""Builds the pages of the lock list.
-
-A page sorted by key stops after `LOOKED_AT_MAX` keys, even if no key matched the filter. A page sorted by wait list
-length reads all keys that have waiters, in small batches (see `services.api.ranking`).
-"""
+"""Builds the pages of the lock list, sorted by key or by the number of waiters."""
 
 from collections.abc import Iterator
 
@@ -13,13 +9,10 @@ from mufakat_server.common.tokens import Prefixes, narrowed, page_in
 from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.ranking import Cursor, first_after, format_cursor, parse_cursor
+from mufakat_server.services.api.search import SLICE_SIZE, search
 from mufakat_server.services.lock.answers import Listed, ListedLock, Totals, in_seconds
 from mufakat_server.services.lock.bodies import ListQuery
 from mufakat_server.services.lock.replicated.machine import LockMachine
-
-#: The number of keys that one batch reads, and the maximum number of keys that one page of a search reads.
-SLICE_SIZE = 500
-LOOKED_AT_MAX = 100_000
 
 
 async def page_of(call: Call, asked: ListQuery) -> Listed:
@@ -28,7 +21,7 @@ async def page_of(call: Call, asked: ListQuery) -> Listed:
     prefixes = narrowed(call.prefixes, asked.prefix)
     machine: LockMachine = await call.linearizable()
     if cursor is None:
-        keys, after = await _by_key(machine, asked, prefixes)
+        keys, after = await search(machine.page, prefixes, asked.after, asked.limit, asked.contains)
     else:
         first = await first_after(cursor, _sort_keys(machine, asked, prefixes), asked.limit + 1)
         keys = [key for _, key in first[: asked.limit]]
@@ -42,28 +35,6 @@ async def page_of(call: Call, asked: ListQuery) -> Listed:
         next=after,
         totals=Totals(totals.locks_held, totals.waiters) if asked.totals else UNSET,
     )
-
-
-async def _by_key(machine: LockMachine, asked: ListQuery, prefixes: Prefixes) -> tuple[list[str], str | None]:
-    """Returns the first matching keys, and the cursor of the next page (None on the last page)."""
-    found: list[str] = []
-    last, looked_at = asked.after, 0
-    async for keys in in_slices(_keys(machine, asked, prefixes)):
-        for key in keys:
-            if len(found) == asked.limit or looked_at == LOOKED_AT_MAX:
-                return found, last
-            last, looked_at = key, looked_at + 1
-            if asked.contains in key:
-                found.append(key)
-    return found, None
-
-
-def _keys(machine: LockMachine, asked: ListQuery, prefixes: Prefixes) -> Iterator[list[str]]:
-    """Yields the keys that follow `after`, in batches. Locks may be added or removed between two batches."""
-    after, count = asked.after, SLICE_SIZE if asked.contains else asked.limit + 1
-    while keys := page_in(prefixes, machine.page, after, count):
-        yield keys
-        after = keys[-1]
 
 
 def _sort_keys(machine: LockMachine, asked: ListQuery, prefixes: Prefixes) -> Iterator[list[Cursor]]:

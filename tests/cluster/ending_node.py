@@ -32,7 +32,7 @@ def fail_with_a_full_log() -> None:
     def write(*_: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    LogFile._write = write  # type: ignore[method-assign]
+    LogFile._write = write
     raise OSError(errno.EIO, "Input/output error", "/a/file")
 
 

@@ -2,7 +2,8 @@
 
 import pytest
 
-from mufakat_server.services.cache import listing, reading
+from mufakat_server.services.api import search
+from mufakat_server.services.cache import reading
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit
 from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
@@ -239,8 +240,8 @@ async def test_lines_are_listed_in_pages(cluster):
 
 
 async def test_search_for_a_part_of_a_key_reads_a_limited_number_of_keys_per_page(cluster, monkeypatch):
-    monkeypatch.setattr(listing, "SLICE_SIZE", 2)
-    monkeypatch.setattr(listing, "LOOKED_AT_MAX", 4)
+    monkeypatch.setattr(search, "SLICE_SIZE", 2)
+    monkeypatch.setattr(search, "LOOKED_AT_MAX", 4)
     for key in ("a1", "a2", "b1", "b2", "c1", "c2"):
         await cluster.post("/cache/put", {"key": key, "val": 1})
 

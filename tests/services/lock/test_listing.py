@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from mufakat_server.services.api import search
 from mufakat_server.services.lock import listing
 from mufakat_server.services.lock.bodies import ListQuery
 from mufakat_server.services.lock.replicated.commands import Acquire
@@ -51,8 +52,8 @@ async def test_substring_filter_works_with_both_sort_orders(lined):
 
 async def test_search_scans_a_bounded_number_of_keys_per_page(cluster, monkeypatch):
     """A page can therefore be empty and still have a cursor."""
-    monkeypatch.setattr(listing, "LOOKED_AT_MAX", 30)
-    monkeypatch.setattr(listing, "SLICE_SIZE", 7)
+    monkeypatch.setattr(search, "LOOKED_AT_MAX", 30)
+    monkeypatch.setattr(search, "SLICE_SIZE", 7)
     for number in range(100):
         cluster.log.apply(Acquire(f"invoice-{number:02}", "billing", True, None))
 
@@ -75,12 +76,14 @@ def test_cost_of_one_listing_step_is_independent_of_the_lock_count(sort):
             driver.apply(Acquire(f"invoice-{number:05}", "billing", True, None))
             if sort == "waiting":
                 driver.apply(Acquire(f"invoice-{number:05}", "other", True, None, 60_000, f"w{number}", "n", "b"))
-        look = listing._keys if sort == "name" else listing._sort_keys
-        slices = look(driver.machine, ListQuery(sort=sort, contains="9"), ("",))
+        if sort == "name":
+            slices = search.batches(driver.machine.page, ("",), "", search.SLICE_SIZE)
+        else:
+            slices = listing._sort_keys(driver.machine, ListQuery(sort=sort, contains="9"), ("",))
         return count_instructions(lambda: next(slices))
 
     few, many = steps(600), steps(2_400)
 
     # The margin allows for a different starting offset within a chunk.
     assert many < few + 100
-    assert many < listing.SLICE_SIZE * 200
+    assert many < search.SLICE_SIZE * 200
