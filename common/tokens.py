@@ -5,8 +5,9 @@
 A token has a role and a secret. Its name identifies it in the audit log and in lists of connections. Its prefixes
 limit it to the locks, queues and keys whose names begin with one of them.
 
-The long form has a space before the secret. If a shell cuts an unquoted value at that space, the setting is invalid.
-With the secret first, the token would silently lose its prefixes.
+The example has a token in the short form and one in the long form. The long form ends with the secret. So if a shell
+cuts an unquoted value at a space, the secret is missing and the setting is rejected. If the secret came first, the
+cut would leave a valid token without its prefix limits.
 """
 
 import re
@@ -20,7 +21,7 @@ from mufakat_server.common.parsers import parse_list
 
 ROLES = ("reader", "client", "admin")
 SECRET_LENGTH_MIN = 8
-#: Maximum number of prefixes per token. A listing reads one range of names for each.
+#: Maximum number of prefixes per token. A request that lists names needs one range scan per prefix.
 PREFIXES_MAX = 32
 
 #: Sorted beginnings of names. No prefix begins with another one, so their ranges do not overlap.
@@ -62,14 +63,14 @@ class Tokens:
 
 
 def narrowed(prefixes: tuple[AnyStr, ...], wanted: AnyStr) -> tuple[AnyStr, ...]:
-    """Returns the prefixes of the names that begin with `wanted` and also with one of `prefixes`."""
+    """Restricts `prefixes` to names that begin with `wanted`: ("a:", "b:") and "a:x" give ("a:x",)."""
     if wanted.startswith(prefixes):
         return (wanted,)
     return tuple(prefix for prefix in prefixes if prefix.startswith(wanted))
 
 
 def page_in(prefixes: Prefixes, page: Callable[[str, str, int], list[Row]], after: str, count: int) -> list[Row]:
-    """Returns the first `count` rows that follow `after`. `page(prefix, after, count)` reads those of one prefix."""
+    """Returns the first `count` rows after the name `after`. Calls `page(prefix, after, count)` for each prefix."""
     rows: list[Row] = []
     for prefix in prefixes:
         rows += page(prefix, after, count - len(rows))

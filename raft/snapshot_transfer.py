@@ -2,12 +2,13 @@
 
     leader    sends its newest file, starting at the offset that the follower requests. A new transfer to the same
               follower replaces the previous transfer.
-    follower  writes the chunks to a temporary file. After the last chunk, its core receives the InstallSnapshot.
+    follower  writes the chunks to a temporary file. After the last chunk, it passes the InstallSnapshot message to
+              its *core*, the Raft algorithm without I/O.
 
 Every transfer terminates. The follower replies to each chunk with the next offset, the core's reply or a rejection.
 The leader stops after a rejection, a broken connection or too many replies without progress, or when its core no
-longer needs the transfer. The core retries a failed transfer immediately, so a failure is reported to the core only
-after an exponential backoff.
+longer needs the transfer. The core would retry a failed transfer immediately. So this module waits, with exponential
+backoff, before it reports a failure to the core.
 """
 
 import asyncio
@@ -28,9 +29,8 @@ from mufakat_server.raft.node_view import NodeView
 from mufakat_server.raft.peer_messages import PeerMessage, SnapshotChunk, SnapshotChunkReply, Transport
 from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
 
-#: Maximum size of a chunk.
 CHUNK_BYTES = 256 << 10
-#: A transfer fails after more replies than this that do not advance the offset. A reply "start at 0" counts, too.
+#: Maximum number of replies in one transfer that do not advance the offset. A first reply of "start at 0" counts.
 SETBACKS_MAX = 4
 #: Backoff after a failed transfer. It doubles with each failure, up to the maximum.
 PAUSE_SECONDS_MIN = 0.05
@@ -148,7 +148,7 @@ class SnapshotReceiving:
     def __init__(self, node: TransferNode, storage: Storage) -> None:
         self._node = node
         self._storage = storage
-        #: The InstallSnapshot of the last chunk.
+        #: The InstallSnapshot message in the most recently received chunk.
         self._message: InstallSnapshot | None = None
         #: The size of that snapshot in bytes if the disk has no space for it; otherwise 0.
         self._no_space_bytes = 0

@@ -60,9 +60,8 @@ class NodeStatus:
     snapshot_index: Index
     #: The members' addresses from the configuration, as `(id, host:port)`.
     addresses: tuple[tuple[NodeId, str], ...] = ()
-    #: The group identity (`raft.group_identity`), or "" while it is unknown.
+    #: The unique id of the Raft group (`raft.group_identity`), or "" while it is unknown.
     life: str = ""
-    #: Memory use of the log and of the pending commands.
     log_memory_bytes: int = 0
     proposals_bytes: int = 0
     #: This node's membership in its latest configuration: "voter", "learner" or "none".
@@ -150,9 +149,9 @@ def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
         return "this node is still a learner; it votes and serves clients after it has caught up"
     if node.id not in core.voters:
         return "this node is not a member of the group"
-    # Not ready until this node has applied the configuration that records its data directory. Before that, the
-    # state may describe an earlier node with the same id. `admitted` does not prove this, because a node that
-    # starts with data counts as admitted at once.
+    # `incarnation` is the random id of this node's data directory. Wait until the configuration with that id is
+    # applied. Until then, the applied state may describe an earlier node with the same node id. Checking
+    # `node.admitted` is not enough, because it is True from the start on any node that has data.
     applied = node.core.configurations.at(node.applier.applied_index)
     if node.incarnation and applied.incarnation_of(node.id) != node.incarnation:
         return "the log entry that registers this node's disk is not applied here yet"

@@ -1,8 +1,8 @@
 """Records how a node's process ended, for `mufakat status` and for the node's next start.
 
 The file `LAST_RUN` in the data directory holds one JSON record. The node writes it when it starts, and adds the exit
-code and the reason when it ends. The record has a fixed size and is overwritten in place, so it also works if a full
-disk rejects the log. A record without a reason shows that the process had no chance to write one.
+code and the reason when it ends. The record has a fixed size and is overwritten in place, so it can be written even
+on a full disk. If the record of an ended process has no reason, the process was killed or crashed.
 """
 
 import contextlib
@@ -21,13 +21,11 @@ LAST_RUN_NAME = "LAST_RUN"
 RECORD_BYTES = 4_096
 #: Keeps the record within `RECORD_BYTES`, even if JSON needs six bytes for each character.
 REASON_LENGTH_MAX = 600
-#: Shells and container engines report an end by a signal as this number plus the number of the signal.
+#: Shells and container engines report the exit code 128 + N for a process that signal N has ended.
 SIGNAL_CODE_BASE = 128
 
 
 class Run(msgspec.Struct, frozen=True, kw_only=True):
-    """One run of a node's process."""
-
     #: The start time of the process, from `common.start_mark`.
     started: str
     #: The number of processes that the OOM killer had ended on this host when the node started, if it is known.
@@ -47,7 +45,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
         return None if self.ended_s is None else time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.ended_s))
 
     def likely_reason(self) -> str:
-        """Returns the recorded reason, or what can be known about a process that ended without one."""
+        """Returns the recorded reason, or else describes the possible causes of the end of the process."""
         if self.reason:
             return self.reason
         if not is_of_this_boot(self.started):
@@ -80,7 +78,7 @@ def load_run(data_dir: Path) -> Run | None:
 
 
 def save_run(data_dir: Path, run: Run) -> None:
-    """Overwrites the record. Ignores errors, because the record must neither prevent a start nor hide a failure."""
+    """Overwrites the record. Ignores errors, which would otherwise prevent a start or hide the node's real error."""
     with contextlib.suppress(OSError):
         descriptor = os.open(data_dir / LAST_RUN_NAME, os.O_WRONLY | os.O_CREAT, 0o600)
         try:

@@ -27,12 +27,12 @@ except ImportError:  # Windows
     fcntl = None  # type: ignore[assignment]  # mypy expects a module here
 
 PROCESS_NAME = "PROCESS"
-#: The variable that passes the file descriptor of the inherited lock to a node.
+#: The environment variable that passes the file descriptor of the inherited lock to a node.
 INHERITED_VARIABLE = "MUFAKAT_PROCESS_LOCK"
 RECORD_BYTES = 1_024
 #: Special values of `pid`. PID_EXITED: the last process exited cleanly. PID_STARTING: a process is starting.
 PID_EXITED, PID_STARTING = 0, -1
-#: How long to retry taking the lock, because `probe_lock` holds it briefly.
+#: How long to retry taking the lock. A process that only checks the lock (`probe_lock`) also holds it briefly.
 TAKE_SECONDS_MAX = 1.0
 POLL_SECONDS = 0.01
 
@@ -48,10 +48,9 @@ class ProcessRecord:
 
 @dataclass(frozen=True, slots=True)
 class LockState:
-    #: A process holds the lock.
     is_held: bool
-    #: The process that holds the lock. If the lock is free, the last process, which crashed. None if the record is
-    #: unreadable, a process is just starting, or the last process exited cleanly.
+    #: Describes the running process if the lock is held, and the crashed process if the lock is free. None if the
+    #: record is unreadable, a process is just starting, or the last process exited cleanly.
     record: ProcessRecord | None
     #: A process was started but has not recorded its id.
     was_starting: bool = False
@@ -78,7 +77,7 @@ class ProcessFile:
         self._write(json.dumps(asdict(ProcessRecord(node, pid, start_mark(pid) or ""))))
 
     def leave(self, started: str = "") -> None:
-        """Records a clean exit of the process with this start time, and keeps the node id. Raises OSError."""
+        """Records a clean exit, and keeps the node id. `started` is the start time of the process. Raises OSError."""
         self._note_instead(PID_EXITED, started)
 
     def expect(self) -> None:
@@ -86,8 +85,7 @@ class ProcessFile:
         self._note_instead(PID_STARTING)
 
     def is_in_place(self) -> bool:
-        """Returns True if the path still refers to the locked file, False if the directory was deleted or replaced.
-        """
+        """Returns False if the path no longer refers to the locked file, as after the directory was deleted."""
         mine = os.fstat(self.descriptor)
         try:
             there = os.stat(self.path)
@@ -208,7 +206,6 @@ def _is_free(descriptor: int) -> bool:
 
 
 def _field(content: bytes, name: str) -> Any:
-    """Returns a field of the record, or None if the field cannot be read."""
     try:
         return json.loads(content)[name]
     except (ValueError, TypeError, KeyError, RecursionError):

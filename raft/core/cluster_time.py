@@ -1,19 +1,19 @@
 """Implements cluster time, the clock of a Raft group, as in LogCabin. Every log entry carries a cluster time, and
 state machines have no other source of time.
 
-A leader's cluster time is its start value plus the time elapsed on its local clock. Every AppendEntries carries the
-current value, so time that passes without entries survives a leader failure. A new leader starts from the larger of
-two values: the time of its last entry, and the latest time that it received *from the leader of that entry's term*.
-It does not add the time that has passed since that message. Cluster time therefore pauses while there is no leader,
-and the holder of a lock can still renew the lock afterwards.
+A leader's cluster time is its start value plus the time elapsed on its local clock. Every AppendEntries, even a
+heartbeat, carries the current value, so followers know it in an idle group too. A new leader starts from the larger
+of two values: the time of its last entry, and the latest time that it received *from the leader that created that
+entry*. It does not add the time that has passed since then. Cluster time therefore pauses while there is no leader,
+so a lock does not expire while its owner is unable to renew it.
 
 No timeout expires early. To see why, imagine that each leader's cluster time keeps running after its term ends. Let
 A be the leader that created the last entry of a new leader B. B starts from a value that A has already reached, so
 B's time is never ahead of A's. By induction, B is never ahead of any leader that created an entry in its log.
 Therefore, after any entry in this log, cluster time advances no faster than real time.
 
-B must ignore times from leaders other than A. A deposed leader's time can be ahead of A's, because A may have
-started from a lower value. If B used that time, a timeout that started at A's entry would expire early.
+B must ignore times from leaders other than A. For example, a deposed leader has reached 900, but A started from 500
+and created an entry with a timeout of 300. If B started from 900, that timeout would expire at once.
 """
 
 from mufakat_server.raft.core.server import Server
@@ -35,7 +35,7 @@ def now(raft: Server, now_ms: int) -> int:
 
 
 def for_message(raft: Server) -> int:
-    """Leader: returns the cluster time for an outgoing message. Also records it, to resume there if re-elected."""
+    """Leader: returns the cluster time to send. Also records that time, so that a re-elected leader resumes there."""
     time_ms = now(raft, raft.now_ms)
     on_received(raft, raft.state.term, time_ms)
     return time_ms

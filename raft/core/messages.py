@@ -3,8 +3,8 @@
 A reply repeats the `sequence` number of its request. A leader's sequence numbers strictly increase, so a reply
 proves that the follower still accepted the leader after that request was *sent*. ReadIndex and leases rely on this.
 
-Each term has its own range of numbers (`sequence_before`), so a leader that restarts and is elected again never
-reuses a number. Otherwise it could mistake the reply to an old, delayed request for the reply to a new request.
+Each term has its own range of numbers, so a leader that restarts and is elected again never reuses a number.
+Otherwise it could mistake the reply to an old, delayed request for the reply to a new request.
 """
 
 from msgspec import Struct
@@ -17,7 +17,7 @@ _TERMS_NUMBERED = 1 << 23
 
 
 def sequence_before(term: Term) -> int:
-    """Returns the number just before the sequence range of `term`. Only one process ever leads a given term."""
+    """Returns the number just before the first sequence number that the leader of `term` uses."""
     return term % _TERMS_NUMBERED * _SEQUENCES_PER_TERM
 
 
@@ -27,7 +27,6 @@ class CoreMessage(Struct, frozen=True, array_like=True, forbid_unknown_fields=Tr
 
     sender: NodeId
     to: NodeId
-    #: The sender's term.
     term: Term
     sequence: int
 
@@ -57,15 +56,15 @@ class AppendEntries(CoreMessage, frozen=True, tag=3):
     prev_log_term: Term
     leader_commit: Index
     entries: tuple[Entry, ...] = ()
-    #: Read lease grant: `(reply number, duration in ms)`, or `(0, 0)` for no grant. The lease starts at the time
-    #: when the follower sent that reply (`raft.core.leases`).
+    #: `(reply number, duration in ms)` of a lease that lets the follower serve reads from its cache, or `(0, 0)`. The
+    #: lease counts from the time when the follower sent the reply with that `number` (`raft.core.leases`).
     lease: tuple[int, int] = (0, 0)
-    #: `(index, withheld)`: clients may get the responses to entries up to `index`. The indexes in `withheld` are
-    #: exceptions, because some node may still serve the old value from its cache (`raft.core.leases`).
+    #: `(index, withheld)`: the follower may confirm writes up to `index` to its clients, except for the log indexes
+    #: in `withheld`. For those writes, some node may still serve the old value from its cache.
     release: tuple[Index, tuple[Index, ...]] = (0, ())
-    #: True if the follower must send `Applied` as soon as it applies entries, because the leader is waiting.
+    #: True if the follower must send `Applied` as soon as it applies entries. The leader is waiting to learn of that.
     wants_applied: bool = False
-    #: The leader's cluster time when it sent this message (`raft.core.cluster_time`).
+    #: The time of sending, on the clock that the leader keeps for the group (`raft.core.cluster_time`).
     time_ms: int = 0
 
 
@@ -82,9 +81,9 @@ class AppendEntriesReply(CoreMessage, frozen=True, tag=4):
     rejected_index: Index = 0
     hint_index: Index = 0
     hint_term: Term = 0
-    #: Highest index that the follower has applied. The leader uses it for cache coherence.
+    #: Highest index that the follower has applied. It tells the leader which old values have left that node's cache.
     applied_index: Index = 0
-    #: Identifies this reply in a lease grant. The follower never reuses a number, even after a restart.
+    #: `AppendEntries.lease` refers to this reply by this number. It is never reused, even after a restart.
     number: int = 0
 
 

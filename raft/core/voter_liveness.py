@@ -4,11 +4,11 @@ A configuration takes effect as soon as it is in the log (thesis 4.1). Without a
 committed nor reverted, and the group would be stuck. The leader puts each voter into one of three classes:
 
     silent    has replied to no message that was sent within the last election timeout
-    alive     is not silent, and has replied to a message that was sent in this term and after the time `after_ms`
+    alive     is not silent, and has replied to a message sent in this term and after the change was requested
     unknown   any other voter, for example just after an election
 
-An unknown voter becomes alive or silent within an election timeout. Until then the caller must retry. An old reply
-proves little, because the voter may have failed since. So `after_ms` is the time when the removal was requested.
+An unknown voter becomes alive or silent within an election timeout. Until then the caller must retry. A reply from
+before the request proves little, because the voter may have failed since. Only removals check the request time.
 """
 
 from collections.abc import Sequence
@@ -24,7 +24,7 @@ def check_removal(raft: Server, configuration: Configuration, *, after_ms: int =
     """Leader: if `configuration` removes a voter, checks that a majority of the remaining voters is alive.
 
     Args:
-        after_ms: only replies to messages sent after this time (local clock) prove that a voter is alive.
+        after_ms: the local time of the request. Only replies to later messages prove that a voter is alive.
 
     Raises:
         ConfigurationBusy: the leader does not know yet if enough voters are alive.

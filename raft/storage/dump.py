@@ -35,7 +35,7 @@ from mufakat_server.raft.storage.snapshots import DAMAGED_SUFFIX, SNAPSHOT_SUFFI
 
 @dataclass(frozen=True, slots=True)
 class Verification:
-    """The result that a node would get if it started on this directory."""
+    """The result of `verify`: whether a node could start on this directory, and with which state."""
 
     directory: Path
     #: The recovered state, or the error that would prevent the start.
@@ -68,9 +68,9 @@ class Verification:
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """The directories at or directly under a path that contain a log."""
+    """The result of `data_directories`: the directories that contain a Raft log."""
 
-    #: The path itself if it contains a log. Otherwise, the directory of each group.
+    #: The searched directory if it contains a log. Otherwise its subdirectories, one for each Raft group.
     groups: tuple[Path, ...]
     #: Directories that a node does not open: old data kept after a repair or recovery, or incomplete new data.
     unused: tuple[Path, ...] = ()

@@ -1,15 +1,15 @@
 """Reads and writes the one-line files that identify a Raft group's data directory.
 
-    INCARNATION     a random id of this directory (32 hex digits). The Raft configuration records it for the node.
-    LIFE            the *group identity*, a unique id of the group. Written once the node knows that it is
-        committed.
+    INCARNATION     the *incarnation*: a random id of this directory (32 hex digits). The Raft configuration
+                    stores each member's incarnation.
+    LIFE            the *group identity*: a unique id of the group. Written once the node knows it to be committed.
     VERSION         the log version (set of supported commands) with which the log began; 1 if the file is missing
     *.new           a temporary file that is synced and then renamed; ignored if a crash leaves it behind
 
 A directory without a log is treated as new, even if it has other files: it gets a new incarnation and has no group
-identity. So a node with a wiped disk is not mistaken for the earlier node, whose votes and acknowledgements are
-lost (docs/membership.md). The log also contains the group identity, but LIFE is usable immediately after startup,
-before the node has learned the commit index.
+identity. So the group notices that a node's disk was wiped, and that its votes and acknowledgements are lost
+(docs/membership.md). The group identity is in the log too, but a starting node does not know yet which entries are
+committed. LIFE gives it the identity at once.
 """
 
 import re

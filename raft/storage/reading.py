@@ -37,7 +37,7 @@ class Recovered:
     cut_bytes: int
     #: True if the directory had no log: the node is new or its disk was wiped.
     fresh: bool
-    #: File name of a damaged snapshot that was replaced by an older snapshot plus log entries. Otherwise empty.
+    #: File name of the latest snapshot if it is damaged and an older snapshot is used instead. Otherwise empty.
     damaged_snapshot: str
 
     @property

@@ -74,8 +74,8 @@ class SegmentWriter:
         except OSError as error:
             if error.errno not in DISK_FULL_ERRNOS:
                 raise
-            # Remove a partial write. Otherwise a shorter batch could overwrite its start and leave intact records
-            # after the end of the log.
+            # Remove the partial write. If the next write were shorter, records of this failed write would remain
+            # behind it, and recovery would find valid records after the end of the log.
             self._file.truncate(self.end)
             self._allocated = self.end
             raise DiskFull(str(error)) from error
@@ -84,8 +84,8 @@ class SegmentWriter:
     def sync(self) -> None:
         """Makes all appended data durable.
 
-        After an OSError the content of the disk is unknown. Do not retry: a retry can succeed although pages are
-        lost.
+        After an OSError the content of the disk is unknown. Do not retry: the kernel may have dropped the unwritten
+        pages, and a second sync would then report success.
         """
         self._file.sync()
         self.durable = self.end

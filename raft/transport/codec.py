@@ -1,7 +1,7 @@
 """Encodes peer messages as msgpack lists, `[tag, field, field, ...]`, in the field order of `raft.core.messages`.
 
-An entry is `[term, time_ms, kind, data]`, and its index is derived from `prev_log_index`. A snapshot's metadata and
-configuration form one flat list. A frame of the stream is `[[group, message], ...]`:
+A log entry is `[term, time_ms, kind, data]`, and its index is derived from `prev_log_index`. On the WebSocket between
+two nodes, one frame carries several messages, as `[[group, message], ...]`:
 
     [["lock", [10, "node2", "node1", 7, [b"..."]]]]    Raft group "lock": `Forward` (tag 10), node2 to node1, batch 7
 
@@ -61,7 +61,7 @@ class _Snapshot(Struct, array_like=True, forbid_unknown_fields=True):
 
 
 def _shape(cls: type[PeerMessage], **forms: Any) -> Any:
-    """Returns a copy of the struct class in which the given fields have different types."""
+    """Returns a copy of the struct class `cls` with other field types. `forms` maps a field name to its new type."""
     described = [
         (field.name, forms.get(field.name, field.type), *([] if field.default is NODEFAULT else [field.default]))
         for field in fields(cls)
@@ -106,7 +106,7 @@ def _to_wire(message: PeerMessage) -> Any:
         row = [AppendEntries.__struct_config__.tag, *astuple(message)]
         row[1 + _ENTRIES_AT] = tuple(map(_ENTRY_FIELDS, message.entries))
         if not message.time_ms:
-            # Omit the last field, `time_ms`, if it is 0. It is 0 for peers of an old release that cannot decode it.
+            # Omit the last field, `time_ms`. Old releases cannot decode that field, so it is 0 in messages to them.
             del row[-1]
         return row
     if type(message) is InstallSnapshot:
@@ -173,8 +173,8 @@ def decode_chunk(data: bytes) -> SnapshotChunk:
 
 def encode_chunk_reply(reply: SnapshotChunkReply) -> bytes:
     row = [reply.next_offset, reply.reply]
-    # Omit an empty `refusal`, because earlier releases expect two fields. If it is set, they fail to decode the
-    # reply. That is harmless: the error ends the transfer, as the refusal would.
+    # Omit an empty `refusal`, because earlier releases expect two fields. They cannot decode a reply that has a
+    # refusal. That is harmless, because the decoding error ends the transfer, just as the refusal would.
     return pack_known([*row, reply.refusal] if reply.refusal else row)
 
 
@@ -189,8 +189,8 @@ def encode_for(group: str, message: PeerMessage) -> bytes:
 
 
 def take_frame(waiting: deque[bytes]) -> bytes:
-    """Pops messages that `encode_for` has encoded and returns them as one frame. Always takes the first message,
-    and further messages while the frame stays within its limits."""
+    """Removes messages (from `encode_for`) from `waiting` and returns them as one frame. Always takes the first
+    message, and takes more while the frame stays within its limits."""
     taken = [waiting.popleft()]
     size = len(taken[0])
     while waiting and len(taken) < FRAME_MESSAGES_MAX and size + len(waiting[0]) <= FRAME_BYTES_MAX:
@@ -222,8 +222,8 @@ def encode_admission_request(request: JoinRequest) -> bytes:
 def encode_admission_reply(reply: JoinReply, *, to_version0: bool = False) -> bytes:
     """Encodes a join reply. Omits `begins` if it has its default, because earlier releases do not know that field.
 
-    Set `to_version0` if the requester runs the old release `fc3f489`. A node that has data then sends only the
-    fields of that release. Otherwise the requester could not decode the reply, and would create a second group.
+    Set `to_version0` if the requester runs the old release `fc3f489`, which cannot decode the newer fields. They are
+    then omitted if this node has data. Without a readable reply, the requester would create a second Raft group.
     """
     values = astuple(reply)
     if to_version0 and reply.verdict != EMPTY:

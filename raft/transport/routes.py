@@ -2,13 +2,13 @@
 
     POST /raft/{group}/request_vote      RequestVote -> its reply (all bodies are msgpack)
     POST /raft/{group}/append_entries    AppendEntries -> its reply
-    POST /raft/{group}/install_snapshot  snapshot chunk -> the next offset, or the core's reply
+    POST /raft/{group}/install_snapshot  snapshot chunk -> the next offset, or the final Raft reply
     POST /raft/{group}/members           MemberChange for the leader -> its outcome
     POST /raft/{group}/inquiry           a service's query or probe -> its reply (`raft.queries`)
     POST /raft/{group}/admission         JoinRequest -> JoinReply; also open to nodes that are not members
     GET  /raft/namesake                  200 if the sender is this process, else 409 (`raft.transport.duplicate_id`)
     GET  /raft/stream                    one-way WebSocket: binary frames with messages, and text frames with the
-                                         sender's group identities
+                                         sender's group identities (the unique id of each of its Raft groups)
 
 A request without the cluster secret gets 401 and no other information. A sender gets 403 if it belongs to another
 cluster, or if no group of this node accepts its requests (`raft.transport.identity`). Error responses are JSON, as
@@ -65,7 +65,7 @@ from mufakat_server.raft.transport.identity import (
 from mufakat_server.raft.transport.peers import Peers
 from mufakat_server.raft.transport.stream import TEXT, Stream
 
-#: Maximum time that a POST waits for the core's reply, which may need a disk write.
+#: Maximum time that a POST waits for the reply of the Raft algorithm, which may need a disk write.
 REPLY_TIMEOUT_S = 1.0
 CONTENT_TYPE = "application/msgpack"
 #: The `reason` of the error response for each status. Peers look only at the status.
@@ -82,8 +82,8 @@ _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
     "request_vote": RequestVote,
     "append_entries": AppendEntries,
 }
-#: These replies count towards quorums, so they are rejected if the sender's disk was replaced. A ReadIndex request
-#: counts too, but needs no entry here: only a leader uses it, and a leader checks the disk for all requests.
+#: These replies count towards quorums, so they are rejected if the sender has lost its disk since it joined.
+#: ReadIndex is not listed: only a leader handles it, and a leader makes the same check for every request.
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
 logger = get_logger("raft.transport")
@@ -205,7 +205,7 @@ class PeerListener:
         if kind == TEXT:
             claims.update(data.decode("utf-8", "replace"))
         if claims.cluster != self._cluster.id and self._is_of_other_cluster(peer, claims):
-            # One side has learned its cluster id since the handshake, and the ids differ. A reconnect gets a 403.
+            # The cluster ids differ, but one of them was still unknown at the handshake. A reconnect gets a 403.
             return False
         if kind == TEXT:
             return True
@@ -233,7 +233,7 @@ class PeerListener:
         return True
 
     def _accepting_node(self, request: web.Request) -> RaftNode:
-        """Returns the replica of the request's group. Raises an HTTP error if it rejects the sender."""
+        """Returns this node's replica of the group in the URL. Raises an HTTP error if the sender is rejected."""
         peer, claims = self._authenticate(request)
         node = self._node(request)
         if not self._accepts(node, peer, claims):
@@ -244,7 +244,7 @@ class PeerListener:
         return node
 
     def _maybe_learn_cluster(self, node: RaftNode, peer: NodeId, claims: PeerClaims) -> None:
-        """Adopts the sender's cluster id if this node has no id yet, and only if the sender is its leader."""
+        """Adopts the sender's cluster id if this node has none yet and the sender is the group's leader."""
         if node.admitted and peer == node.core.state.leader:
             self._cluster.maybe_learn(claims.cluster)
 

@@ -4,8 +4,8 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-# Import the client library that is bundled with the server, or else the copy in the git clone. A separately
-# installed library may be from another release, or may be missing (as after `pip install --editable .`).
+# Put the server's own copy of the client library first on the path: `shared` in a package, `clients/python` in a git
+# clone. A separately installed library may be from another release, or missing (after `pip install --editable .`).
 _HERE = Path(__file__).parents[2]
 sys.path[:0] = [str(path) for path in (_HERE / "shared", _HERE / "clients" / "python") if path.is_dir()]
 

@@ -26,9 +26,8 @@ from mufakat_server.services.launcher.waiting import (
 def repair_node(context: LauncherContext, node_id: str) -> None:
     """Repairs one node, and waits until it is a voter in each group again.
 
-    An interrupted repair can be repeated. Until its files are moved, the node still reports the damage, so the
-    repair starts again. The move comes after the membership change, so after the move the node only needs a
-    restart.
+    An interrupted repair is safe. If the damaged files are not moved yet, the node still reports them, and the repair
+    can be run again. If they are moved, the membership change is already done, and the node only needs a restart.
     """
     context.home.require_cluster()
     with context.home.exclusive():

@@ -1,7 +1,7 @@
 """Implements `mufakat restore`, which loads a backup into a stopped local cluster or a single stopped node.
 
 A restore gives the Raft group a new identity (`life` in the code), which contains the time at which the restore
-began. This module is slow to import, because it loads the services.
+began. A journal file records an unfinished restore. This module is slow to import, because it loads the services.
 """
 
 import contextlib
@@ -46,7 +46,8 @@ def restore_cluster(home: Home, file: Path, topology_name: str = "") -> None:
     """Restores a backup on every node of its group in a stopped local cluster. Resumes an interrupted restore.
 
     Args:
-        topology_name: defaults to the last topology that ran, else the only one with data, else `separated`.
+        topology_name: the layout of the nodes. If empty, the first of these applies: the last topology that ran, the
+            only topology that has data, `separated`.
     """
     with home.exclusive():
         _check_down(home)
@@ -160,8 +161,8 @@ def _load_again(file: Path, pending: Restoring | None, published: Sequence[Path]
     with reading_under(file):
         has_begun = any(map(was_started, published))
     if not has_begun and wall_us() - made_us(pending.life) > LIFE_AGE_US_MAX:
-        # Do not resume an old restore. The first fencing token and message id are computed from the time at which
-        # the restore began. Another restore since then may have issued the same values already.
+        # Do not resume an old restore. Fencing tokens and message ids restart at a number computed from the start
+        # time of the restore. A later restore may already have issued tokens and ids in that range.
         raise Conflict(
             f"A restore of the group {pending.group} was interrupted, and that is more than a day ago: it has to "
             "start again. `mufakat restore --abandon` gives it up; then restore."

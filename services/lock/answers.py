@@ -1,7 +1,7 @@
 """Defines the responses of the lock operations. Times are in seconds from now; a time in the past is 0.
 
-A hold is one grant of a lock to one owner. A lock with slots is a semaphore. A period is a label, such as a date,
-for work that must run only once.
+A hold is one grant of a lock to one owner. A lock with slots is a semaphore. A period is a label, such as a date.
+Work that must run once per period acquires the lock with that label, and releases it with `done`.
 """
 
 from typing import Any, Literal
@@ -42,9 +42,9 @@ class Granted(Answer, kw_only=True):
 
 
 class NotGranted(NotDone, kw_only=True):
-    """The lock was not granted. `locked`: the lock is in use. `timeout`: the wait timed out. `done`: the work of
-    this period is already done. `not_held`: this is a retry of a granted request, and its hold has ended. `current`
-    is the holder with the lowest token."""
+    """The lock was not granted. `reason` is `locked` (the lock is in use), `timeout` (the request waited too long),
+    `done` (the work of the requested period is already done) or `not_held` (the request is a retry; it was granted
+    before, but that hold has ended). `current` is the holder with the lowest fencing token."""
 
     reason: Literal["locked", "timeout", "not_held", "done"]
     current: CurrentHolder | UnsetType | None = UNSET
@@ -209,9 +209,9 @@ class Deadlock(Struct):
 
 class Graph(Answer, kw_only=True):
     """The wait-for graph. Nodes are locks and owners. An edge means that an owner `holds` or `waits` for a lock;
-    each lock shows its first 16 holders and its first 16 waiters. `left_out` is true if connected parts of the
-    graph are omitted. Pass `next` as `after` to get the next page; it is null on the last page. `deadlocks` lists
-    the last 100 requests that were rejected as deadlocks, newest first."""
+    each lock shows its first 16 holders and its first 16 waiters. `left_out` is true if a size limit cut off
+    related locks or owners. Pass `next` as `after` to get the next page; it is null on the last page. `deadlocks`
+    lists the last 100 requests that were rejected as deadlocks, newest first."""
 
     nodes: list[Node]
     edges: list[Edge]
@@ -220,7 +220,7 @@ class Graph(Answer, kw_only=True):
     deadlocks: list[Deadlock]
 
 
-#: Maps result fields that contain cluster time to the fields that replace them in a response.
+#: The state machine reports absolute times on the Raft group's clock (cluster time). Responses rename these fields.
 _SECONDS_NAMES = {"expires_ms": "expires_in_s", "deadline_ms": "deadline_in_s"}
 
 

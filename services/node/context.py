@@ -38,13 +38,12 @@ class NodeContext:
     encryption: Encryption = Encryption()  # noqa: RUF009 - it has no state
     #: The groups that this node does not serve because their data is damaged.
     damaged: dict[str, "DamagedGroup"] = field(default_factory=dict)
-    #: The groups that delay requests because this node has just started. Usually empty.
+    #: The groups whose requests must wait until this node has caught up after its start. Usually empty.
     starting: dict[str, "StartGate"] = field(default_factory=dict)
     #: The last successful measurement of the space on the data directory's file system.
     disk_space: DiskSpace | None = None
     #: An error text if another node has the same id, otherwise empty.
     namesake: str = ""
-    #: True if the Redis listener is open.
     serves_redis: bool = False
     cluster: ClusterId = field(default_factory=ClusterId)
     #: The local (not replicated) state of each service, keyed by its class.
@@ -55,7 +54,7 @@ class NodeContext:
     tokens: Tokens = field(init=False)
     #: Samples of this node's metrics from the last minutes.
     history: History = field(init=False)
-    #: The state that the per-client limits on pending writes share (`raft.flow_control`).
+    #: The node-wide state of the quotas that limit each client's pending writes (`raft.flow_control`).
     sharing: NodeQuotas = field(init=False)
     #: Tasks that outlive the request that started them.
     background: Background = field(default_factory=Background)
@@ -75,7 +74,7 @@ class NodeContext:
 
     @property
     def waiter_prefix(self) -> str:
-        """The prefix of the ids that this run of the node gives to waiting requests. No other run uses it."""
+        """The prefix of the ids of waiting requests, such as a blocked acquire. It is unique to this process."""
         return f"{self.settings.node_id}:{self.boot}:"
 
     async def wait_started(self, group: str) -> None:

@@ -25,7 +25,7 @@ class Environment:
 
     #: The clock for leases and timeouts, in milliseconds.
     clock_ms: clock.Clock = clock.now_ms
-    #: The wall clock, in microseconds since 1970. Used for names, for display and for times that clients give.
+    #: The wall clock, in microseconds since 1970. Used in generated names, for display, and for clients' dates.
     wall_us: Callable[[], int] = clock.wall_us
     #: Measures durations in seconds. Used only for metrics and logging.
     stopwatch_s: Callable[[], float] = perf_counter
@@ -47,5 +47,4 @@ class Environment:
         return self.wall_us() // 1_000
 
 
-#: The default environment.
 SYSTEM = Environment()

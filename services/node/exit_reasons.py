@@ -1,4 +1,4 @@
-"""Describes the error that ended a node's process, and gives advice, for the last log line.
+"""Builds the last log line of a node that ends with an error: a description of the error, and advice.
 
 The description names the affected file. The advice suggests a broken disk only if the errno indicates one.
 """
@@ -72,7 +72,7 @@ class CannotListen(OSError):
 
 
 def describe(error: BaseException) -> str:
-    """Formats an error for an operator. Includes the file names of an OS error, and the type of an unknown error."""
+    """Formats an error for an operator. An OS error shows its file names, and an unknown error shows its type."""
     text = str(error)
     if isinstance(error, StorageError | SettingsError | UnknownCommand) and text:
         return text
@@ -83,7 +83,6 @@ def describe(error: BaseException) -> str:
 
 
 def advice_for(error: BaseException) -> str:
-    """Returns advice for an error that ended the process."""
     if isinstance(error, WrongCluster):
         return error.advice
     if isinstance(error, CorruptStorage):

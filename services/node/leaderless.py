@@ -1,4 +1,4 @@
-"""Fails waiting requests (for a message, a lock or a change) when the node has had no leader for some time.
+"""Fails waiting requests, such as a blocked acquire or receive, when the node has had no leader for some time.
 
 A node that is partitioned from its peers may still have clients, and their requests would wait there in vain. An
 election takes less than `LEADERLESS_SECONDS`. After that time, waiting requests get the same error as new requests,
@@ -13,7 +13,6 @@ from mufakat_server.raft.node import RaftNode
 #: Topic of the event that is sent after every `LEADERLESS_SECONDS` without a leader. Its body is the error.
 LEADERLESS_TOPIC = "node.leaderless"
 LEADERLESS_SECONDS = 3.0
-#: Interval between checks for a leader.
 POLL_SECONDS = 0.5
 
 

@@ -38,7 +38,7 @@ class Disk:
     directory: Path
     #: The state machine after the last entry was applied.
     machine: ReplicatedMachine
-    #: The log position of that state. The configuration has no voters if the log records no members.
+    #: The index, term, time and members at that entry. There are no voters if the log records no members.
     meta: SnapshotMeta
     hard_state: HardState
     #: Time of the last write to the directory, in microseconds since 1970.
@@ -50,7 +50,7 @@ class Disk:
 
 
 def load_disk(contents: Recovered, group: str) -> Disk:
-    """Loads the snapshot and applies all later entries. Converts data of log version 0 (the oldest format).
+    """Loads the snapshot and applies all later entries. Also converts data in the oldest format (version 0).
 
     Raises:
         CorruptSnapshot, CorruptLog: the data is invalid.
@@ -84,7 +84,8 @@ def load_disk(contents: Recovered, group: str) -> Disk:
 def loaded_machine(
     group: str, chunks: Iterable[bytes], path: str, *, begins: int = FIRST_VERSION
 ) -> ReplicatedMachine:
-    """Returns a state machine restored from the snapshot `chunks`. `begins` is the initial version of its log.
+    """Returns a state machine restored from the snapshot `chunks`. `begins` is the log version (the set of
+    supported commands) with which the group's log began.
 
     Raises:
         CorruptSnapshot: the chunks are not a valid snapshot of this group. The error names `path`.
@@ -101,7 +102,7 @@ def loaded_machine(
 
 
 def _written_us(directory: Path) -> int:
-    """Returns the latest modification time of the files. For a copy, this may be later than the real write."""
+    """Returns the latest modification time of the files. In a copied directory, it may be the time of copying."""
     with os.scandir(directory) as found:
         return max((each.stat().st_mtime_ns for each in found if each.is_file()), default=0) // 1_000
 

@@ -22,8 +22,8 @@ operations = Operations()
 
 
 class ConnectionIds:
-    """Numbers the listed connections. The first number depends on the boot id, so that a list from before a restart
-    does not name another client. JavaScript can represent all numbers exactly."""
+    """Generates connection ids. They start at a different number after each restart, so that an old id cannot close
+    another client's connection. All ids are below 2**53, so JavaScript can represent them exactly."""
 
     def __init__(self, boot: str) -> None:
         self.numbers = count(1 + (int.from_bytes(boot.encode()) % 999_983) * 10**9)
@@ -55,7 +55,7 @@ class ShownConnection(Struct):
 class ShownConnections(Answer, kw_only=True):
     """`count` is the number of matching connections, and `connections` has the busiest of them. A connection has
     `id`, `address`, `protocol` (`http`, `stream`, `redis` or `sqs`), `user` (the name of its token, or null), `name`
-    (as the client states it), `age_s`, `requests` and `requests_per_s` (the average of five seconds)."""
+    (as the client states it), `age_s`, `requests` and `requests_per_s` (averaged over five seconds)."""
 
     node: str
     count: int
@@ -90,7 +90,7 @@ async def connections(call: Call, body: ConnectionsQuery) -> ShownConnections:
 async def close_connection(call: Call, body: CloseBody) -> Closed | NoSuchConnection:
     """Close a client connection of this node.
 
-    The effect is that of a network failure: the client's waits end, and most clients connect again.
+    The effect is that of a network failure: the client's waiting requests end, and most clients reconnect.
     """
     for each in _open(call.context):
         if each.usage.id == body.id:

@@ -11,8 +11,8 @@ State = Literal["ready", "in_flight", "delayed", "dead"]
 
 
 class Enqueued(Answer, kw_only=True):
-    """`msg_id` is a decimal number as a string. If `duplicate` is true, nothing was enqueued and `msg_id` is the
-    message that already has the `dedup_id`. `warning` is set if `not_before` is in the past."""
+    """`msg_id` is a decimal number as a string. If `duplicate` is true, a message with the same `dedup_id` exists:
+    nothing was enqueued, and `msg_id` is the id of that message. `warning` is set if `not_before` is in the past."""
 
     msg_id: str
     duplicate: bool | UnsetType = UNSET
@@ -84,8 +84,8 @@ class Popped(Answer, kw_only=True):
 
 
 class Acknowledged(Answer, kw_only=True):
-    """The message was removed. `msg_ids`, `duplicates` and `warning` describe the new messages in the request's
-    `then` field."""
+    """The message was removed. If the request enqueued new messages through its `then` field, `msg_ids`, `duplicates`
+    and `warning` describe them."""
 
     msg_ids: list[str] | UnsetType = UNSET
     duplicates: list[str] | UnsetType = UNSET
@@ -93,8 +93,8 @@ class Acknowledged(Answer, kw_only=True):
 
 
 class NotCurrent(NotDone, kw_only=True):
-    """`stale_receipt`: the receipt belongs to an earlier delivery. `not_in_flight`: the message is unknown or done.
-    """
+    """`stale_receipt`: the receipt belongs to an earlier delivery. `not_in_flight`: the message is unknown or
+    already finished."""
 
     reason: Literal["stale_receipt", "not_in_flight"]
 

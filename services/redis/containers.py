@@ -1,4 +1,7 @@
-"""Gives Redis commands access to the elements of one key, and charges the work to the command's budget."""
+"""Gives Redis commands access to the elements of one key, such as a hash or a list.
+
+Each element has its own key and value. A command may do only a limited amount of work, counted in *steps* of 0.1 us.
+"""
 
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
@@ -12,20 +15,19 @@ from mufakat_server.services.redis.replies import NO_ARRAY, RedisError
 from mufakat_server.services.redis.staging import ELEMENT_STEPS, StagedChanges
 from mufakat_server.services.redis.table import Arguments
 
-#: Costs in steps of about 0.1 us: opening a leaf, and searching for a key.
+#: The steps for reading one page of elements, and for finding one element by its key.
 PAGE_STEPS, FIND_STEPS = 100, 80
-#: Maximum cost of matching one text, which cannot pause.
+#: Maximum steps for matching one text against a glob pattern. The match blocks the event loop.
 MATCH_STEPS_MAX = 500_000
-#: Maximum number of elements that one `HSCAN`, `SSCAN` or `ZSCAN` examines, and that it examines at least. Small
-#: collections need one call, as in Redis.
+#: Bounds for the `COUNT` of `HSCAN`, `SSCAN` and `ZSCAN`. As in Redis, a small collection needs only one call.
 SCANNED_MAX, SCANNED_MIN = 10_000, 128
 
-#: The position of a key, or the position at which to insert it; and its value, or None.
+#: `(position, value)` of an element. For a missing element: `(position at which to insert it, None)`.
 Found = tuple[int, bytes | None]
 
 
 class Container:
-    """The collection of one key. A missing key is an empty collection, and an empty collection removes its key.
+    """The collection of one key. A missing key reads as empty, and removing the last element removes the key.
 
     Raises `RedisError` if the key has another type. A command must not use two containers for one key together.
     """
@@ -50,7 +52,7 @@ class Container:
         return self.find(key)[0]
 
     def find_all(self, keys: Sequence[bytes], start: int = 0, stop: int | None = None) -> list[Found]:
-        """Works like `find` for keys that belong between these positions. Many keys are found in one pass."""
+        """Returns `find(key)` for each key. Their positions must be between `start` and `stop`."""
         stop = self.count if stop is None else stop
         if len(keys) * FIND_STEPS <= (stop - start) * ELEMENT_STEPS or len(keys) == 1:
             return [self.find(key) for key in keys]
@@ -67,13 +69,13 @@ class Container:
         return found
 
     def pages(self, start: int, stop: int, *, reverse: bool = False) -> Iterator[Page]:
-        """Yields elements to search in. See `Collection.pages`."""
+        """Yields the elements from position `start` up to `stop`, in pages of `(keys, values)`."""
         for page in self.value.pages(start, stop, reverse=reverse):
             self.staged.spend(PAGE_STEPS)
             yield page
 
     def read(self, start: int, stop: int, weight: int = 1) -> Page:
-        """Returns elements for a reply. `weight` is the cost of one, relative to a plain string."""
+        """Returns elements for a reply. `weight` multiplies the steps that are counted for each element."""
         self.staged.spend_elements(weight * max(0, min(stop, self.count) - start))
         keys: list[bytes] = []
         values: list[bytes] = []
@@ -96,8 +98,8 @@ class Container:
         self.splice(position, position + (before is not None), [key], [value])
 
     def update(self, changes: Mapping[bytes, bytes | None], start: int = 0, stop: int | None = None) -> int:
-        """Sets the values of these keys; None removes a key. Returns how many of the keys existed. See `find_all` for
-        the positions."""
+        """Sets the values of these keys; None removes a key. Returns how many of the keys existed. Their positions
+        must be between `start` and `stop`."""
         self.staged.spend_elements(2 * len(changes))
         keys, existed = sorted(changes), 0
         splices: list[Splice] = []
@@ -105,7 +107,7 @@ class Container:
             value = changes[key]
             existed += before is not None
             if not value and value == before:
-                # Nothing changes: a missing key is removed, or a set gets a member that it has.
+                # Nothing changes: the key to remove is missing, or the member to add is already in the set.
                 continue
             is_adjacent = splices and splices[-1][1] == position
             first, _, new_keys, new_values = splices.pop() if is_adjacent else (position, position, [], [])
@@ -119,10 +121,10 @@ class Container:
         return existed
 
     def scan(self, arguments: Arguments, prefix: bytes, stop: int) -> tuple[bytes, list[tuple[bytes, bytes]]]:
-        """Runs one step of a scan over the keys `prefix + hashed(member)`, which end at position `stop`. Returns the
-        next cursor, and the members that match with their values.
+        """Runs one call of a scan. Returns the next cursor and the matching `(member, value)` pairs.
 
-        The cursor is a checksum. So it is valid at every node, and no member is missed while others change.
+        The elements before position `stop` are sorted by their keys, `prefix + checksum + member`. The cursor is the
+        next checksum, not a position. So it is valid on every node, and concurrent changes cannot hide a member.
         """
         cursor, count, pattern = scan_options(arguments)
         if cursor >> 8 * CHECKSUM_BYTES:
@@ -131,7 +133,7 @@ class Container:
         keys, values = self.read(start, min(stop, start + count), weight=3)
         following = 0
         if start + count < stop:
-            # Also return the remaining members with the last checksum, because the cursor cannot separate them.
+            # More members may share the last checksum. Return them now, because the next cursor skips that checksum.
             following = (int.from_bytes(keys[-1][len(prefix) : member_at]) + 1) % (1 << 8 * CHECKSUM_BYTES)
             end = self.rank(prefix + following.to_bytes(CHECKSUM_BYTES)) if following else stop
             more_keys, more_values = self.read(start + count, end, weight=3)
@@ -150,7 +152,7 @@ class Poppable(Protocol):
 
 
 def matches(staged: StagedChanges, pattern: bytes, text: bytes) -> bool:
-    """Returns whether the text matches a glob pattern. The worst case compares all pairs of their bytes."""
+    """Returns whether the text matches a glob pattern. Counts steps for the worst case, which is quadratic."""
     steps = ELEMENT_STEPS + len(pattern) * len(text) // PAIRS_PER_STEP
     if steps > MATCH_STEPS_MAX:
         raise RedisError("ERR the pattern is too long for a member of this size")
@@ -185,7 +187,7 @@ def span(first: int, last: int, count: int) -> tuple[int, int]:
 
 
 def sample(container: Container, start: int, stop: int, count: int) -> Page:
-    """Returns random elements from these positions: `count` distinct ones, or with a negative `count` any."""
+    """Returns `abs(count)` random elements between `start` and `stop`. A negative `count` allows repeats."""
     staged, size = container.staged, stop - start
     if not size or count >= size:
         return container.read(start, stop, weight=2)

@@ -1,8 +1,9 @@
-"""Ends the commands of a connection at a point at which the client can safely continue on another node.
+"""Stops serving a Redis connection at a point where the client can safely continue on another node.
 
-A client that loses its connection repeats a whole pipeline or transaction, so the end must not fall inside one. The
-protocol does not mark the end of a pipeline, and a pipeline may arrive in parts. But its client sends nothing new
-before it has all replies. So the last byte of the replies is held back until the client has been quiet for a moment:
+A client that loses its connection repeats its whole pipeline or transaction, so the node must not stop inside one.
+The protocol does not mark the end of a pipeline, and a pipeline may arrive in parts. But a client starts its next
+pipeline only after it has all replies. So the node withholds the last byte of the replies. If the client then stays
+quiet for a moment, the pipeline is complete: the node sends that byte and runs no more commands.
 
     client   INCR a  INCR a     INCR a                        INCR a (never runs)
     node                 :1 :2         :3    (quiet) last byte
@@ -19,15 +20,15 @@ from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.requests import ProtocolError, Requests
 from mufakat_server.services.redis.session import Session
 
-#: A client is quiet if it sends nothing for this time, twice in a row. After a stall of the event loop, the first
-#: timer may run before the socket is read.
+#: A client is quiet if it sends nothing for two such intervals. One is not enough: after a stall of the event loop,
+#: the timer may fire while data is still unread.
 QUIET_SECONDS = 0.015
-#: These libraries resend a command if its connection closes, but report an error reply or use up their retries on it.
+#: These libraries resend a command after a disconnect. They get no error reply, which could make the command fail.
 RESENDING_LIBRARIES = (b"go-redis", b"ioredis", b"jedis", b"lettuce", b"node-redis", b"redis-py")
-#: A younger connection may not have named its library yet.
+#: On a connection younger than this, the client may not have reported its library name yet.
 HANDSHAKE_SECONDS = 0.5
-#: Redisson's locks fail after `READONLY`, but are retried after this error. Redisson does not name its library, so
-#: the docs give it a client name.
+#: Replaces `READONLY`, the usual error of a stopping node, for Redisson, which retries its locks only after this
+#: error. Redisson reports no library name, so users must set the client name "redisson".
 _TRY_AGAIN = RedisError("TRYAGAIN this node is stopping, so the command was not executed")
 
 
@@ -51,8 +52,8 @@ class Finisher:
         #: Completes after the last reply.
         self.done: asyncio.Future[None] = self._loop.create_future()
         self._held = b""
-        #: True if later commands get an error reply. Stays False if an earlier command has no reply: the client would
-        #: match the error to that command, which may have run.
+        #: True if commands that arrive after the stop get an error reply. Stays False if an earlier command is
+        #: unanswered. That command may have run, and the client would take the error for its reply.
         self._rejects = False
 
     def write(self, replies: bytes) -> None:
@@ -74,7 +75,7 @@ class Finisher:
             self._loop.call_later(QUIET_SECONDS, self._check_quiet, self._requests.total_bytes, False)
 
     def on_late_input(self, data: bytes) -> None:
-        """Tells the client that its commands after the end did not run, unless its library resends them anyway."""
+        """Replies with an error to each command that arrives after the stop, unless the client will resend it."""
         if not self._rejects:
             return
         self._requests.feed(data)

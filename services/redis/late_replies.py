@@ -19,8 +19,8 @@ _EXPIRED = RedisError("ERR the command was carried out, but its key expired befo
 
 
 class LateReplies:
-    """Finds the keys of one commit (a batch of writes) that expired before its commands got their replies. `index`
-    is the commit's log index, and `applied_ms` is the cluster time at which it was applied."""
+    """Corrects the replies of one commit, which is a batch of writes in one log entry. `index` is the log index of
+    the commit, and `applied_ms` is the time at which it was applied, on the Raft group's clock (cluster time)."""
 
     def __init__(self, node: RaftNode, changes: Mapping[str, StagedChange], index: int, applied_ms: int) -> None:
         self._node = node
@@ -55,10 +55,10 @@ class LateReplies:
             is_replaced = self._expired[key]
             is_pinned = self._changes[key][4]
             if outcome == OK and is_pinned and (is_replaced or self._is_late):
-                # The key was set as a lock (`NX` with an expiry pins it). Reply nil, so that lock libraries retry.
+                # The key is a lock: `SET NX PX` pins a key against eviction. Reply nil, so that lock libraries retry.
                 return None
             if is_replaced and self._is_late:
-                # Reply with an error, not nil, to avoid an automatic retry. A script may have had other effects.
+                # Nil would make the client retry. The command may be a script whose other effects must not repeat.
                 return _EXPIRED
         return outcome
 

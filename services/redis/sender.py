@@ -1,4 +1,7 @@
-"""Replicates the changes of a batch of Redis commands as one `Commit` log entry, one commit at a time."""
+"""Replicates the changes of a batch of Redis commands as one `Commit` log entry, one commit at a time.
+
+A `Draft` is a collection (hash, list, ...) with uncommitted splices. A splice replaces a range of its elements.
+"""
 
 from collections.abc import Mapping, Set
 from contextlib import suppress
@@ -17,16 +20,17 @@ from mufakat_server.services.replicated.machine import machine_of
 
 #: Maximum number of retries of a commit after an unknown outcome.
 RETRIES_MAX = 3
-#: Maximum cost of applying one commit of a long run, in steps. Such an entry takes about twice as long as others.
-#: BullMQ needs this: it moves up to 1,000 jobs in one script, and makes no progress if that script fails.
+#: Maximum cost of applying the commit of one large command, in steps of about 0.1 us. The limit is high for BullMQ,
+#: which moves up to 1,000 jobs in one script and makes no progress if that script fails. Applying such a commit
+#: takes about twice as long as other log entries.
 ENTRY_STEPS_MAX = 1_500_000
-#: Costs of applying a commit: per key, per written or deleted key, per tag, per splice, and per element or message.
-#: The similar constants in `staging` are the costs of running a command.
+#: Steps to apply a commit: per key, per written or deleted key, per tag, per splice, and per element or message.
 KEY_STEPS, WRITE_STEPS, TAG_STEPS, SPLICE_STEPS, ELEMENT_STEPS = 50, 250, 50, 280, 10
 
 
 def changes_and_edits(staged: StagedChanges) -> tuple[tuple[Change, ...], tuple[Edit, ...]]:
-    """Returns the fields of a commit. Each draft becomes an edit and a change with `KEEP_VALUE`."""
+    """Returns the `changes` and `edits` of a commit. For a `Draft`, the edit carries the splices, and the change has
+    the placeholder `KEEP_VALUE` instead of the whole collection."""
     changes = staged.changes
     edits: tuple[Edit, ...] = ()
     if staged.has_drafts:
@@ -36,7 +40,7 @@ def changes_and_edits(staged: StagedChanges) -> tuple[tuple[Change, ...], tuple[
 
 
 def entry_steps(staged: StagedChanges) -> int:
-    """Estimates the time for which every replica is busy with the commit. Applying an entry cannot pause."""
+    """Estimates how long applying the commit blocks each replica, in steps."""
     steps = KEY_STEPS * len(staged.names) + ELEMENT_STEPS * len(staged.messages)
     for name, value, _, tags, _ in staged.changes.values():
         if value is not None or staged.versions.get(name) != 0:
@@ -48,7 +52,7 @@ def entry_steps(staged: StagedChanges) -> int:
 
 
 class Sender:
-    """Numbers and retries commits. The group applies each commit once (`services.cache.replicated.last_commits`)."""
+    """Numbers and retries commits. The state machine detects a retry by its number and applies it only once."""
 
     def __init__(self, context: NodeContext, call: Call) -> None:
         self._node = context.nodes[GROUP]
@@ -66,8 +70,8 @@ class Sender:
     async def send(
         self, versions: Mapping[str, int], staged: StagedChanges, subscriptions: int | None
     ) -> dict[str, Any]:
-        """Commits `staged` if the keys still have these `versions`. Returns the result, or raises `RaftError`. See
-        `Commit` for `subscriptions`."""
+        """Commits `staged` if its keys still have these `versions`. If `subscriptions` is set, the table of subscribers
+        and blocked clients must also have that version. Returns the result, or raises `RaftError`."""
         self.changing = staged.changes.keys()
         try:
             return await self._send(versions, staged, subscriptions)
@@ -75,7 +79,7 @@ class Sender:
             self.changing = frozenset()
 
     async def claim(self, names: Set[str]) -> None:
-        """Asks the other nodes not to change these keys until this sender's next commit, or raises `RaftError`."""
+        """Asks the other nodes not to change these keys until this sender's next commit. May raise `RaftError`."""
         if self.is_known:
             self._number += 1
             command = Commit((), (), self._node.id, self._id, self._number, claims=tuple(sorted(names)))
@@ -101,7 +105,7 @@ class Sender:
             except OutcomeUnknown as error:
                 unknown = error
             except RaftError as error:
-                # This attempt was not applied. Raise its error only if no earlier attempt had an unknown outcome.
+                # This attempt was not applied. If an earlier attempt may have been, the outcome is still unknown.
                 if unknown is None:
                     raise
                 if isinstance(error, NoQuorum):

@@ -1,7 +1,7 @@
 """SQS errors, with their HTTP status and their codes in the JSON protocol and in the query protocol.
 
-To reject a request, raise `SqsError` with a code from `ERRORS`. Programs compare the messages, too. So use Amazon's
-text where it is known, without an added hint, even if its grammar is odd.
+To reject a request, raise `SqsError` with a code from `ERRORS`. Some applications compare error messages, too. So
+use Amazon's exact message where it is known, even if its grammar is odd, and add no hint.
 """
 
 import re
@@ -15,7 +15,7 @@ from mufakat_server.services.api.errors import from_raft
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """One row of `ERRORS`. `query` and `json` are the codes in the two protocols. The default is the row's key."""
+    """One row of `ERRORS`. `query` and `json` are the codes in the two protocols. If empty, the row's key is used."""
 
     status: int = 400
     #: The code in the query protocol. SDKs that use the JSON protocol report this code, too.
@@ -76,7 +76,7 @@ ERRORS: dict[str, Kind] = {
     "SignatureDoesNotMatch": Kind(403, json="InvalidSignatureException"),
 }
 
-#: SQS codes by the `reason` of an `ApiError`, Mufakat's own error type. For other reasons, its HTTP status decides.
+#: Maps the `reason` of an `ApiError` (Mufakat's own error) to an SQS code. Other reasons are mapped by HTTP status.
 _CODES = {
     "forbidden": "AccessDenied",
     "internal": "InternalFailure",
@@ -97,7 +97,7 @@ class SqsError(Exception):
     def __init__(self, code: str, message: str, query_message: str = "") -> None:
         super().__init__(f"{code}: {message}")
         self.code = code
-        # The message may repeat a header or a part of a policy, which can have lone surrogates.
+        # The message may quote a header or a policy. Those can have lone surrogates, which UTF-8 cannot encode.
         self.message = message.encode(errors="replace").decode()
         self.query_message = query_message or self.message
         self.kind = ERRORS[code]

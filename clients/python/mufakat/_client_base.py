@@ -31,7 +31,7 @@ from mufakat.errors import Deadlock
 TIMEOUT_SECONDS = 10.0
 #: How long `close` waits for pending background requests.
 CLOSE_SECONDS = 2.0
-#: The cache key or lock that a circuit breaker requests, to test if the service is available; and its TTL.
+#: A circuit breaker tests whether a service is back by requesting this cache key or lock, with this TTL.
 PROBE_KEY = "mufakat:look"
 PROBE_TTL_SECONDS = 1.0
 #: When the event loop shuts down, async generators get this many loop iterations to start their last requests.
@@ -42,19 +42,20 @@ class Owners:
     """Assigns lock owner names to tasks, or to threads in the sync client.
 
     A task keeps its name while it holds any lock, so that the cluster can detect deadlocks. There is one exception.
-    If the task requests a lock again and its earlier release is not confirmed yet, it gets a new name. Otherwise
-    the delayed release would free the lock that the task has just acquired again.
+    A task gets a new name if it releases a lock and requests it again before the cluster has confirmed the release.
+    With the old name, a delayed release could free the lock that the task has just acquired again.
     """
 
     def __init__(self, name: str) -> None:
         self._name = name
         self._numbers = 0
-        #: Maps each task or thread to (owner, held, asked). `held` has the locks that it holds or waits for.
-        #: `asked` has the locks that it has requested as `owner`, until the cluster confirms their release.
+        #: Maps each task or thread to (owner name, held, asked). `held` is the locks that it holds or waits for.
+        #: `asked` is the locks that it has requested under this name and whose release is not confirmed yet.
         self._callers: WeakKeyDictionary[object, tuple[str, set[str], set[str]]] = WeakKeyDictionary()
 
     def begin(self, asker: object, keys: Sequence[str]) -> str:
-        """Records the request and returns the owner name. Raises `Deadlock` if `asker` holds one of the locks."""
+        """Records the request and returns the owner name. Raises `Deadlock` if the task or thread `asker`
+        already holds one of the locks."""
         owner, held, asked = self._callers.get(asker, ("", set[str](), set[str]()))
         for key in keys:
             if key in held:
@@ -85,7 +86,7 @@ def asker() -> object:
 
 
 class Holder:
-    """Base class of held locks and consumers, which the client notifies of lost connections and of its shutdown."""
+    """Base class of held locks and consumers. The client notifies them when it loses a connection or closes."""
 
     def on_lost(self) -> None:
         """Called when a connection is lost, and after the client has closed."""
@@ -136,7 +137,7 @@ class ClientBase:
         self.owners: Owners = Owners(f"{self.name}-{token_hex(3)}")
         self.background: Background = Background()
         self.isolation: Isolation = Isolation()
-        # A probe takes the lock `PROBE_KEY`, or the right to fill that cache key. Both expire without a release.
+        # A probe acquires a lock, or a lease to compute a missing cache value. It releases neither; they expire.
         probe = {"key": PROBE_KEY, "lease_ttl": PROBE_TTL_SECONDS}
         self.cache_breaker: Breaker = Breaker(self._calls, "The cache", "cache.get", probe)
         probe = {"key": PROBE_KEY, "client_id": PROBE_KEY, "ttl": PROBE_TTL_SECONDS}
@@ -240,7 +241,7 @@ async def _wait_for_last_calls(calls: Calls) -> None:
 
 
 _clients: WeakSet[ClientBase] = WeakSet()
-#: Keeps client state from before a fork alive. Its garbage collection would close the parent's connections.
+#: In a forked child: references to the parent's client state. If it were freed, the parent's connections would close.
 _inherited: list[object] = []
 
 

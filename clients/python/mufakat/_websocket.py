@@ -6,8 +6,8 @@
 
 A frame is a JSON list of requests, `[[7, "cache.delete", {"key": "a"}]]`, or of responses, `[[7, 200, {...}]]`.
 
-This module never retries. A timer runs only while requests or subscriptions are pending. It closes the connection
-if the node sends no data, not even a pong, for `SILENT_SECONDS`.
+This module never retries. While requests or subscriptions are pending, it closes the connection if the node sends
+nothing, not even a pong, for `SILENT_SECONDS`.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ from mufakat._link import (
     why,
 )
 
-#: Timeout for connecting, including the node's greeting.
+#: Timeout for connecting, including the greeting: the first frame, in which the node describes itself.
 CONNECT_SECONDS = 2.0
 #: A ping is sent after this much silence, if requests or subscriptions are pending.
 PING_SECONDS = 1.0
@@ -90,7 +90,7 @@ class WebSocketLink:
         self._socket = socket
         self._read_frame = Reader(parse_float).frame
         self._last_id = 0
-        #: Pending requests by id: future, deadline, undo callback, and True if `$cancel` was sent.
+        #: Request id -> (future of the response, deadline, undo callback, whether `$cancel` was sent).
         self._pending: dict[int, tuple[asyncio.Future[Answer], float, Undo | None, bool]] = {}
         #: Responses that arrived in the same loop iteration in which their callers were cancelled.
         self._crossed: dict[int, Answer] = {}
@@ -115,6 +115,7 @@ class WebSocketLink:
         """Sends a request and returns its response, with any status.
 
         If the caller is cancelled or the request times out, sends `$cancel` and passes the late response to `undo`.
+        That callback can reverse the effect of the request, for example by releasing a lock.
 
         Args:
             key: the idempotency key.
@@ -130,8 +131,8 @@ class WebSocketLink:
         options = () if key is None else ({"idempotency_key": key},)
         data = encode((number, operation, body, *options))
         answer: asyncio.Future[Answer] = self._loop.create_future()
-        # Store `undo` for a timeout only if there is no idempotency key. With a key, the caller retries and gets
-        # the response of this request, so its effect must stay.
+        # After a timeout, undo only a request without an idempotency key. With a key, the caller retries and is given
+        # the result of this attempt, so the attempt must not be undone.
         self._pending[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
         self._send(number, data)
         try:
@@ -144,7 +145,7 @@ class WebSocketLink:
             raise
 
     def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> WebSocketEvents:
-        """Starts a subscription with credit for `credit` events. Raises `NodeLost` if the connection is closed."""
+        """Starts a subscription. The node may send `credit` events before it needs more credit. Raises `NodeLost`."""
         if self._lost is not None:
             raise NodeLost(str(self._lost))
         number = self._last_id = self._last_id + 1
@@ -153,7 +154,7 @@ class WebSocketLink:
         return events
 
     def send_control(self, operation: str, of: int, **more: int) -> None:
-        """Sends a control operation (`$cancel` or `$credit`) for the request `of`, and ignores the response."""
+        """Sends a control operation (`$cancel` or `$credit`) for the request with id `of`. Ignores the response."""
         if self._lost is None:
             self._last_id += 1
             self._send(self._last_id, encode((self._last_id, operation, {"of": of, **more})))
@@ -165,7 +166,7 @@ class WebSocketLink:
         await asyncio.wait({self._reading, self._closing})
 
     def _cancel(self, number: int, undo: Undo | None, crossed: Answer | None = None) -> None:
-        """Cancels a request and passes its response to `undo`. `crossed` is the response if it has just arrived."""
+        """Cancels a request and passes its response to `undo`. `crossed` is that response, if it is already here."""
         answer: asyncio.Future[Answer] = self._loop.create_future()
         answer.add_done_callback(partial(call_undo, undo))
         if crossed is not None:
@@ -280,8 +281,8 @@ class WebSocketLink:
             return
         now_s = self._loop.time()
         if now_s - self._watch_due_s > CHECK_SECONDS:
-            # The timer is late, so this process was paused, and unread data may be in the socket. Count at most
-            # `PING_SECONDS` of the silence, so that the node has time to reply to a ping.
+            # The timer is late, so this process was paused. The node may have sent data that is still unread. Treat
+            # the silence as no longer than `PING_SECONDS`, so that the node has time to reply to a ping.
             self._received_s = max(self._received_s, now_s - PING_SECONDS)
         silent_s = now_s - self._received_s
         if silent_s >= SILENT_SECONDS:
@@ -338,7 +339,7 @@ async def open_websocket(
 
     Args:
         node: the id of another node, to which the node at `address` forwards the connection.
-        via: the id of a node that knows `node`, if the node at `address` does not.
+        via: the id of an intermediate node. Needed if the node at `address` does not know the target `node`.
         on_lost: called when the connection is lost.
 
     Raises:

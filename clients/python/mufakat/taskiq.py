@@ -51,7 +51,8 @@ RESULT_SECONDS = 86_400.0
 
 Returned = TypeVar("Returned")
 
-#: The occurrence that `MufakatScheduler` is sending. taskiq passes only the message to the broker.
+#: The occurrence (one due time of a schedule) that `MufakatScheduler` is sending. The broker reads it from here,
+#: because taskiq passes only the message to `kick`.
 _sending: ContextVar[Occurrence | None] = ContextVar("sending", default=None)
 
 
@@ -137,9 +138,9 @@ async def _give_back(messages: Sequence[Message[Any]]) -> None:
 
 
 class MufakatScheduler(TaskiqScheduler):
-    """A taskiq scheduler that can run in several processes. Together they send each occurrence of a schedule once.
+    """A taskiq scheduler that can run in several processes. Together they send a task once per due time.
 
-    The broker must be a `MufakatBroker`. It deduplicates the tasks, so no scheduler has to be elected.
+    The broker must be a `MufakatBroker`. It drops the duplicate tasks, so the schedulers need no leader.
     """
 
     def __init__(self, broker: AsyncBroker, sources: list[ScheduleSource]) -> None:
@@ -164,7 +165,7 @@ class MufakatResultBackend(AsyncResultBackend[Returned]):
         addresses: node addresses, as a list or comma-separated.
         ttl: seconds for which a result is kept.
         token: the access token, if the cluster requires one.
-        prefix: precedes all keys, for a token that is limited to a prefix.
+        prefix: a prefix for all cache keys. Set it if the token may only use keys with a certain prefix.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The `mufakat` command. This package has the data commands; the server package adds those that run a cluster.
+"""The `mufakat` command. This package has the client commands. The server package adds those that run a cluster.
 
     entry, commands           entry point, and dispatch of a command line
     lock, queue, cache, ...   the commands: their arguments and their output
@@ -6,8 +6,8 @@
     site                      queries every node and combines the responses
     elections, findings       the election timeline of `watch`, and the checks of `doctor`
     running                   runs a program while a lock is held, or for each message of a queue
-    guard, guarded            the process that ends the program of `lock run` when the lock ends
-    periods                   decides to which period a call with `--once` belongs
+    guard, guarded            a helper process that stops the program of `lock run` if the lock is lost
+    periods                   for `--once`, which runs a job once per period (such as a day): finds the period
     live                      views that refresh, and `--watch`
     output                    prints tables, values and JSON, and escapes control characters
     values                    parses durations, commands and values
@@ -16,7 +16,7 @@
 This package is not part of `mufakat`, because importing `mufakat` imports aiohttp, which is slow.
 """
 
-#: The data commands and their summaries in `mufakat --help`. Each name is a module of this package that defines a
+#: The client commands and their summaries in `mufakat --help`. Each name is a module of this package that defines a
 #: click command named `command`.
 COMMANDS = {
     "lock": "Acquire, release and inspect locks.",

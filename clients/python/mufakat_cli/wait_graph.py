@@ -5,7 +5,7 @@
         └── ben holds invoice:43
             └── 1. eve waits for it
 
-A root is an owner that does not wait for any lock, so it blocks all owners below it.
+The root of a tree is an owner that waits for no lock. It blocks all owners below it, directly or indirectly.
 """
 
 from collections import defaultdict

@@ -4,11 +4,11 @@ A collection is an immutable sequence of elements. An element is a pair of byte 
 change is `splice`, which replaces a range of positions and returns a new collection. So the state machine needs no
 knowledge of Redis's commands. `services.cache.layouts` defines the elements of each type.
 
-The sequence is a B+ tree, and a change copies one path of it. All other nodes are shared. So a snapshot, a renamed
-key and a command that may be undone need no copy. Each leaf is one msgpack string, which takes a fraction of the
-memory of separate objects.
+The sequence is a B+ tree. A change copies only the path from the root to a leaf, and shares all other nodes with the
+old tree. So keeping an old collection, for a snapshot, a rename or an undo, needs no copy. Each leaf is *packed* into
+one msgpack string, which takes a fraction of the memory of separate objects.
 
-No result depends on the shape of the tree. A replica that was restored from a snapshot has a different shape.
+No result may depend on the shape of the tree, because a replica restored from a snapshot has a different shape.
 """
 
 from bisect import bisect_left, bisect_right
@@ -24,7 +24,7 @@ from mufakat_server.services.cache.replicated.limits import COLLECTION_OVERHEAD_
 #: Limits of a packed leaf. A larger element gets its own leaf and is not packed, so that it is never copied.
 LEAF_COUNT_MAX, LEAF_BYTES_MAX = 48, 4096
 CHILDREN_MAX = 32
-#: Limits of a snapshot row, unless the row has only one element.
+#: A snapshot stores the elements in rows of at most this size. A single larger element gets its own row.
 ROW_COUNT_MAX, ROW_BYTES_MAX = 512, 32 << 10
 
 #: The keys and the values of consecutive elements.
@@ -56,7 +56,7 @@ class Collection(Struct, frozen=True, gc=False):
     root: _Node = _EMPTY
 
     def __len__(self) -> int:
-        """Returns the bytes that count against the limits of the cache, like the length of any other value."""
+        """Returns the size in bytes that counts against the cache's limits. `count` is the number of elements."""
         return COLLECTION_OVERHEAD_BYTES + self.root.size + ELEMENT_OVERHEAD_BYTES * self.root.count
 
     @property
@@ -69,7 +69,7 @@ class Collection(Struct, frozen=True, gc=False):
         return self.root.size
 
     def find(self, key: bytes) -> tuple[int, bytes | None]:
-        """Returns the number of smaller keys, and the value of `key` or None. The keys must be sorted."""
+        """Returns (position, value) of `key`, or (insert position, None) if it is missing. Keys must be sorted."""
         node, position = self.root, 0
         while isinstance(children := node.content, list):
             index = bisect_right(children, key, 1, key=_FIRST) - 1
@@ -181,7 +181,7 @@ def _splice(node: _Node, start: int, stop: int, keys: list[bytes], values: list[
         offset += children[end].count
         end += 1
     children = [*children[:first], *new, *children[end:]]
-    # Only a removal can make a leaf small. A merge after an insertion would undo the last split.
+    # Merge small leaves only after a removal. After an insertion, a merge could rejoin a leaf that was just split.
     if stop - start > len(keys):
         _merge_leaves(children, first)
         _merge_leaves(children, first - 1)
@@ -205,7 +205,7 @@ def _leaves(keys: list[bytes], values: list[bytes], size: int | None = None) -> 
     if count <= LEAF_COUNT_MAX:
         size = size_of(keys, values) if size is None else size
         if size <= LEAF_BYTES_MAX:
-            # Copy the result, because the encoder leaves up to a third of its buffer unused.
+            # Copy the packed bytes to save memory: up to a third of the encoder's buffer is unused.
             return [_Node(bytes(memoryview(pack_known((keys, values)))), keys[0], count, size)]
         if count == 1:
             return [_Node((keys[0], values[0]), keys[0], 1, size)]
@@ -214,7 +214,6 @@ def _leaves(keys: list[bytes], values: list[bytes], size: int | None = None) -> 
 
 
 def _branches(children: list[_Node]) -> list[_Node]:
-    """Returns the parent nodes for these children."""
     if len(children) > CHILDREN_MAX:
         half = len(children) // 2
         return _branches(children[:half]) + _branches(children[half:])

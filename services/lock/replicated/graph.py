@@ -1,15 +1,15 @@
 """Detects deadlocks by searching the wait-for graph for cycles.
 
 An owner is a client that holds or requests locks, and it represents one thread of work. A waiter is an owner's
-entry in the wait list of a key. All requests of one owner for one key share one waiter.
+entry in the wait list of a key. All requests of one owner for one key share one waiter. A hold is a granted lock.
 
 The graph has an edge from owner A to owner B if a waiter of A conflicts with B, and B holds the key or waits ahead
 of A. Grants, releases and cancellations only remove edges, so only a new waiter can close a cycle. One check for
-each new waiter therefore keeps the graph acyclic. A request that would close a cycle either overtakes other waiters
-(`reordering`) or is rejected.
+each new waiter therefore keeps the graph acyclic. A request that would close a cycle is rejected, unless moving it
+ahead of other waiters avoids the cycle (module `reordering`).
 
-On a lock with slots (a semaphore), any holder can free a slot. A cycle through such a lock is not always a
-deadlock, so the search also checks whether the owner would really wait forever.
+A waiter for a lock with slots (a semaphore) can get its slot from any holder, even one outside the cycle. Such a
+cycle is not always a deadlock, so the search also checks whether the owner would really wait forever.
 
 The search visits at most `STEPS_MAX` holders and waiters. If it needs more, the request is rejected, because it
 might close an undetected cycle.
@@ -22,19 +22,18 @@ from mufakat_server.common.large_dict import TextDict
 from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Maximum number of holders and waiters that one search visits: enough for two locks with 10,000 of each.
+#: Maximum number of holders and waiters that one search visits: two locks with 10,000 holders and 10,000 waiters.
 STEPS_MAX = 40_000
 #: Maximum number of holds and waiters that `may_be_waited_for` visits.
 LOOKED_BACK_MAX = 1_000
-#: Maximum number of steps of a cycle that a result lists.
+#: Maximum number of edges of a cycle that a result lists.
 CYCLE_SHOWN_MAX = 16
 
-#: Records how far a search has scanned each wait list. Example: `{("a", True): 17}` means that the blockers of an
-#: exclusive waiter for "a" were scanned, up to the `arrived_index` 17. The bool is `_conflicts_with_all(waiter)`.
+#: Records how far a search has scanned each wait list: `(key, exclusive) -> arrived_index`. `arrived_index` is the
+#: sort key of a wait list. `exclusive` is True if the scan was for a waiter that is exclusive or wants slots.
 Looked = dict[tuple[str, bool], int]
 
 
-#: Topic of the `Deadlock` events.
 DEADLOCK_TOPIC = "lock.deadlock"
 
 
@@ -44,7 +43,7 @@ class Deadlock(NamedTuple):
     time_ms: int
     owner: str
     key: str
-    #: The first steps of the cycle, in the format of `describe_cycle`.
+    #: The first edges of the cycle, in the format of `describe_cycle`.
     cycle: list[dict[str, str]]
     cycle_length: int
 
@@ -77,7 +76,7 @@ class Search:
 
         The cycle begins with `request`. Each waiter waits for the owner of the next, and the last waits for the
         requester. The cost is linear in the number of reachable holders and waiters, not in the number of edges. If
-        the cycle includes a lock with slots, that cost repeats for each round of `_waits_forever`.
+        the cycle includes a semaphore, `_waits_forever` needs several more passes of that cost.
 
         Raises: GraphTooLarge.
         """
@@ -101,7 +100,7 @@ class Search:
                 reached[owner] = waiter
                 for other in waits.get(owner, {}).values():
                     if blocks_all and other.key == key and other.arrived_index < waiter.arrived_index:
-                        # `other` is ahead of `waiter` in the same list, so this scan finds the blockers of both.
+                        # `other` is ahead of `waiter` in the same list, so whatever blocks it also blocks `waiter`.
                         continue
                     live = other if other.deadline_ms > now_ms else other.at(now_ms)
                     if live is not None:
@@ -110,7 +109,7 @@ class Search:
 
     def _blockers(self, lock: Lock, waiter: Waiter) -> Iterator[Hold | Waiter]:
         """Yields the holders and waiters that block `waiter`. Skips the part of the wait list that was scanned
-        before. The code of `spend` is inlined for speed, because a search can have thousands of steps."""
+        before. Counts steps without calling `self.spend`, for speed: a search can have thousands of steps."""
         blocks_all, arrived_index = _conflicts_with_all(waiter), waiter.arrived_index
         looked, now_ms, steps_max = self._looked, self._now_ms, self.steps_max
         seen = max(looked.get((waiter.key, True), 0), looked.get((waiter.key, blocks_all), 0))
@@ -140,7 +139,8 @@ class Search:
     def _waits_forever(self, request: Waiter) -> bool:
         """Returns True if the requester would never get its lock, even if each owner released as soon as it could.
 
-        `remaining` starts with all waiting owners. Each round removes those that no owner in `remaining` blocks.
+        `remaining` starts with all waiting owners. An owner that no remaining owner blocks can get its locks and
+        release them, so it is removed. The owners that can never be removed are deadlocked.
         """
         wait_lists = self._wait_lists(request)
         remaining = {waiter.owner for wait_list in wait_lists.values() for waiter in wait_list}
@@ -151,7 +151,7 @@ class Search:
             remaining = blocked
 
     def _wait_lists(self, request: Waiter) -> dict[str, list[Waiter]]:
-        """Returns the wait lists that the request depends on, by key. The request is appended to its own lists."""
+        """Returns the wait lists that the request depends on, by key. They include the request, as if it waited."""
         wait_lists: dict[str, list[Waiter]] = {}
         pending = [*request.keys]
         while pending:
@@ -186,7 +186,6 @@ class Search:
                 has_blocked_ahead, all_blocked = True, all_blocked or conflicts or bool(waiter.also)
 
     def spend(self, steps: int) -> None:
-        """Counts steps against the limit. Raises `GraphTooLarge` if the limit is exceeded."""
         self.steps += steps
         if self.steps > self.steps_max:
             raise GraphTooLarge
@@ -201,7 +200,7 @@ def may_be_waited_for(tables: LockTables, request: Waiter) -> bool:
     """Returns True if an owner that blocks `request` may itself wait for the requester, directly or indirectly.
 
     This check follows the edges backward from the requester. It is cheap, because usually few owners wait for the
-    requester, even if the request joins a long wait list. Also returns True after `LOOKED_BACK_MAX` steps.
+    requester, even if the request joins a long wait list. After `LOOKED_BACK_MAX` steps, it gives up with True.
     """
     keys, reached, pending, steps = set(request.keys), {request.owner}, [request.owner], 0
     while pending:
@@ -231,7 +230,7 @@ def may_be_waited_for(tables: LockTables, request: Waiter) -> bool:
 
 
 def describe_cycle(cycle: list[Waiter], steps_max: int = CYCLE_SHOWN_MAX) -> list[dict[str, str]]:
-    """Returns `{"owner", "waits_for_key", "held_by"}` for each of the first steps of a cycle. `held_by` is the next
+    """Returns `{"owner", "waits_for_key", "held_by"}` for each of the first edges of a cycle. `held_by` is the next
     owner in the cycle, which holds the key or is ahead in its wait list."""
     following = [*cycle[1 : steps_max + 1], cycle[0]]
     return [

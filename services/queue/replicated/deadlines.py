@@ -2,8 +2,8 @@
 
 A message has at most one deadline. Most deadlines are cleared before they are due, because the message is
 acknowledged in time. So future deadlines are kept in unsorted buckets of about one second, where setting and
-clearing are cheap. Only the current bucket is sorted. A large bucket is also kept sorted, because sorting 100,000
-deadlines at once would block the event loop.
+clearing are cheap. A bucket is sorted when it becomes current. A large bucket is sorted earlier and stays sorted,
+because sorting 100,000 deadlines at once would block the event loop.
 
 The calendar is not in snapshots. It is rebuilt from the messages when a snapshot is loaded.
 """
@@ -96,7 +96,7 @@ class DeadlineCalendar(Generic[Id]):
         return None if number is None else number << BUCKET_BITS
 
     def begin(self, now_ms: int) -> None:
-        """Advances the current bucket to the first non-empty bucket, but not beyond the bucket of `now_ms`.
+        """Makes the first non-empty future bucket current, or the bucket of `now_ms` if that comes earlier.
 
         `_near` must be empty.
         """

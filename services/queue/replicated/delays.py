@@ -1,8 +1,8 @@
-"""Applies the commands that end or change the initial delay of messages. Each handles a limited number per entry.
+"""Applies the commands that end or change the initial delay of messages. Each log entry does limited work.
 
-A delay is measured in cluster time, the clock in the log entries, which stops during an outage. A date
-(`not_before`) must not be postponed by an outage, but the state machine has no wall clock. So a message with a date
-stays delayed until the leader reports that the date is reached (`services.queue.local.dates`).
+A delay is measured in cluster time, the clock in the log entries, which stops during an outage. A message can
+instead have a *date* (`not_before`), a wall clock time that an outage must not postpone. The state machine has no
+wall clock, so the leader watches the dates and proposes `ReachDate` (`services.queue.local.dates`).
 """
 
 from collections.abc import Callable
@@ -25,7 +25,8 @@ DATES_TOPIC = "queue.dates"
 def with_dates(
     context: ApplyContext, messages: tuple[NewFields, ...], dates_ms: tuple[int, ...]
 ) -> tuple[NewFields, ...]:
-    """Encodes each date as a delay, so that the message gets `due_ms = DATED_MS + date`. Also emits `DATES_TOPIC`."""
+    """Returns the messages with each date encoded as a delay, and emits `DATES_TOPIC`. Such a message is due at
+    `DATED_MS + date`. That offset is so large that cluster time never ends the delay."""
     context.events.append((DATES_TOPIC, None))
     return tuple([
         (queue, payload, priority, DATED_MS + date_ms - context.time_ms if date_ms else delay_ms, ttl_ms)
@@ -46,8 +47,8 @@ def reach_date(store: QueueStore, capacity: Capacity, context: ApplyContext, com
 
 
 def change_delay(store: QueueStore, capacity: Capacity, context: ApplyContext, command: ChangeDelay) -> Answer:
-    """Runs one step of a `ChangeDelay`. If the result has `"more": True`, the caller proposes the next step, with
-    the `before_id` and `after_id` of the result."""
+    """Changes the delay of one batch of messages. If the result has `"more": True`, the caller proposes the command
+    again, with the `before_id` and `after_id` of the result."""
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
     if queue is None:

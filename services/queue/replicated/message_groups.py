@@ -1,15 +1,15 @@
 """Message groups, as in SQS FIFO queues: each delivers its messages one at a time, in order.
 
-Only one message of a message group is in the delivery order of its queue: the *active* message. The others wait
-here, sorted by position. The next message becomes active when the message group has no message *in progress* (in
-flight, or waiting for a retry). So message groups take turns regardless of their size, and a failing message blocks
-only its own message group.
+The queue offers consumers only one message of each message group: the *active* message. The others wait here,
+sorted by position. The next message becomes active when the message group has no message *in progress* (in flight,
+or waiting for a retry). So message groups take turns regardless of their size, and a failing message blocks only
+its own message group.
 
-The *position* of a message is its sort key. It is the id, unless the message was a dead letter or was moved here from
-another queue (`Details.position`). Later messages overtake a message that was enqueued with a delay, unless that
-message has `Details.keeps_position`.
+The *position* of a message is its sort key, normally its id. A requeued dead letter, or a message moved from another
+queue, gets a new position at the end. A message that was enqueued with a delay does not block later messages, unless
+its flag `keeps_position` is set.
 
-This state is not in snapshots. It is derived from the messages and the delivery order when a snapshot is loaded.
+This state is not in snapshots. It is rebuilt from the queue and its messages when a snapshot is loaded.
 """
 
 from bisect import bisect_left
@@ -22,9 +22,9 @@ from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY, Message
 from mufakat_server.services.queue.replicated.sharded_table import ShardedTable
 
-#: A message group keeps up to this many positions in a tuple, which each change copies. More go into a sorted set.
+#: Maximum number of waiting positions in a tuple. Each change copies the tuple, so larger groups use a sorted set.
 TUPLE_MAX = 64
-#: Maximum size of `_unsorted`. Sorting is deferred, because a new message often becomes active immediately.
+#: Maximum number of new positions that are not sorted yet. Many become active at once and never need sorting.
 UNSORTED_MAX = 1024
 
 
@@ -52,17 +52,17 @@ class MessageGroups:
     def __init__(self) -> None:
         #: Number of messages in progress by message group. Counts of 0 are not stored.
         self._in_progress: ShardedTable[int] = ShardedTable()
-        #: Message ids by position, for the ready messages that were redriven or moved.
+        #: Message ids by position, for the ready messages whose position is not their id.
         self._ids: NumberDict[int] = NumberDict()
         #: The message groups that have a waiting or active message.
         self._ready: ShardedTable[MessageGroup] = ShardedTable()
-        #: Positions of the ready messages that wait, over all message groups. The newest are still in `_unsorted`.
+        #: Positions of all messages that are ready but not active. New positions go into `_unsorted` first.
         self._waiting: SortedSet[int] = SortedSet()
         self._unsorted: set[int] = set()
 
     @property
     def waiting(self) -> SortedSet[int]:
-        """The sorted positions of the ready messages that wait, over all message groups."""
+        """The sorted positions of all messages that are ready but not active."""
         self._sort()
         return self._waiting
 
@@ -94,7 +94,7 @@ class MessageGroups:
             self._sort()
 
     def enter_all(self, group: str, ids: Sequence[int]) -> None:
-        """Adds ids from `note_waiting` to their message group. The ids must be ascending."""
+        """Adds messages to `group` after `note_waiting` has registered them. The ids must be ascending."""
         if group not in self._ready:
             self._ready.set(group, MessageGroup(0, tuple(ids) if len(ids) <= TUPLE_MAX else SortedSet(ids)))
             return
@@ -175,5 +175,5 @@ class MessageGroups:
 
 
 def _is_in_progress(message: Message) -> bool:
-    """Returns True if the message is in flight or waits for a retry. A delay from the enqueue does not count."""
+    """Returns True if the message is in flight or waits for a retry. An initial delay does not count."""
     return message.state == IN_FLIGHT or (message.state == DELAYED and message.receipt > 0)

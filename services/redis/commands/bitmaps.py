@@ -1,6 +1,6 @@
 """Implements the Redis bitmap commands.
 
-These commands store a string in pages, so that a log entry holds only the changed page. They also read plain strings.
+A bitmap is stored as a list of pages, so that a log entry holds only the changed page. Plain strings can be read too.
 """
 
 import re
@@ -18,9 +18,9 @@ from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments, data
 from mufakat_server.services.redis.values import whole_number
 
-#: Redis's limit on an offset. A write must also stay within the limit of a value.
+#: Redis's limit on a bit offset. The maximum size of a value also limits a write.
 _BITS_MAX = 1 << 32
-#: Converting or combining this many bytes costs one step of about 0.1 us.
+#: A command's work is counted in steps of about 0.1 us. Converting or combining this many bytes is one step.
 _STEP_BYTES = 16
 _FIELD_TYPE = re.compile(rb"([iu])([1-9][0-9]?)")
 _OPERATIONS = {b"AND": and_, b"OR": or_, b"XOR": xor, b"NOT": xor}
@@ -67,7 +67,7 @@ def _write(staged: StagedChanges, key: bytes, start: int, piece: bytes) -> None:
 
 
 def _offset(text: bytes, width: int = 0) -> int:
-    """Parses a bit offset. With `width`, `#3` means the field with index 3."""
+    """Parses a bit offset. If `width` is given, BITFIELD's form `#3` is allowed and means `3 * width`."""
     is_index = width > 0 and text.startswith(b"#")
     number = whole_number(text[is_index:])
     if number is None or not 0 <= number * (width if is_index else 1) < _BITS_MAX:
@@ -102,7 +102,7 @@ def setbit(staged: StagedChanges, arguments: Arguments) -> Any:
 
 
 def _bits(value: bytes, words: Arguments) -> tuple[int, int, int]:
-    """Selects the range `[start [end [BYTE | BIT]]]`. Returns its first offset, its length and its bits."""
+    """Selects `[start [end [BYTE | BIT]]]` of `value`. Returns (bit offset, bit count, the bits as an integer)."""
     if len(words) > 3:
         raise syntax_error()
     first, last = integer(words[0]) if words else 0, integer(words[1]) if len(words) > 1 else -1
@@ -137,7 +137,7 @@ def bitpos(staged: StagedChanges, arguments: Arguments) -> Any:
         return -bit
     start, length, bits = _bits(value, arguments[3:])
     wanted = bits if bit else bits ^ (1 << length) - 1
-    # Without an end, the string counts as padded with zeros.
+    # If the command gives no `end`, a search for 0 also finds the first bit after the string, as in Redis.
     if not length or (not wanted and (bit or len(arguments) > 4)):
         return -1
     return start + length - wanted.bit_length()
@@ -161,7 +161,7 @@ def bitop(staged: StagedChanges, arguments: Arguments) -> Any:
     return length
 
 
-#: The command, the lowest value of the field, its width, its offset, the operand and the overflow policy.
+#: One BITFIELD operation: (subcommand, minimum value of the field's type, width, offset, operand, overflow policy).
 _FieldOperation = tuple[bytes, int, int, int, int, bytes]
 
 

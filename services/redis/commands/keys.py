@@ -12,7 +12,7 @@ from mufakat_server.services.redis.table import ALL_KEYS, TWO_KEYS, Arguments, d
 from mufakat_server.services.redis.values import whole_number
 
 _OBJECT = {b"ENCODING": 3, b"FREQ": 3, b"IDLETIME": 3, b"REFCOUNT": 3, b"HELP": 2}
-#: The encodings that Redis uses for such values. This node stores all collections in the same way.
+#: The replies of `OBJECT ENCODING`. They imitate Redis; this node stores all collections in the same way.
 _ENCODINGS = {
     SMALL_HASH: b"listpack", HASH: b"hashtable", SET: b"hashtable", LIST: b"quicklist", SORTED_SET: b"skiplist",
     STREAM: b"stream", BITMAP: b"raw",
@@ -36,8 +36,8 @@ def delete(staged: StagedChanges, arguments: Arguments) -> Any:
     found = 0
     for key in arguments[1:]:
         found += staged.stored(key) is not None
-        # Remove the key even if it is missing. Another client may be computing a value for it under a fill lease.
-        # The removal ends that lease, so the value, which may now be stale, cannot be stored.
+        # Remove the key even if it is missing. After a cache miss, another client may hold a lease to store a value
+        # for the key. That value may now be stale, and the removal cancels the lease.
         staged.remove(key)
     return found
 
@@ -97,7 +97,7 @@ def describe(staged: StagedChanges, arguments: Arguments) -> Any:
             "switching between policies at runtime LRU and LFU data will take some time to adjust."
         )
     if subcommand != b"ENCODING":
-        # Values are not shared, and a node does not record when a key was read.
+        # REFCOUNT is 1, because values are not shared. IDLETIME is 0, because reads are not recorded.
         return int(subcommand == b"REFCOUNT")
     if not isinstance(stored, bytes):
         return _ENCODINGS[stored.kind]
