@@ -22,13 +22,13 @@ CLIENT_CLOSED_REQUEST = 499
 #: Metric label for requests that match no route.
 UNMATCHED_ROUTE = "unmatched"
 
-#: Maximum length of a path that is used for a suggestion or quoted in an error.
+#: Maximum length of a request path that an error message quotes or suggests a route for.
 HINT_PATH_LENGTH_MAX = 60
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 #: Converts an exception from a lower layer to an error response. Returns None for an unknown exception.
 Translate = Callable[[Exception], ApiError | None]
 
-#: Paths for `OPTIONS` requests about the whole server. Some load balancers can only probe with `OPTIONS /`.
+#: An `OPTIONS` request for these paths is about the whole server. Some load balancers can only probe `OPTIONS /`.
 WHOLE_SERVER_PATHS = frozenset({"/", "*"})
 WHOLE_SERVER_METHODS = ("GET", "HEAD", "OPTIONS", "POST")
 
@@ -81,7 +81,7 @@ def request_middleware(
 
 def _observer(metrics: Metrics, request: web.Request, route: Any, status: int) -> Callable[[float], None]:
     if route.resource is None:
-        # Do not use the method as a label here, because a client can send any word as the method.
+        # Do not use the method as a label: a client can send any word, and each word would create a time series.
         labels = (UNMATCHED_ROUTE, UNMATCHED_ROUTE, str(status))
     else:
         method = route.method if route.method != hdrs.METH_ANY else "any"

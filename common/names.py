@@ -1,8 +1,8 @@
 """Validates the names of locks, queues, cache keys and owners.
 
 Names are compared byte by byte. "job" and "job " look the same but are different locks, so two jobs could run at
-once. `check_spelling` therefore rejects such spaces in a request that may create a lock or a queue. Cache keys are
-not checked in this way, because applications build them from data.
+once. `check_spelling` therefore rejects leading and trailing spaces in a request that may create a lock or a queue.
+Cache keys may have such spaces, because applications build them from arbitrary data.
 
 Some fields have an alias (`key` or `name`, `client_id` or `owner`). Every operation accepts both.
 """
@@ -24,7 +24,7 @@ _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _DOGPILE_PREFIX = "dogpile:"
 
 _HIDDEN = r"\u0000-\u001f\u007f-\u009f\ufeff"
-#: Field types that document the rules of `check_name` and `check_spelling` in the schema. They validate nothing.
+#: These types only show the rules of `check_name` and `check_spelling` in the JSON schema. They validate nothing.
 Name = Annotated[str, Meta(extra_json_schema={"minLength": 1, "pattern": rf"^[^{_HIDDEN}]*$"})]
 NewName = Annotated[
     str, Meta(extra_json_schema={"minLength": 1, "pattern": rf"^[^\s{_HIDDEN}]([^{_HIDDEN}]*[^\s{_HIDDEN}])?$"})
@@ -58,7 +58,7 @@ def check_name(value: str, field: str, bytes_max: int = NAME_BYTES_MAX, *, is_ne
         if _CONTROL.search(value):
             raise bad_request(f"The field `{field}` contains a control character; remove it.")
         if is_new and "\ufeff" in value:
-            # Text from a file can start with this invisible character. The name would then refer to another lock.
+            # Text read from a file can start with this invisible character, and "\ufeffjob" is not the lock "job".
             raise bad_request(f"The field `{field}` contains an invisible byte order mark (U+FEFF); remove it.")
     return value
 

@@ -1,6 +1,5 @@
-"""Defines the interface through which the components of a `RaftNode` use their node without importing it. A
-component that needs more attributes extends the protocol in its own module.
-"""
+"""Defines `NodeView`, the interface that lets the components of a `RaftNode` use the node without importing it.
+A component that needs more of the node's attributes extends `NodeView` in its own module."""
 
 from collections.abc import Callable
 from typing import Protocol

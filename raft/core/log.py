@@ -5,8 +5,9 @@
 
 Entries up to `compacted_index` exist only in a snapshot. `applied <= commit <= last` and `durable <= last` always
 hold, and committed entries never change. When a disk write completes, its entries count as durable only if no later
-write replaces them. Comparing index and term is not enough. While the write is pending, a new leader can replace an
-entry, and a third leader can restore it (etcd's `async_storage_writes_append_aba_race`).
+write replaces them. Comparing index and term would not detect this: one leader can replace entry A with B, and the
+next can restore A. When the first write of A completes, the pending write of B will still overwrite it (etcd's
+`async_storage_writes_append_aba_race`).
 """
 
 from bisect import bisect_left
@@ -28,9 +29,9 @@ class RaftLog:
         self.compacted_index: Index = snapshot.index
         self.compacted_term: Term = snapshot.term
         self._entries: list[Entry] = list(entries)
-        #: Index of the last entry, even if that entry is compacted. Stored because it is read on every step.
+        #: Index of the last entry, even if that entry is compacted. Stored, because it is read very often.
         self.last_index: Index = snapshot.index + len(entries)
-        #: Running total of memory use up to and including each entry. The total starts at `_base_bytes`.
+        #: `_ends[i]` is `_base_bytes` plus the memory use of the entries up to and including `_entries[i]`.
         self._ends: list[int] = []
         self._base_bytes = 0
         self._count(self._entries)
@@ -86,7 +87,7 @@ class RaftLog:
         return self._ends[-1] - self._base_bytes if self._ends else 0
 
     def first_within(self, to: Index, *, entries_max: int, bytes_max: int) -> Index:
-        """Returns the first index of the longest range that ends at `to` and fits both limits, or `to + 1`."""
+        """Returns the index where the longest range up to `to` within both limits starts; `to + 1` if none fits."""
         least = self._bytes_up_to(to) - bytes_max
         first = self.compacted_index + 1
         if least > self._base_bytes:
@@ -98,7 +99,6 @@ class RaftLog:
         return self._ends[offset - 1] if offset else self._base_bytes
 
     def _count(self, entries: Iterable[Entry]) -> None:
-        """Extends the running total of memory use (`_ends`) for entries that were just appended."""
         ends = self._ends
         end = ends[-1] if ends else self._base_bytes
         for entry in entries:
@@ -188,7 +188,7 @@ class RaftLog:
         return True
 
     def compact(self, snapshot: SnapshotMeta, retain_from: Index) -> None:
-        """Drops the entries before `retain_from` that the durable `snapshot` covers."""
+        """Drops the entries before `retain_from`, but only those that the durable `snapshot` covers."""
         assert snapshot.index <= self.applied_index, "a snapshot covers applied entries only"
         if snapshot.index > self.snapshot.index:
             self.snapshot = snapshot

@@ -10,9 +10,9 @@ from enum import Enum
 
 from mufakat_server.raft.core.types import Index
 
-#: Number of send times stored per peer. Dropping one is safe: it can only make the last contact seem older.
+#: Number of send times stored per peer. Dropping the oldest is safe: the last contact can then only seem older.
 SEND_TIMES_MAX = 256
-#: After a client on a peer has waited for a commit, the peer is notified of commits promptly for this long.
+#: After a peer's client has waited for a commit, the leader reports new commits to that peer promptly for this long.
 NOTIFY_MS = 1_000
 
 
@@ -68,7 +68,7 @@ class Progress:
         self.probes_without_entries = False
         #: SNAPSHOT: last index of the snapshot that is being sent.
         self.snapshot_index: Index = 0
-        #: SNAPSHOT: the fraction transferred (0 to 1), and the initial size of the log after the snapshot.
+        #: SNAPSHOT: the fraction transferred (0 to 1), and the log bytes after the snapshot when the transfer began.
         self.snapshot_fraction = 0.0
         self.snapshot_behind_bytes = 0
         #: True if the last snapshot transfer failed and no chunk has arrived since.
@@ -82,17 +82,18 @@ class Progress:
         self.notify_until_ms = now_ms + NOTIFY_MS
         #: Time at which a delayed commit notice is due, or None.
         self.commit_notice_due_ms: int | None = None
-        #: The version of the last *release* (the entries whose clients may get a response) sent to the peer.
+        #: The response to a write is withheld while a node may still serve the old value (`raft.core.leases`). A
+        #: numbered *release* tells the peer which responses it may send. This is the number of the last one sent.
         self.release_sent = 0
-        #: That release allowed the responses to all entries up to this index (`raft.core.leases`).
+        #: The last release sent allowed the responses to all entries up to this index.
         self.released_index: Index = 0
-        #: The highest sequence number that the peer acknowledged in this term (initially `sequence_before(term)`),
-        #: and the time when that message was *sent*, on the leader's clock.
+        #: The leader numbers its messages. These fields hold the highest sequence number that the peer acknowledged
+        #: in this term, and the time when the leader *sent* that message.
         self.acked_sequence = acked_sequence
         self.acked_sent_ms = now_ms
         #: Time when the peer last acknowledged new entries or snapshot chunks, on the leader's clock.
         self.advanced_ms = now_ms
-        #: Time at which the leader stops throttling proposals for this peer. None until throttling starts.
+        #: The leader throttles proposals until this time, so that this peer can catch up. None before it throttles.
         self.slows_until_ms: int | None = None
         #: The applied index that the peer last reported.
         self.applied_index: Index = 0
@@ -205,17 +206,16 @@ class Progress:
             self.become_probe()
 
     def on_snapshot_delivered(self) -> None:
-        """Records that the peer has the whole snapshot. Its reply may be lost, so the reply to the next heartbeat
-        starts a probe after the snapshot's index."""
+        """Records that the peer has the whole snapshot. The peer's confirmation may be lost, so the leader does not
+        wait for it. After the next heartbeat reply, the leader probes the entries that follow the snapshot."""
         if self.state is ProgressState.SNAPSHOT:
             self.next_index = self.snapshot_index + 1
             self._enter(ProgressState.PROBE)
             self.probe_sent = True
 
     def take_loss_check(self, now_ms: int, pause_ms: int) -> bool:
-        """Returns True if the leader may check for lost messages now, which is at most once per `pause_ms`. A reply
-        that confirms no new entries triggers a check, and the reply to the check could trigger the next one,
-        without end."""
+        """Returns True if the leader may check for lost messages now, at most once per `pause_ms`. A check sends a
+        message, and a reply without progress triggers another check. Without the pause, this could loop forever."""
         if now_ms < self.loss_check_due_ms:
             return False
         self.loss_check_due_ms = now_ms + pause_ms
@@ -240,7 +240,7 @@ class Progress:
         self.probe_sent = self.probes_without_entries = False
         self.snapshot_index = 0
         self.snapshot_fraction = 0.0
-        # Cancel the commit notice. Only REPLICATE sends notices, so an overdue one would keep waking the leader.
+        # Cancel the commit notice. It is sent only in REPLICATE; in other states its timer would fire endlessly.
         self.commit_notice_due_ms = None
         self._forget_inflight()
 

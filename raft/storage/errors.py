@@ -18,8 +18,8 @@ class DataDirectoryGone(StorageError):
 
 
 class RecoveryUnfinished(StorageError):
-    """`mufakat recover` was interrupted after it moved the old directory away and before it renamed the new one.
-    The node must not start with an empty directory, because it would create a new group."""
+    """`mufakat recover` moved the old data directory away, but was interrupted before the new one was in place.
+    The node must not start: it would find no data and create a new Raft group."""
 
 
 class DiskFull(StorageError):

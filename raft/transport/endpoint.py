@@ -1,8 +1,8 @@
 """Chooses between plain HTTP and TLS for a peer, and checks that a certificate contains the peer's node id.
 
-With TLS, a node sends the cluster secret only after the peer's certificate has matched the expected node id. It
-accepts requests only under a node id that the sender's certificate contains. So a node cannot use its certificate
-to impersonate another node.
+With TLS, the client checks that the server's certificate contains the expected node id before it sends the cluster
+secret. The server checks that the client's certificate contains the node id that the client claims. So a node cannot
+use its certificate to impersonate another node.
 """
 
 from collections.abc import Mapping

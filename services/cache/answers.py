@@ -1,6 +1,7 @@
 """Defines the response bodies of the cache API. Values are arbitrary JSON and are passed through unparsed.
 
-A (cache) line is one key with its value. A fill lease is one client's right to compute the value of a missing key.
+A (cache) line is one key with its value. Its `state` at a node is a MESI state, as in a CPU cache: Modified,
+Exclusive, Shared or Invalid. A fill lease is one client's right to compute the value of a missing key.
 """
 
 from collections.abc import Callable
@@ -18,14 +19,14 @@ from mufakat_server.services.cache.local.lines import LocalLine
 from mufakat_server.services.cache.replicated.directory import State
 from mufakat_server.services.cache.replicated.line import Line
 
-#: Source of a value: `local` (cached here), `fill` (read through the log) or `replica` (a `stale_ok` read).
+#: Source of a value: `local` (cached here), `fill` (read through the Raft log) or `replica` (a `stale_ok` read).
 Source = Literal["local", "fill", "replica"]
 #: Reasons for which a node ends a watch.
 EndReason = Literal["no_leader", "no_quorum", "storage_failed", "stopping"]
 
 
 class Written(Answer, kw_only=True):
-    """The write succeeded. This node holds the line in state M."""
+    """The write succeeded. This node now caches the line in the MESI state M (modified)."""
 
     version: int
     state: State
@@ -72,8 +73,8 @@ class Hit(Answer, kw_only=True):
 
 
 class NotFound(NotDone, kw_only=True):
-    """The key does not exist. A read with `wait` or `lease_ttl` also gets the fill `lease`, or `filling` if another
-    client holds that lease."""
+    """The key does not exist. If the read set `wait` or `lease_ttl`, the response has `lease`: this client may
+    compute the value. If another client already has that lease, the response has `filling` instead."""
 
     reason: Literal["not_found"] = "not_found"
     stale: bool | UnsetType = UNSET
@@ -127,7 +128,7 @@ class Items(Answer, kw_only=True):
 
 
 class Row(Struct, kw_only=True):
-    """The directory entry of one cache line. `type` is its Redis type; every JSON value is a `string`."""
+    """The metadata of one cache line. `type` is its Redis type; a JSON value always has the type `string`."""
 
     key: str
     type: str
@@ -140,7 +141,7 @@ class Row(Struct, kw_only=True):
 
 
 class LineShown(Row, kw_only=True):
-    """The directory entry of a line. `states` has its MESI state at each node. `pending` lists the nodes that have
+    """The metadata of a line. `states` has its MESI state at each node. `pending` lists the nodes that have
     not acknowledged an invalidation yet, or is null if no leader replied."""
 
     ok: bool = True
@@ -162,7 +163,7 @@ class Ready(Struct):
 
 
 class Changed(Struct):
-    """A line changed. Nodes that are not listed in the states are in state `I`."""
+    """A line changed. A node that is missing from `states` or `previous_states` has the state `I` (not cached)."""
 
     key: str
     version: int
@@ -190,8 +191,8 @@ Found = dict[str, Any]
 
 
 def hit_of(coherence: Coherence, line: Line, share: int = 1) -> Found:
-    """Returns the read result for a line that this node serves from its own memory (a local hit). See `json_of` for
-    `share`."""
+    """Returns the read result for a line that this node serves from its own memory (a local hit). `share` is the
+    number of values in the response. These values share one limit on how much of a Redis collection is shown."""
     state = line.directory.state_of(coherence.node_id)
     value = Raw(line.value if type(line.value) is bytes else json_of(line.value, share))
     return {"hit": True, "val": value, "state": state, "version": line.version, "source": "local"}

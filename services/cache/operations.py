@@ -1,8 +1,8 @@
 """Defines the operations of the cache API, in the order in which the docs list them.
 
 A write validates its request, proposes one command and builds the response. The response always comes from the
-result of `apply`, never from a later read of the state machine. See `reading` for reads, `listing` for the MESI
-states of cache lines (keys with their values), and `watching` for change events.
+result of `apply`, never from a later read of the state machine. A cache *line* is a key with its value. See `reading`
+for reads, `listing` for the states of lines, and `watching` for change events.
 """
 
 from collections.abc import AsyncIterator
@@ -47,8 +47,7 @@ cache = Operations(GROUP)
 
 
 def attach(context: NodeContext, node: RaftNode) -> None:
-    """Sets up the node's local cache state and the leader's invalidation tracking, before the first entry is
-    applied."""
+    """Sets up the node's local cache and the leader's tracking of invalidations. Runs before any entry is applied."""
     coherence = context.parts[Coherence] = Coherence(node, context.metrics, held=make_local_lines(context.settings))
     node.subscribe(RESTORED_TOPIC, lambda _: coherence.on_restored())
     context.parts[WriteBatcher] = WriteBatcher(context)
@@ -59,7 +58,7 @@ def attach(context: NodeContext, node: RaftNode) -> None:
 
 
 def _attach_parts(context: NodeContext, node: RaftNode, coherence: Coherence) -> None:
-    """Sets up the wait lists of reads that wait for a missing value, the watchers, and their metrics."""
+    """Sets up the handling of reads that wait for a missing value, the handling of watches, and the metrics."""
     metrics = context.metrics
     asker = f"{context.node_id}:{context.boot}"
     fills = context.parts[FillCoordinator] = FillCoordinator(node, asker, context.background)
@@ -102,7 +101,8 @@ async def get_value(call: Call, body: bodies.ReadBody) -> answers.Hit | answers.
     """Read a value.
 
     The read is linearizable, even if this node serves it from its own memory. If the key is missing and `wait` or
-    `lease_ttl` is set, one caller in the cluster gets the fill lease and the others wait for its value.
+    `lease_ttl` is set, one caller in the cluster gets a *fill lease*, the right to compute the value. The other
+    callers wait for that value.
     """
     held = find(call, body)
     if held is not None:
@@ -147,8 +147,8 @@ async def incr(call: Call, body: bodies.IncrBody) -> answers.Counted | NotKept:
 async def mget(call: Call, body: bodies.KeysBody) -> answers.Items:
     """Read several values.
 
-    The request takes at most one log entry and no fill leases. Each read is linearizable, but the values are not an
-    atomic snapshot.
+    Each read is linearizable, but the values are not an atomic snapshot. The request needs at most one log entry.
+    Unlike a single read, it never grants a lease to compute a missing value.
     """
     return answers.Items(items=await read_many(call, body))
 
@@ -210,14 +210,14 @@ async def _write(call: Call, command: Any, done: type[Done]) -> Done | NotKept:
 
 @cache.answers("cache.line", get("/cache/line"), refuses=READ, example=_KEY)
 async def line(call: Call, body: bodies.KeyBody) -> answers.LineShown | answers.NoLine:
-    """Show the directory entry of one line."""
+    """Show the metadata of one cache line, and which nodes cache it."""
     row = await row_of(call, bodies.key_of(call.context, body.key))
     return answers.NoLine() if row is None else msgspec.convert(row, answers.LineShown, from_attributes=True)
 
 
 @cache.answers("cache.lines", get("/cache/lines"), refuses=READ, example={"prefix": "user:"})
 async def lines(call: Call, body: bodies.LinesQuery) -> answers.Listed:
-    """List lines.
+    """List cache lines.
 
     Expired and invalidated lines are skipped, so a page may have fewer than `limit` rows even if more pages follow.
     A search with `contains` reads at most 100,000 keys per page.

@@ -1,10 +1,9 @@
-"""Implements cache writes, and lets this node serve the written values locally.
+"""Implements cache writes. After a write, this node may answer reads of the key from its own memory.
 
 `WriteBatcher` combines the unconditional writes of one event loop iteration into one log entry. Every other write
 gets its own entry.
 
-Batching helps because an entry with twenty values costs about as much as an entry with one: a record on each disk,
-a slot in the Raft messages, and a call of `apply`.
+Batching helps because most of the cost is per entry, not per value: a disk record, replication, and an `apply` call.
 """
 
 import asyncio
@@ -28,7 +27,7 @@ BATCH_BYTES_MAX = 32 << 10
 async def write(call: Call, command: Any) -> dict[str, Any]:
     """Replicates a write command and returns its result, or raises an error of `Call.replicate`. This node may then
     serve the written values locally."""
-    # `call.node()` raises if this node's cache data is damaged. Call it first: there is no `WriteBatcher` then.
+    # Call `call.node()` first. If this node's cache data is damaged, it raises, and no `WriteBatcher` exists.
     call.node()
     write_batcher: WriteBatcher = call.context.parts[WriteBatcher]
     is_plain = type(command) is Put and command.if_version is None and command.lease is None
@@ -42,12 +41,12 @@ async def write(call: Call, command: Any) -> dict[str, Any]:
 class WriteBatcher:
     """Combines the writes of one event loop iteration into one log entry.
 
-    An entry contains each key only once, so each writer gets the version of its own value.
+    A second write of the same key starts a new entry. Otherwise two different values would get the same version.
     """
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
-        #: The batch that accepts writes until the event loop has handled all requests that have arrived.
+        #: The batch that is collecting writes. It is proposed in the next iteration of the event loop.
         self._open: _Batch | None = None
 
     def close(self) -> None:

@@ -34,7 +34,7 @@ from mufakat_server.services.process_file import INHERITED_VARIABLE
 from mufakat_server.services.version import VERSION
 
 LOG_LINES_DEFAULT = 20
-#: More than an audit log of the default size has.
+#: Large enough to show a whole audit log of the default size.
 AUDIT_LINES_MAX = 1_000_000
 
 FORCE = click.option("--force", "is_forced", is_flag=True, help="Do not ask or warn if a group loses its majority.")
@@ -204,7 +204,7 @@ def logs_command(node: tuple[str, ...], follow: bool, lines: int, as_json: bool,
     if audit and follow:
         raise UsageError("--audit cannot be combined with --follow.")
     if audit and click.get_current_context().get_parameter_source("lines") is ParameterSource.DEFAULT:
-        # A cut could hide the line that the operator is looking for, and show another person's similar line.
+        # Show all lines. With only the last few, an operator could miss an action, or blame the wrong person for it.
         lines = AUDIT_LINES_MAX
     backend = LauncherContext.from_environ().require_backend()
     nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node)] or list(backend.topology.nodes)

@@ -71,7 +71,7 @@ class ClusterView:
         return {node_id: state for node_id, state in reports.items() if state and state.role == "leader"}
 
     def too_old(self, node_ids: Collection[str]) -> str:
-        """Describes those of the nodes whose release is too old for their data, with advice. "" if there is none."""
+        """Returns advice for each of `node_ids` that runs a release too old for its data, or "" if none does."""
         reports = {member.node.id: member.report for member in self.nodes if member.report}
         nodes = {id: needed for id, each in reports.items() if id in node_ids and (needed := each.needed_releases)}
         groups = {group for needed in nodes.values() for group in needed}

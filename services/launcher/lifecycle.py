@@ -42,11 +42,11 @@ class Request:
         """Combines these options with the options of the last run.
 
         Args:
-            stored: the only topology that has data, or "". Used if there is no last run.
+            stored: the topology to use if there was no last run: the one with data on disk. "" if none or several.
         """
         topology = self.topology or (last.topology if last else stored or next(iter(TOPOLOGIES)))
         offset = self.port_offset if self.port_offset is not None else last.port_offset if last else 0
-        # Keep the peer ports unless all ports move, because nodes that were started by hand rely on them.
+        # With the same port offset, keep the peer ports too. Nodes that were started by hand rely on them.
         if last and last.port_offset == offset:
             return replace(last, mode=mode, topology=topology)
         return Record(mode, topology, offset, choose_peer_port_offset(offset))
@@ -85,7 +85,7 @@ class LauncherContext:
         return self.backend(self.home.require_cluster())
 
     def settled(self, cluster: Cluster) -> Cluster:
-        """Returns the cluster with its final id and settings, before nodes start. Creates its secret if necessary.
+        """Prepares the cluster for starting nodes: returns it with its id and settings, and creates a missing secret.
 
         Fails if a restore is unfinished, or if the environment contradicts the stored settings.
         """
@@ -111,7 +111,7 @@ def choose_mode(context: LauncherContext, asked: str | None, last: str | None = 
 
     Args:
         asked: the value of `--mode`.
-        last: the mode of the last run, in which the cluster's data is stored.
+        last: the mode of the last run. The existing data is visible only in that mode.
     """
     wanted, why = asked or last, "as asked" if asked else "as before"
     if wanted == "local":
@@ -197,7 +197,7 @@ def _prepared(context: LauncherContext, cluster: Cluster, request: Request, mode
 def _start(home: Home, backend: Backend) -> None:
     """Starts the nodes that are not running.
 
-    The state STARTING is saved first, so that after an interruption `down` stops the nodes and `up` resumes.
+    Saves the state STARTING first. If this call is interrupted, `down` can then stop the nodes, and `up` can resume.
     """
     home.keep(replace(backend.cluster, state=STARTING))
     echo(f"Starting {len(backend.topology.nodes)} nodes ({backend.topology.name} topology).")
@@ -222,7 +222,7 @@ def _warn_of_other_data(home: Home, cluster: Cluster, backend: Backend) -> None:
 
 
 def _warn_of_outgoing_range(backend: Backend) -> None:
-    """Warns if an outgoing connection may take a port of the cluster on this host."""
+    """Warns if a port of the cluster is in the ephemeral range, where an outgoing connection could occupy it."""
     nodes, outgoing = backend.topology.nodes, outgoing_range()
     ports = {
         "client": [node.client_port for node in nodes],
@@ -313,7 +313,7 @@ def down(context: LauncherContext, *, wipe: bool) -> None:
             end_unknown(home, context.environ)
         home.mark_down()
         if not cluster.id:
-            # The old release `fc3f489` wrote this cluster.json, and a file in its format always means "up". So save
+            # A cluster.json without an id is from the old release `fc3f489`. Its format cannot say "down", so rewrite
             # it in the new format. If the disk is full, the old file stays, and the next `up` restarts the nodes.
             with contextlib.suppress(OSError):
                 home.keep(replace(cluster, state=DOWN))

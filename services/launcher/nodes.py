@@ -19,7 +19,7 @@ from mufakat_server.services.launcher.waiting import find_during_election, poll,
 #: Timeout for the election after `kill-leader`.
 NEW_LEADER_SECONDS_MAX = 30.0
 
-#: Polling interval for the new leader. It limits the precision of the reported time.
+#: Interval at which `kill-leader` polls for the new leader. The printed election time is only this precise.
 LEADER_POLL_SECONDS = 0.01
 
 
@@ -79,7 +79,7 @@ def kill_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_forced: 
 def _end_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_kill: bool, is_forced: bool) -> None:
     backend = context.require_backend()
     nodes = _find_nodes(backend, node_ids)
-    # Ask before taking the lock, so that the user can start the missing nodes in another terminal.
+    # Prompt the user before taking the file lock. The lock would block `mufakat start` in another terminal.
     if not is_forced:
         confirm_outage(cluster_view_of(backend), node_ids)
     with context.home.exclusive():
@@ -101,7 +101,7 @@ def _end_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_kill: bo
 
 
 def _find_nodes(backend: Backend, node_ids: Sequence[str]) -> list[Node]:
-    """Returns the nodes with these ids, without duplicates. Queries the cluster for ids outside the topology."""
+    """Returns the nodes with these ids, without duplicates. Asks the cluster about nodes that were added later."""
     wanted = dict.fromkeys(node_ids)
     topology = backend.topology
     if set(wanted) - {node.id for node in topology.nodes}:

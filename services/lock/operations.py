@@ -1,7 +1,7 @@
 """Defines the operations of the lock service, in the order of the docs.
 
 Each operation proposes one command or makes one read, and converts the result to a response. The state machine
-reports cluster times; the operations convert them to seconds from now.
+reports times on the cluster's replicated clock ("cluster time"). The operations convert them to seconds from now.
 """
 
 from typing import Any
@@ -158,8 +158,9 @@ async def renew(call: Call, body: bodies.RenewBody) -> Granted | NotHeld | NotKe
 async def _change_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
     """Replicates a release or a renewal, and returns its result.
 
-    In log version 0, these commands have no token, so this node checks the token before it proposes the command. A
-    small race remains: if the same owner acquires the lock again after the check, the command affects the new hold.
+    The oldest log format (version 0) cannot store a fencing token in these commands, so this node checks the token
+    first. A small race remains: the owner may acquire the lock again between the check and the command. The command
+    then releases or renews that newer grant.
     """
     node = call.node()
     machine = machine_of(node)
@@ -225,8 +226,8 @@ async def status(call: Call, body: bodies.LockBody) -> Status:
 async def list_locks(call: Call, body: bodies.ListQuery) -> Listed:
     """List the held locks, by key or by number of waiters.
 
-    A page may have fewer rows than `limit`, or no rows, even if more pages follow. The reasons are that expired
-    locks are omitted, and that a search reads at most 100,000 keys per page.
+    Expired locks are skipped, and a search reads at most 100,000 keys per page. So a page may have fewer rows than
+    `limit`, or no rows, even if more pages follow.
     """
     return await listing.page_of(call, body)
 
@@ -235,8 +236,8 @@ async def list_locks(call: Call, body: bodies.ListQuery) -> Listed:
 async def graph(call: Call, body: bodies.GraphQuery) -> Graph:
     """Show the wait-for graph of owners and locks.
 
-    The graph has all locks with waiters, or the surroundings of one lock or one owner, nearest first. Each node
-    reports only the deadlocks that it has seen since it started.
+    By default, the graph has all locks that have waiters. If you name a lock or an owner, it has only what is
+    connected to it, nearest first. Each node reports only the deadlocks that it has seen since it started.
     """
     key, owner = bodies.centre_of(body, call.context)
     machine = await call.linearizable()

@@ -41,16 +41,17 @@ class GroupElections(Struct):
 
 
 class Elections(Answer, kw_only=True):
-    """The last 50 elections of each group, oldest first. `now` and `began_at` are seconds since 1970 by this node's
-    clock. `leader` is null while there is no leader. `previous_leader` is null if this node knew no leader before.
-    `silence_ms` is the time from the previous leader's last message to the start of the election; it is null if the
+    """The last 50 elections of each group, oldest first. `now` and `began_at` are Unix seconds, by this node's clock.
+
+    `leader` is null while there is no leader. `previous_leader` is null if this node knew no leader before.
+    `silence_ms` is the time from the previous leader's last message to the start of the election. It is null if the
     time is unknown, if this node was the leader, or after a leadership transfer. `over` is true once this node
-    knows that an entry of the new term is committed, so that the group accepts writes again. Each of the `steps`
-    has a `node`, the time `after_ms` since the start, and one of these events: `leader_lost`; `transfer`
-    (leadership transfer); `pre_vote` (this node requested pre-votes); `vote` (this node voted for `node`);
-    `leader_heard` (the previous leader is still active); `elected`; `committed` (an entry of the leader's term). If
-    an election has over 20 steps, the first ten and the last ten are listed, and `steps_left_out` counts the
-    others."""
+    knows that an entry of the new term is committed. From then on, the group accepts writes again.
+
+    Each of the `steps` has a `node`, the time `after_ms` since the start, and one of these events: `leader_lost`;
+    `transfer` (leadership transfer); `pre_vote` (this node requested pre-votes); `vote` (this node voted for `node`);
+    `leader_heard` (the previous leader is still active); `elected`; `committed` (an entry of the leader's term).
+    At most the first ten and the last ten steps are listed. `steps_left_out` counts the others."""
 
     node: str
     now: float

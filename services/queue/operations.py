@@ -66,7 +66,7 @@ from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.replicated import commands, queries
 from mufakat_server.services.replicated.machine import machine_of
 
-#: The errors of a write that can use newer fields. It fails with `not_ready` until all nodes support these fields.
+#: The errors of a write, plus `not_ready`: the request uses a field that some nodes are too old to support.
 _WRITE = (*WRITE, *LATER)
 _ONE = {"msg_id": "17", "receipt": "4"}
 
@@ -192,9 +192,9 @@ async def deq(call: Call, body: bodies.DeqBody) -> Delivered | DeliveredMany | N
 async def consume_on(call: Call, body: bodies.ConsumeBody) -> AsyncIterator[list[Event]]:
     """Subscribe to a queue and receive messages as they arrive.
 
-    The client's credit limits the number of messages. The client has `visibility` seconds to acknowledge, requeue
-    or extend each message, through any node. If the connection breaks, the client has one second to extend its
-    deliveries through another connection. The other messages are requeued.
+    The client grants credit, which is the number of messages that it can accept. It has `visibility` seconds to
+    acknowledge, requeue or extend each message, through any node. If the connection breaks, its unacknowledged
+    messages are requeued after one second, unless the client extends them through another connection.
     """
     _check_consumer(call, body)
     visibility_ms = bodies.milliseconds(body.visibility)
@@ -208,8 +208,8 @@ async def consume_on(call: Call, body: bodies.ConsumeBody) -> AsyncIterator[list
 async def pop(call: Call, body: bodies.PopBody) -> Popped | Empty | NotKept:
     """Receive one message and acknowledge it in the same step.
 
-    If the client disconnects at that moment, the item is lost, unless the client retries with the same
-    `Idempotency-Key`.
+    If the response does not reach the client, the message is lost. Only a retry with the same `Idempotency-Key` can
+    still get it.
     """
     _check_queue(call, body.queue)
     result = await consume(call, commands.Pop(body.queue, waits=body.wait > 0), body.wait)
@@ -264,14 +264,14 @@ async def ack_batch(call: Call, body: bodies.AckBatchBody) -> AcknowledgedMany |
 async def nack(call: Call, body: bodies.NackBody) -> GivenBack | NotCurrent | NotKept:
     """Requeue a message, immediately or after a `delay`.
 
-    The message returns to the front of the queue, within its priority.
+    The message goes ahead of the other messages with the same priority.
     """
     return to_answer(await _tracked(call, bodies.nack_of(body, _reason_of(call, body))), GivenBack, NotCurrent)
 
 
 @queue.answers("queue.extend", post("/queue/extend"), refuses=WRITE, example=_ONE | {"visibility": 60})
 async def extend(call: Call, body: bodies.ExtendBody) -> Extended | NotExtended | NotKept:
-    """Extend a delivery until `visibility` seconds from now.
+    """Extend the time to process a message, until `visibility` seconds from now.
 
     The request fails if the message was cancelled.
     """
@@ -284,13 +284,13 @@ async def extend(call: Call, body: bodies.ExtendBody) -> Extended | NotExtended 
 
 @queue.answers("queue.reject", post("/queue/reject"), refuses=WRITE, example=_ONE)
 async def reject(call: Call, body: bodies.RejectBody) -> Rejected | NotCurrent | NotKept:
-    """Make a message a dead letter immediately."""
+    """Turn a message into a dead letter immediately."""
     command = commands.Reject(bodies.message_id_of(body.msg_id), body.receipt, _reason_of(call, body))
     return to_answer(await _tracked(call, command), Rejected, NotCurrent)
 
 
 def _reason_of(call: Call, body: bodies.NackBody | bodies.RejectBody) -> str:
-    """Returns the `reason` of the request, or "" until all nodes of the Raft group support that field."""
+    """Returns the `reason` of the request. Returns "" if it has none, or if some node is too old for that field."""
     is_known = machine_of(call.node()).version >= commands.Nack.FIELDS_SINCE["reason"]
     return body.reason if body.reason is not None and is_known else ""
 

@@ -1,7 +1,8 @@
-"""Checks that a message or a move belongs to a queue that the client's token may use.
+"""Checks that the client's access token may use the queue of a message or of a move (a job that moves messages).
 
-An id does not name its queue, so the checks look it up before the command is proposed. In between, an operator may
-move the message to another queue. The token then affects a message that it could have removed a moment earlier.
+A token may be limited to queue names with certain prefixes. A request names only an id, so the queue is looked up
+before the command is proposed. An operator may move the message to a forbidden queue between these two steps. This
+race is harmless, because the client was allowed to remove the message a moment earlier.
 """
 
 from collections.abc import Sequence
@@ -24,7 +25,7 @@ async def check_messages(call: Call, messages: Sequence[Named]) -> None:
         return
     if all(_is_allowed(store_of(call.node()), token.prefixes, *each) for each in messages):
         return
-    # This node may not have applied the entry that enqueued or moved the message.
+    # This node may be behind and not know where the message is now. Catch up, and check again.
     store = (await call.linearizable()).store
     for message_id, receipt in messages:
         if not _is_allowed(store, token.prefixes, message_id, receipt):
@@ -33,11 +34,11 @@ async def check_messages(call: Call, messages: Sequence[Named]) -> None:
 
 def _is_allowed(store: QueueStore, prefixes: tuple[str, ...], message_id: int, receipt: str | None) -> bool:
     message = store.messages.get(message_id)
-    # An id is never reused, so a removed message is harmless. An unused id may go to any queue at any moment.
+    # Allow the id of a removed message, because ids are never reused. A future id could end up in any queue.
     if message_id < store.next_id if message is None else message.queue.startswith(prefixes):
         return True
-    # A receipt is never reused either. So a late ack has no effect, for example if its message has become a dead
-    # letter in a central queue. It gets its usual result, and does not fail the other acks of its batch.
+    # The id is not allowed. Accept an outdated receipt anyway: it is never reused, so the request has no effect.
+    # Example: a late ack for a message that is now in a shared dead letter queue. A 403 would fail its whole batch.
     is_current = message is not None and message.state == IN_FLIGHT and receipt == str(message.receipt)
     return receipt is not None and message_id_of(receipt) < store.next_receipt and not is_current
 

@@ -1,4 +1,4 @@
-"""Recognizes commands that a client gave up while this process was paused (SIGSTOP, a suspended machine, swapping).
+"""Detects commands whose client gave up while this process was paused (SIGSTOP, a suspended machine, swapping).
 
 Such a client has closed its connection, and has probably sent the command to another node. The command is still in
 the kernel's buffer when the process continues. Running it then would repeat it, or overwrite a newer value.
@@ -12,17 +12,17 @@ from math import inf
 TICK_SECONDS = 0.25
 #: A longer time between two ticks counts as a pause.
 PAUSE_SECONDS = 1.0
-#: Time after a pause in which connections are checked. It covers the connections that still wait to be accepted.
+#: After a pause, connections are checked for this long. This allows time to accept those in the listen backlog.
 CHECKED_SECONDS = 2.0
 
-#: Only Linux reports the end of input while there is unread data. Other systems report a reset connection.
+#: Only Linux has this flag, which detects a closed connection despite unread data. Elsewhere, only a reset is seen.
 _CLOSED = getattr(select, "POLLRDHUP", 0)
 
 
 class Pauses:
     def __init__(self) -> None:
         self._time = asyncio.get_running_loop().time
-        #: Connections are checked from this time on.
+        #: If the clock reaches this time before the next tick, the process was paused.
         self._checks_from_s = inf
         self._checks_until_s = -inf
 

@@ -1,7 +1,7 @@
 """The kernel side of a simulated TCP socket, with its send and receive buffers.
 
-Bytes arrive in order and at most once. Data on a cut link waits for its retransmission, and later data waits behind
-it. See `services.simulation.network`.
+Bytes arrive in order and at most once. While the link between two hosts is cut, segments wait for retransmission,
+and later segments wait behind them. See `services.simulation.network`.
 """
 
 from __future__ import annotations
@@ -16,14 +16,12 @@ from typing import Any, Protocol
 
 from mufakat_server.services.simulation.loop import Process, State, WorldLoop
 
-#: Sizes of the kernel's buffers.
 SEND_BUFFER_BYTES = 64 << 10
 RECEIVE_BUFFER_BYTES = 128 << 10
-#: Maximum size of a segment.
 SEGMENT_BYTES_MAX = 32 << 10
 #: The first and the maximum retransmission timeout. The timeout doubles with each try.
 RESEND_US_MIN, RESEND_US_MAX = 200_000, 120_000_000
-#: The socket options for the three values of `KEEPALIVE_S`. The first option has another name on macOS.
+#: The socket options that override the three defaults in `KEEPALIVE_S`. The first has another name on macOS.
 PROBING: tuple[int, ...] = (
     getattr(socket, "TCP_KEEPIDLE", 0) or getattr(socket, "TCP_KEEPALIVE", 0),
     socket.TCP_KEEPINTVL,
@@ -72,8 +70,7 @@ class Socket:
         self.peer: Socket | None = None
         self.peer_host: HostInterface | None = None
         self.is_open = True
-        #: The transport, which is notified of data, free buffer space and errors. None until the socket is
-        #: accepted.
+        #: The asyncio transport, which is told of data, free buffer space and errors. None until `accept`.
         self.owner: Any = None
         self._unread: deque[bytes] = deque()
         self.unread_bytes = 0
@@ -92,7 +89,7 @@ class Socket:
         self._stalled_since_us: int | None = None
         self._has_gap = False
         self.options: dict[tuple[int, int], int] = {}
-        #: If set, called with the data of each write, until this socket learns that the peer has closed.
+        #: An optional callback that gets the data of each write. Calls stop once the peer is known to have closed.
         self.on_written: Callable[[bytes], None] | None = None
         host.sockets[self] = None
 

@@ -17,9 +17,10 @@ from mufakat_server.services.sqs.errors import SqsError
 
 #: SDKs send the same invocation id with each retry of a call. The PHP SDK uses another header name.
 _INVOCATION, _INVOCATION_OF_PHP = istr("amz-sdk-invocation-id"), istr("aws-sdk-invocation-id")
-#: A proxy that resends requests adds this header. It protects clients that send no invocation id.
+#: A proxy that resends requests adds this header. It prevents duplicates if the client sends no invocation id.
 _KEY_OF_PROXY = istr("Idempotency-Key")
-#: The seconds since a request reached nginx. With this header, nginx asks for a long poll in slices.
+#: The seconds since the request reached nginx. With this header, a long poll is split into short *slices*: the node
+#: responds after each slice, and nginx resends the request. This lets nginx detect a frozen node.
 _WAITED = istr("Mufakat-Waited")
 _SECONDS = re.compile(r"[0-9]{1,9}(\.[0-9]{1,9})?")
 #: X-Ray and OpenTelemetry send the trace context in this header.
@@ -42,9 +43,9 @@ class SqsCall(HttpCall):
         self.token = token
         #: The idempotency key. An operation may replace it or set it to None.
         self.key = headers.get(_INVOCATION) or headers.get(_INVOCATION_OF_PHP) or headers.get(_KEY_OF_PROXY)
-        #: If set, the fingerprint is computed from this command. A retry may then have other parameters.
+        #: Normally a retry must match the first command. If set, this command is compared instead of the real one.
         self.fingerprinted: Command | None = None
-        #: True if only a slice of the wait is over, so nginx must send the request again.
+        #: True if a slice has ended but the long poll has not, so nginx must send the request again.
         self.is_unfinished = False
         scheme = "https" if headers.get(_SCHEME, "").startswith("https") else request.scheme
         #: The address at which the client reached this node or its TLS proxy.
@@ -71,7 +72,7 @@ class SqsCall(HttpCall):
         return text if text is not None and _TRACE_TEXT.fullmatch(text) else None
 
     def waited_s(self) -> float | None:
-        """Returns how long the request has waited at nginx, or None if the request does not ask for slices."""
+        """Returns how long the request has waited at nginx, or None if it has no `Mufakat-Waited` header."""
         text = self._headers.get(_WAITED)
         if text is None:
             return None

@@ -6,7 +6,7 @@ Parameter names are derived from the structs in `services.sqs.shapes`. Lists and
 
     list of structs   named after the struct type           SendMessageBatchRequestEntry.1.Id
     other list        named after the field, without "s"    AttributeName.1
-    map               the same, with a name and a value     Attribute.1.Name, Attribute.1.Value
+    map               named after the field, without "s"    Attribute.1.Name, Attribute.1.Value
 """
 
 from base64 import b64encode
@@ -25,7 +25,7 @@ from mufakat_server.services.sqs.texts import as_xml
 
 #: Maximum number of parameters. It is enough for ten messages with ten attributes each.
 PARAMETERS_MAX = 1_000
-#: A parameter name is split at no more than this many dots. The rest stays joined, so it matches no field.
+#: Maximum nesting depth. A parameter name with more dots than this matches no field.
 LEVELS_MAX = 16
 
 _NAMESPACE = "http://queue.amazonaws.com/doc/2012-11-05/"
@@ -93,9 +93,9 @@ def _tree(body: bytes) -> Tree:
 def _unescaped(text: bytes) -> str:
     """Decodes %-escapes with the quoted-printable decoder, which is fast because it is written in C.
 
-    Quoted-printable writes `=20` for `%20`, so each `%` is replaced by `=`. The decoder reports no errors, so the
-    length is checked: a valid escape turns three bytes into one. The decoder also drops `=` with a following line
-    break. That removes two bytes as well, so it needs its own check.
+    Quoted-printable writes `=20` for `%20`, so each `%` is replaced by `=`. The decoder does not report invalid
+    escapes, so this function checks that each `%` made the text two bytes shorter. A `%` before a line break would
+    pass that check, because the decoder drops both bytes. That case is rejected separately.
     """
     if b"%" in text or b"+" in text:
         plain = a2b_qp(text.replace(b"+", b" ").replace(b"=", b"=3D").replace(b"%", b"="))
@@ -123,7 +123,7 @@ class Member(NamedTuple):
     #: The name in the query protocol.
     query: str
     kind: inspect.Type
-    #: For a map, the name of the key member: `Name` or `Key`.
+    #: For a map, the word that marks an item's key: `Name` as in `Attribute.1.Name`, or `Key` as in `Tag.1.Key`.
     key: str
 
 
@@ -180,7 +180,7 @@ def _read_map(kind: inspect.Type, items: list[Any], key: str) -> dict[str, Any]:
 
 
 def _items(node: Any) -> list[Any]:
-    """Returns the items of a list or a map, in order. A single item may have no number."""
+    """Returns the items of a list or a map, in order. A single item may omit its number: `AttributeName=All`."""
     if isinstance(node, dict) and "member" in node:
         node = node["member"]
     if isinstance(node, str) or not all(map(str.isdecimal, node)):

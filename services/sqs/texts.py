@@ -12,7 +12,7 @@ def is_valid_text(text: str) -> bool:
 
 
 def check_text(text: str, code: str = "InvalidMessageContents") -> None:
-    """Raises `SqsError` for a forbidden character. Call it per message, so that the rest of a batch is still sent."""
+    """Raises `SqsError` for a forbidden character. Call it per message, so that only the bad one in a batch fails."""
     found = _NOT_IN_XML.search(text)
     if found is not None:
         raise SqsError(
@@ -25,5 +25,5 @@ def check_text(text: str, code: str = "InvalidMessageContents") -> None:
 def as_xml(text: str) -> str:
     """Escapes text for XML. A message from a non-SQS client may have forbidden characters, which become U+FFFD."""
     text = _NOT_IN_XML.sub("\ufffd", text).replace("&", "&amp;").replace("<", "&lt;").replace(">", "&gt;")
-    # An XML parser would turn CR LF into LF, which would break the checksum.
+    # An XML parser would turn CR LF into LF, and the client's check of the MD5 digest would then fail.
     return text.replace("\r", "&#xD;")

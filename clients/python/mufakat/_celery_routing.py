@@ -1,7 +1,7 @@
 """The part of a kombu channel that declares queues and exchanges, and routes messages to queues.
 
 kombu's base class keeps bindings in the memory of one connection. This channel keeps them in the cluster
-(`_celery_bindings`). A message without an exchange names its queue, so it needs no lookup.
+(`_celery_bindings`). A message without an exchange needs no binding: its routing key is the queue name.
 """
 
 from __future__ import annotations
@@ -27,15 +27,15 @@ from mufakat._celery_transient import is_reply_queue, publish
 from mufakat.errors import MufakatError, Refused
 from mufakat.messages import END_SECONDS
 
-#: Minimum interval between two warnings of a connection about unroutable messages of one exchange.
+#: Minimum interval between warnings about unroutable messages, per connection and exchange.
 WARNING_SECONDS = 60.0
-#: How long, and at which interval, an unroutable Celery task looks for a new binding.
+#: If no binding matches a Celery task, the sender polls for one: for this long, and at this interval.
 BINDING_WAIT_SECONDS, BINDING_POLL_SECONDS = 1.0, 0.05
 
 #: Exchanges for the replies of workers to control commands; see `kombu.pidbox.Mailbox`.
 _REPLIES = re.compile(r"reply\..*\.pidbox")
-#: The exchange of Celery's events. Its bindings are not shared: a worker sends a heartbeat event from its event loop
-#: every two seconds, and a lookup would block that loop while the cluster is unavailable.
+#: The exchange of Celery's events. Its bindings stay in local memory. A worker sends a heartbeat event from its
+#: event loop every two seconds, and looking up bindings in an unavailable cluster would block that loop.
 _EVENTS = "celeryev"
 #: The exchanges that exist without a declaration, and their types.
 _PREDECLARED = {"amq.direct": "direct", "amq.topic": "topic", "amq.fanout": "fanout"}
@@ -57,8 +57,8 @@ class Declarations:
         self.bindings = Bindings(prefix, consumed)
         #: Identifies this connection in the bindings of its exclusive queues.
         self.owner = token_hex(6)
-        #: The declared queues, and the lease of their bindings in seconds. The cluster creates a queue only for its
-        #: first message.
+        #: Maps each declared queue to the lease of its bindings: the seconds after which they expire unless renewed.
+        #: The cluster does not know a declared queue until the queue gets its first message.
         self.queues: dict[str, float] = {}
         #: Queues that are deleted when this connection closes.
         self.exclusive: set[str] = set()
@@ -69,7 +69,7 @@ class Declarations:
         self._keeping: Future[None] | None = None
 
     def is_transient(self, queue: str) -> bool:
-        """Returns True for a broadcast or reply queue, which gets its messages through the cache."""
+        """Returns True for a broadcast or reply queue, whose messages are stored in Mufakat's cache instead."""
         return queue in self.fanouts or is_reply_queue(queue)
 
     def stats(self, queue: str) -> Mapping[str, Any]:
@@ -92,7 +92,7 @@ class Declarations:
 
     def close(self) -> None:
         """Stops renewing leases, and deletes the exclusive queues and their bindings."""
-        # Ignore errors, such as a missing permission. Leases end, and the cluster removes an empty queue after a day.
+        # Errors, such as a missing permission, can be ignored: leases expire, and empty queues vanish after a day.
         if self._keeping is not None:
             self._keeping.cancel()
             self._keeping = None
@@ -135,7 +135,7 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         return result
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **options: Any) -> None:
-        """Deletes a queue and its bindings. Like kombu's other transports, does nothing if a condition fails."""
+        """Deletes a queue and its bindings. As in kombu, an unmet `if_unused` or `if_empty` raises no error."""
         declared = self._declared
         stats = declared.stats(queue)
         # Consumers of other connections are only visible through their messages in flight.
@@ -146,7 +146,7 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         try:
             declared.ask("queue.delete", queue, force=True)
         except Refused as error:
-            # Only the role `admin` may delete a queue. But the cluster itself removes an empty queue after a day.
+            # Only an admin may delete a queue. Ignore that error for an empty queue, which vanishes after a day.
             if error.reason != "forbidden" or has_messages:
                 raise
         declared.run(declared.bindings.remove_queue, queue)
@@ -199,7 +199,7 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         kind = self._type_of(exchange)
         if kind == "fanout":
             declared.fanouts[queue] = exchange
-            # The sender of a control command always declares its exchange, so it knows the type.
+            # Store a binding so that senders can look up the type. A control exchange needs none: senders declare it.
             if not exchange.endswith(".pidbox"):
                 declared.bind(exchange, Binding(kind), _celery_bindings.LEASE_SECONDS)
         elif exchange == _EVENTS:
@@ -242,7 +242,7 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         return self.exchange_types[binding.type].prepare_bind(binding.queue, exchange, binding.key, None)
 
     def _type_of(self, exchange: str) -> str:
-        """Raises a 404 `ChannelError` if this connection has not declared the exchange, and it has no binding."""
+        """Returns the type of the exchange. Raises a 404 `ChannelError` if it is undeclared and has no binding."""
         if exchange in self.state.exchanges:
             return str(self.typeof(exchange).type)
         if exchange in _PREDECLARED:
@@ -259,11 +259,11 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
             return
         self._inplace_augment_message(message, exchange, routing_key)
         if _REPLIES.fullmatch(exchange):
-            # The name of a reply queue follows from the key, which saves a stored binding for each control command.
+            # Derive the reply queue's name from the routing key, so that control commands need no stored binding.
             self._put(f"{routing_key}.{exchange}", message)
             return
-        # A worker confirms `add_consumer` before it has bound the queue, and nothing announces a new binding. So a
-        # task looks again for a moment. After a recent warning it does not, so that a sender is not slowed down.
+        # A worker confirms `add_consumer` before it has bound the queue, so the binding for a task may appear late.
+        # Poll briefly for it. Skip this after a recent warning, or each unroutable task would delay the sender.
         waits = "task" in message["headers"] and self._declared.may_warn(exchange) and not self.deadletter_queue
         give_up_s = monotonic() + (BINDING_WAIT_SECONDS if waits else 0)
         while not self._route(message, exchange, routing_key or ""):
@@ -292,7 +292,7 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
 
     def _on_unroutable(self, message: dict[str, Any], exchange: str, key: str) -> None:
         """Drops the message, as Redis and RabbitMQ do. An error would break a publisher that has no subscriber."""
-        # kombu's other transports do not use the option `deadletter_queue` for a topic exchange either.
+        # As in kombu's other transports, the option `deadletter_queue` does not apply to a topic exchange.
         if self.deadletter_queue is not None and self.typeof(exchange).type == "direct":
             text = virtual.base.UNDELIVERABLE_FMT.format(exchange=exchange, routing_key=key)
             warnings.warn(virtual.base.UndeliverableWarning(text), stacklevel=1)

@@ -2,17 +2,17 @@
 
     MufakatError
     ├── LockTimeout        the lock was not free in time: continue without it, or wait longer
-    ├── AlreadyDone        the work of this period is already done: skip it
-    ├── LockLost           the lock was lost during the block: stop, another owner may hold it
+    ├── AlreadyDone        another holder has done the work for the lock's `period`: skip it
+    ├── LockLost           the lock was lost inside the `with` block: stop, another owner may hold it
     ├── Deadlock           waiting would cause a deadlock: release your locks, then retry
-    ├── Fenced             a newer holder has a higher token: stop
+    ├── Fenced             a newer holder of the lock has a higher fencing token: stop
     ├── VersionMismatch    the value has changed: read it again and decide again
-    ├── OutcomeUnknown     the request may have been or may still be executed: check before you repeat it
+    ├── OutcomeUnknown     the request may have run, or may still run: check before you repeat it
     ├── Unavailable        not executed, because no node could serve it in time: retry later
     ├── Overloaded         not executed, because of load or a limit: send less, or free some space
     └── Refused            not executed, because the request is invalid or not allowed: correct it
 
-The class of an error always shows the outcome of the request, not only the cause of the failure.
+Whatever caused the failure, the class tells you whether the request may have been executed.
 """
 
 from __future__ import annotations
@@ -42,11 +42,11 @@ class LockTimeout(MufakatError):
 
 
 class AlreadyDone(MufakatError):
-    """Another holder of the lock has already completed the work for this period."""
+    """Another holder of the lock has already done the work for this `period`, a label such as today's date."""
 
 
 class LockLost(MufakatError):
-    """The lock was lost before the block ended, and another owner may hold it now.
+    """The lock was lost before the `with` block ended, and another owner may hold it now.
 
     Either the lock expired while no node was reachable, or its release was forced.
     """
@@ -83,7 +83,7 @@ class OutcomeUnknown(MufakatError):
 
 
 class Unavailable(MufakatError):
-    """The request was not executed, because no node was reachable or had a leader before the timeout."""
+    """The request was not executed, because no node with a leader could be reached before the timeout."""
 
 
 class Overloaded(MufakatError):

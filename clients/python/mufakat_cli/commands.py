@@ -23,7 +23,7 @@ from mufakat_cli.errors import CommandFailed
 #: Entry point group in which the server package registers its commands, as one click group.
 GROUP = "mufakat.commands"
 
-#: Maps command names from other systems to ours, for "Did you mean" hints. Similar spelling would not find these.
+#: Maps command names from other systems to ours, for "Did you mean" hints that a spelling match would miss.
 _FOREIGN_NAMES = {
     "lock": {"lock": "acquire", "unlock": "release"},
     "queue": {"publish": "send", "push": "send", "enq": "send", "get": "receive", "pop": "receive", "deq": "receive",
@@ -71,7 +71,7 @@ def _replace_closed_streams() -> None:
 
 
 def _discard_unwritable_output() -> None:
-    """Python would retry a failed write at exit, print a second error and change the exit code to 120."""
+    """Drops output that cannot be written. Python would retry it at exit, print a second error and exit with 120."""
     try:
         sys.stdout.flush()
     except OSError:
@@ -79,7 +79,7 @@ def _discard_unwritable_output() -> None:
 
 
 def _prepare(stream: TextIOWrapper) -> None:
-    """Writes UTF-8 to files and pipes, also on Windows, so that `@FILE` and `-` can read the output again."""
+    """Selects UTF-8 for files and pipes, also on Windows, so that this CLI can read its own output as input."""
     if not stream.isatty() and "PYTHONIOENCODING" not in os.environ:
         stream.reconfigure(encoding="utf-8", newline="\n")
     # Escape characters that the terminal cannot show, instead of failing.
@@ -113,7 +113,7 @@ class ServiceCommands(click.Group):
 
 
 class DataCommands(click.Group):
-    """The data commands. Each is imported on first use."""
+    """The commands that work with data, such as `lock`, `queue` and `cache`. Each is imported on first use."""
 
     def list_commands(self, context: click.Context) -> list[str]:
         return [*COMMANDS]

@@ -1,7 +1,7 @@
 """Stores the cache lines (keys with their values) that this node may serve locally, limited by count and by bytes.
 
-As in a CPU cache, other nodes are not notified of an eviction. They still assume that this node has the line, so
-the next writer waits for this node as it would without the eviction. The next read here goes through the log.
+As in a CPU cache, other nodes are not notified of an eviction. They assume that this node still has the line, so
+the next write of the key still waits for this node to invalidate it. The next read here goes through the Raft log.
 
 The table is not replicated, so each node may have its own limits and eviction policy:
 
@@ -27,14 +27,14 @@ USES_MAX = 64
 
 
 class LocalLine(Struct, eq=False, gc=False):
-    """A line that this node may serve from memory, if the checks in `Coherence.hit` pass."""
+    """A locally cached line. Before each use, `Coherence.hit` checks that it is still up to date."""
 
     version: int
-    #: Bytes that count against the limit of the table.
+    #: Bytes that count against the byte limit of the table.
     size: int
-    #: The `Line` object that last passed the checks in `Coherence.hit`. None before the first read.
+    #: The state machine's record of the line, as of the last successful check. None before the first read.
     line: Line | None = None
-    #: Cached encoded responses for that `Line` object.
+    #: Encoded responses that were built from `line`.
     get_answer: bytes = b""
     read_answer: bytes = b""
     redis_answer: bytes = b""

@@ -1,8 +1,8 @@
 """Defines the commands of the cache's Raft log, as immutable structs.
 
-Commands are stored on disk, so an `OP` never changes its meaning. Add a new field at the end, with a default. Also
-list it in `ADDED`, so that an `Idempotency-Key` from before the upgrade still matches its request. `SINCE` and
-`FIELDS_SINCE` give the log version (the version of the log format) that introduced a command or field.
+Commands are stored on disk under the name `OP`, so an `OP` never changes its meaning. Add a new field at the end,
+with a default. Also list it in `ADDED`, or a request retried across an upgrade would not match its `Idempotency-Key`.
+`SINCE` and `FIELDS_SINCE` give the log version (the version of the log format) that introduced a command or field.
 
 Values are raw JSON bytes, exactly as the client sent them. A line is a key with its value. `node` is the id of the
 node that serves the client. That node becomes a holder of the line, which means that it may cache the line.
@@ -38,14 +38,14 @@ Change = tuple[str, bytes | None, int | None, tuple[str, ...], bool]
 KEEP_VALUE = b""
 #: `ttl_ms` of a change that keeps the current expiry.
 KEEP_EXPIRY = -1
-#: `ttl_ms` of a removal if the same commit also wrote the key. The key may be missing both before and after the
-#: commit, but Redis's `WATCH` must see a change.
+#: `ttl_ms` of a removal that follows a write of the same key, such as `SET` and `DEL` in one transaction. Redis's
+#: `WATCH` must see this as a change, even if the key is missing both before and after the commit.
 TRANSIENT = 0
-#: `ttl_ms` of a removal that works like `TRANSIENT`, but for which Redis reports no deletion, as after `RENAME`.
+#: Like `TRANSIENT`, but subscribers of key events are not told of a deletion. Used for the old key of a `RENAME`.
 MOVED = -2
 
-#: `(key, kind, base, splices)`: the key gets a collection of this kind. The splices are applied in order to the
-#: elements that the key `base` had before the commit. If `base` is None, they are applied to an empty collection.
+#: `(key, kind, base, splices)` writes a Redis collection, such as a list, to `key`. It starts from the elements that
+#: the key `base` had before the commit (no elements if `base` is None). Each splice then replaces a range of them.
 Edit = tuple[str, str, str | None, list[Splice]]
 #: `(kind of subscription, channel, payload)` of a published message.
 Message = tuple[int, bytes, bytes]
@@ -80,15 +80,16 @@ class PutMany(Struct, frozen=True):
 class Commit(Struct, frozen=True):
     """Changes several lines atomically, if each key in `versions` has the given version (0 means missing).
 
-    The keys in `changes` are distinct. A pinned line is unpinned if it loses its expiry or another type of command
-    writes it, but a collection is always pinned. With `sender` and `number`, a retried commit is applied only once
-    (see `last_commits`). `scripts` are Lua scripts to load, even if a version check fails. With `absent_since`, a key
-    with version 0 must have been missing ever since that log index (see `removals`).
-
-    Each of the `edits` supplies the value for a change with `KEEP_VALUE`. `messages` are published if the commit
-    succeeds. With `subscriptions`, the commit fails unless the table of subscriptions has that version. With
-    `uses_reserve`, pinned lines may exceed their quota (see `pinned`). `claims` change no state; they ask the other
-    nodes to leave these keys alone until the sender's next commit (`services.redis.retry_priority`).
+    changes: one per key. A pinned line is unpinned if a change removes its expiry, or if a command other than
+        `Commit` writes it. A collection is always pinned.
+    sender, number: identify the commit, so that it is applied only once if it is retried.
+    scripts: Lua scripts to load, even if a version check fails. None removes all loaded scripts.
+    absent_since: a log index. A key with version 0 must have been missing ever since that index.
+    edits: new collections. Each one replaces the `KEEP_VALUE` in the change of its key.
+    messages: Pub/Sub messages, published if the commit succeeds.
+    subscriptions: if set, the commit fails unless the table of Pub/Sub subscriptions has this version.
+    uses_reserve: lets pinned lines exceed their quota by a fixed reserve.
+    claims: keys that other nodes should not write until the sender's next commit, so that the sender does not starve.
     """
 
     OP: ClassVar[str] = "commit"
@@ -113,7 +114,7 @@ class Commit(Struct, frozen=True):
 
 
 class SetSubscriptions(Struct, frozen=True):
-    """Sets rows of `node` in the table of subscriptions. Applying the command twice is harmless."""
+    """Records what the Redis clients of `node` subscribe to or are blocked on. Applying it twice is harmless."""
 
     OP: ClassVar[str] = "subscriptions"
     SINCE: ClassVar[int] = 8
@@ -128,11 +129,10 @@ class Fill(Struct, frozen=True):
     `asker` identifies the current process of the serving node.
 
     `claim` is the request's `Idempotency-Key`, or empty. A retry with the same claim gets the same lease, through
-    any node. If the retry comes through another node, the lease moves to `asker`. With `beside`, the previous node
-    also keeps the lease until that node returns it.
+    any node. A retry through another node moves the lease to that node. With `beside`, both nodes have the lease.
 
-    `claim` is None in entries of log version 0. That version did not record a repeated grant of a lease. So a
-    repeated grant with `claim=None` changes no state, and an old log still replays to the same state.
+    `claim` is None in entries of log version 0. In that version, granting a lease a second time changed no state.
+    Such entries still behave that way, so that an old log replays to the same state.
     """
 
     OP: ClassVar[str] = "fill"
@@ -155,8 +155,8 @@ class FillMany(Struct, frozen=True):
 
 
 class Delete(Struct, frozen=True):
-    """Removes a value. `if_version` works as in `Put`, so 0 never matches an existing value. With `lease`, the
-    command only ends that fill lease."""
+    """Removes a value. With `if_version`, the key must have that version; 0 means that it must be missing. With
+    `lease`, the command removes no value and only ends that fill lease."""
 
     OP: ClassVar[str] = "delete"
     ADDED: ClassVar[dict[str, Any]] = {"lease": None}
@@ -166,10 +166,10 @@ class Delete(Struct, frozen=True):
 
 
 class ReturnLeases(Struct, frozen=True):
-    """Returns fill leases that no client has received.
+    """Gives back fill leases that a node was granted but could not pass on to a client.
 
-    Each item is `(key, token, index of the entry that granted the lease to the returning node)`. The lease stays
-    valid if it was granted to that node again later, or if another node also has it.
+    Each item is `(key, token, log index of the grant)`. The lease stays valid if the node was granted it again in a
+    later entry, or if another node also has it.
     """
 
     OP: ClassVar[str] = "giveback"
@@ -189,7 +189,7 @@ class Incr(Struct, frozen=True):
 
 
 class Invalidate(Struct, frozen=True):
-    """Removes all values with `tag` and counts them. With `exact`, expired or invalidated lines are not counted."""
+    """Removes all values with `tag` and counts them. With `exact`, the count omits expired and invalidated lines."""
 
     OP: ClassVar[str] = "invalidate"
     ADDED: ClassVar[dict[str, Any]] = {"exact": False}
@@ -201,8 +201,8 @@ class Invalidate(Struct, frozen=True):
 class Barrier(Struct, frozen=True):
     """Changes nothing and returns the entry's cluster time.
 
-    The leader delays the response until no node can serve a line that was removed before this entry, or that had
-    expired at the entry's time.
+    The leader delays the response until no node can serve an outdated line from its local cache. Here, a line is
+    outdated if it was removed or had expired before this entry.
     """
 
     OP: ClassVar[str] = "barrier"

@@ -1,16 +1,16 @@
 """Defines the MESI transition table and the directory, which records the nodes that cache a line and their states.
 
-A line is a key with its value, and a node that caches it is a holder. Only `TRANSITIONS` defines state changes. A
-transition that it does not list raises `IllegalTransition`. Each node has its own state for a line:
+A *line* is a key with its value. A *holder* is a node that caches the line, and a *fill* is a read by a node. A state
+change that is not in `TRANSITIONS` raises `IllegalTransition`. Each node has its own state for a line:
 
     M  this node wrote the line last, and no other node has read it since
     E  only this node holds the line, and it did not write it
     S  several nodes may hold the line
     I  this node does not hold the line
 
-A `Directory` is the immutable set of holders of a line. Only a few distinct sets exist: one M and one E per node,
-plus the sets of nodes in state S. `Directories` interns them, so a line needs one pointer, and a transition needs
-one dict lookup.
+A `Directory` is the immutable set of a line's holders and their states. Few combinations are possible: one node in
+M, one node in E, or a set of nodes in S. So all lines with the same combination share one `Directory` object. A line
+then needs only one pointer, and a transition needs only one dict lookup.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -94,7 +94,6 @@ class Directory:
     __slots__ = ("_after_fill", "_after_write", "_registry", "_states", "holders", "lines")
 
     def __init__(self, registry: "Directories", holders: Holders) -> None:
-        #: `(node, state)` pairs sorted by node.
         self.holders = holders
         #: Number of lines that currently have this directory.
         self.lines = 0
@@ -146,8 +145,7 @@ class Directories:
         return iter(self._known.values())
 
     def of(self, holders: Iterable[tuple[str, State]]) -> Directory:
-        """Returns the directory with these holders, in any order. Asserts that an M or E holder is the only holder.
-        """
+        """Returns the shared `Directory` for these holders. Asserts that a node in M or E is the only holder."""
         key = tuple(sorted((node, state) for node, state in holders))
         found = self._known.get(key)
         if found is None:

@@ -1,15 +1,15 @@
-"""Records what the Redis clients of each node wait for: messages of a channel, or elements of a key.
+"""Records what the Redis clients of each node wait for: Pub/Sub messages, or a key's elements (as in `BLPOP`).
 
 With this table, any node can count the subscribers of the whole cluster, and can find the client that has been
-blocked for the longest time. Messages and elements do not depend on it. Each node limits and updates its own rows
-(`services.redis.registry`).
+blocked for the longest time. The delivery of messages and elements works without the table. Each node updates its
+own rows and limits their number (`services.redis.registry`).
 """
 
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-#: The kinds of rows. For `BLOCKED`, the number of a row is the cluster time at which the node's first client began
-#: to wait. For the other kinds, it is the number of the node's subscribers.
+#: The kinds of rows. Each row stores one number. For the first three kinds, it counts the node's subscribers. For
+#: `BLOCKED`, it is the time (on the cluster's replicated clock) at which the node's first client began to wait.
 CHANNEL, PATTERN, SHARD, BLOCKED = range(4)
 
 #: `(kind, name, number)`. The number 0 removes the row.
@@ -17,7 +17,7 @@ Subscription = tuple[int, bytes, int]
 
 #: Event topic: a `SetSubscriptions` command that was applied.
 SUBSCRIPTIONS_TOPIC = "cache.subscriptions"
-#: Event topic: the messages of a commit.
+#: Event topic: the Pub/Sub messages that a `Commit` command published.
 MESSAGES_TOPIC = "cache.messages"
 
 

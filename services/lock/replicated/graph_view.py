@@ -3,8 +3,8 @@
 Each edge connects an owner with a lock that it holds or waits for. This keeps the graph small: edges between owners
 would need one edge per pair of a waiter and a holder.
 
-The cost of one query is bounded, regardless of the number of locks. `left_out` in the result is true if something
-was omitted for this reason. The functions are read-only and return times as cluster time.
+Each query does a limited amount of work. If it omits something to stay within the limit, it sets `left_out` in the
+result. The functions are read-only. Times are on the cluster's replicated clock. A *hold* is one grant of a lock.
 """
 
 from collections import deque
@@ -16,8 +16,8 @@ from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import MODES, Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Maximum number of holders, and of waiters, shown per lock. If the query found the lock among the locks of an
-#: owner, that owner is always shown, too.
+#: Maximum number of holders, and of waiters, shown per lock. One more owner may be shown: the owner through which
+#: the search reached the lock (`reached_by`).
 SHOWN_PER_LOCK_MAX = 16
 #: Maximum number of holds and waiters that one query visits, shown or not. This takes a few milliseconds.
 VISITED_MAX = 20_000
@@ -37,8 +37,8 @@ def page(tables: LockTables, after: str, edges_max: int, prefixes: tuple[str, ..
 
 
 def around(tables: LockTables, key: str, owner: str, edges_max: int, prefixes: tuple[str, ...]) -> Answer:
-    """Returns the part of the graph around a lock or an owner, nearest first, up to about `edges_max` edges. A lock
-    without waiters is included only if it is `key`, or if `owner` holds it."""
+    """Returns the part of the graph around a lock or an owner, nearest first, up to about `edges_max` edges. Locks
+    without waiters are omitted, except for `key` itself and the locks that `owner` holds."""
     builder = GraphBuilder(tables, edges_max, prefixes)
     pending = deque([owner] if owner else builder.add(key))
     while pending:
@@ -52,7 +52,7 @@ def around(tables: LockTables, key: str, owner: str, edges_max: int, prefixes: t
 
 
 class GraphBuilder:
-    """Collects the nodes and edges of a result, one lock at a time. It omits locks without one of `prefixes`."""
+    """Collects the nodes and edges of a result, one lock at a time. Omits keys that match none of `prefixes`."""
 
     def __init__(self, tables: LockTables, edges_max: int, prefixes: tuple[str, ...]) -> None:
         self._prefixes = prefixes
@@ -75,8 +75,8 @@ class GraphBuilder:
         return {"ok": True, "nodes": nodes, "edges": self._edges, "left_out": self.left_out, "next": following}
 
     def locks_of(self, owner: str, *, all_held: bool) -> Iterator[str]:
-        """Yields the owner's keys that are not added yet: first the keys it waits for, then the keys it holds.
-        Unless `all_held` is set, held keys without waiters are skipped."""
+        """Yields the keys that the owner waits for, then the keys that it holds. Skips keys that are already in the
+        graph. Unless `all_held` is set, also skips held keys that have no waiters."""
         tables = self._tables
         held = tables.held_by(owner)
         keys: Iterable[str] = (tables.holds[token].key for token in held)
@@ -134,7 +134,7 @@ class GraphBuilder:
 
 
 def _holds(lock: Lock, reached_by: str) -> list[Hold]:
-    """Returns the holds with the lowest tokens, and the hold of the owner `reached_by`."""
+    """Returns the oldest holds (those with the lowest fencing tokens), and the hold of the owner `reached_by`."""
     if lock.first is None:
         return []
     shown = [lock.first, *islice((lock.more or {}).values(), SHOWN_PER_LOCK_MAX - 1)]

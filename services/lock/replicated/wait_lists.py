@@ -1,10 +1,11 @@
 """Advances the wait lists: removes expired holds and requests, grants locks, and reports the outcomes as events.
 
-A hold is one grant of a key to an owner. A waiter is an owner's entry in a wait list, with one or more requests. To
-advance a wait list means to grant the lock to its first waiters. To sweep means to remove expired items.
+A *hold* is one grant of a key to an owner. A *waiter* is an owner's place in a wait list. It has one or more requests
+(`Listener`). To *advance* a wait list is to grant the lock to its first waiters. To *sweep* is to remove expired
+holds and requests. An *entry* is a Raft log entry.
 
-Each log entry sweeps only a bounded number of items, but an expired item must never affect a result. Commands
-therefore read a key through `_lock`, `_hold_of` and `_live_waiter`, which first sweep that key.
+Each entry sweeps only a limited number of items, so expired items may remain. They must never affect a result.
+Commands therefore read a key through `_lock`, `_hold_of` and `_live_waiter`, which first sweep that key.
 """
 
 from itertools import takewhile
@@ -21,14 +22,14 @@ from mufakat_server.services.lock.replicated.records import MODES, Hold, Listene
 from mufakat_server.services.lock.replicated.tables import NEVER_MS, LockTables
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: A sweep stops after this many expiries and resulting events, but first finishes the current wait list.
+#: A sweep stops when its expired items plus its events reach this number. It first finishes the current wait list.
 SWEPT_PER_ENTRY_MAX = 1000
-#: The same maximum for an entry that has a command. A command adds at most 32 holds, so the sweep keeps up. The
-#: number is small, so that clients get their responses in time even while a million holds expire.
+#: The limit for an entry that carries a command. It is small, so that responses stay fast while a million holds
+#: expire. It is still enough to keep up, because a command adds at most 32 holds.
 SWEPT_PER_COMMAND_MAX = 32
 
-#: The step limit: the maximum number of waiters that one entry grants or removes, from log version `BOUNDED_SINCE`
-#: on. A waiter for several locks counts once per lock. This number affects results and must not change.
+#: The step limit: the maximum number of waiters that one entry grants or removes. A waiter for three locks counts 3.
+#: It applies from log version `BOUNDED_SINCE` on. Never change it: replaying a log would then give other results.
 STEPS_PER_ENTRY_MAX = 500
 
 #: Scanning this many waiters costs one work unit. After enough units, the node lets other tasks run.
@@ -36,10 +37,10 @@ WAITERS_PER_WORK = 100
 #: Removing this many holds from one lock at once costs one work unit.
 HOLDS_PER_WORK = 8
 
-#: Topic of the `WaitOutcome` events. A request with an id gets an event when its wait ends or it gets a new hold.
+#: Topic of the `WaitOutcome` events. One is emitted when a request with an id stops waiting or is granted a lock.
 OUTCOME_TOPIC = "lock.told"
 
-#: A waiter as it was before a timeout, and its requests that timed out.
+#: `(the waiter before the timeout, its requests that timed out)`.
 TimedOut = tuple[Waiter, tuple[Listener, ...]]
 
 
@@ -54,14 +55,14 @@ class WaitOutcome(NamedTuple):
 
 
 class WaitLists:
-    """The base class of `LockMachine`. It has the tables and the steps that all commands use."""
+    """The base class of `LockMachine`. It has the tables and the helper methods that all commands use."""
 
     def __init__(self) -> None:
         self._tables = LockTables()
 
     def advance(self, context: ApplyContext, command: object = None) -> None:
-        """Sweeps a bounded number of the holds and requests that have expired by `context.time_ms`, and advances
-        their wait lists. The bound is lower if the entry has a `command`. The next entry continues the work."""
+        """Sweeps the holds and requests that have expired by `context.time_ms`, and advances their wait lists. Stops
+        at a limit, which is lower if the entry has a `command`. The next entry continues the work."""
         tables = self._tables
         tables.time_ms = context.time_ms
         if tables.periods.bytes:
@@ -113,10 +114,10 @@ class WaitLists:
         return tables.locks.get(key)
 
     def _is_waited_for(self, context: ApplyContext, lock: Lock, asked: Acquire | Waiter) -> bool:
-        """Returns True if a waiter has priority over the request. Normally every waiter has priority.
+        """Returns True if the request `asked` must queue behind a waiter. Normally, any waiter is enough for that.
 
-        If an entry ran out of steps before it had advanced this list (`unmoved`), some waiters do not count:
-        waiters that timed out, waiters whose `period` is done, and shared waiters if the request is shared, too.
+        But if the key is in `unmoved`, the step limit has kept its list from advancing. Waiters that timed out, or
+        whose once-only work (`period`) is done, are then ignored. A shared request also ignores shared waiters.
         """
         if not lock.queue or asked.key not in self._tables.unmoved:
             return bool(lock.queue)
@@ -133,8 +134,8 @@ class WaitLists:
         return None if hold is None or token not in (None, hold.token) else hold
 
     def _hold_in(self, lock: Lock, owner: str) -> Hold | None:
-        """Returns the owner's hold, or None. Removes the hold if it has expired. That cannot unblock a waiter,
-        because `_lock` has made sure that the first holder has not expired, so the lock stays held."""
+        """Returns the owner's hold, or None. Removes the hold if it has expired. The wait list need not advance
+        then: `_lock` has checked that the first hold has not expired, so the lock stays held."""
         hold = lock.hold_of(owner)
         if hold is None or not self._tables.has_expired(hold):
             return hold
@@ -154,8 +155,8 @@ class WaitLists:
     def _refresh(self, context: ApplyContext, hold: Hold, ttl_ms: int | None, unheard: tuple[str, ...] = ()) -> Hold:
         """Updates a hold that its owner has renewed or requested again. If `ttl_ms` is given, it counts from now.
 
-        `unheard` lists the requests whose responses may be undelivered; cancelling all of them ends the hold. By
-        default it is empty, because the owner now knows about the hold and a late `CancelWait` must not end it.
+        `unheard` lists the requests whose clients may not know about the grant. If all of them are cancelled, the
+        hold ends. The default is empty: the owner now knows about the hold, so a late cancellation must not end it.
         """
         if ttl_ms is None and not hold.unheard:
             return hold
@@ -163,7 +164,7 @@ class WaitLists:
         return self._tables.change_hold(hold, expires_ms=expires_ms, unheard=unheard)
 
     def _leave(self, waiter: Waiter, removed: tuple[Listener, ...]) -> Lock:
-        """Removes requests from a waiter, and the waiter if it is empty. Returns the lock, to pass to `_serve`."""
+        """Removes requests from a waiter, and removes the waiter if no request remains. Returns the waiter's lock."""
         tables = self._tables
         remaining = tuple(listener for listener in waiter.listeners if listener not in removed)
         if remaining:
@@ -190,8 +191,8 @@ class WaitLists:
     def _advance_wait_list(self, context: ApplyContext, key: str, lock: Lock) -> list[TimedOut]:
         """Grants the lock to the first waiters until one conflicts with a holder. Removes the lock if it is unused.
 
-        Also removes expired holds and timed-out requests at the front, and returns those requests. Then repeats all
-        this for the keys in `tables.to_advance`. If the entry reaches its step limit, later entries continue.
+        Also removes expired holds and timed-out requests at the front, and returns those requests. When a waiter for
+        several locks leaves, its other lists are advanced, too. Work beyond the step limit is left to later entries.
         """
         tables = self._tables
         timeouts: list[TimedOut] = []
@@ -272,8 +273,8 @@ class WaitLists:
         del tables.done[key]
 
     def _notify(self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
-        """Emits the result for the given requests of a waiter. If the waiter has no other requests, the result is
-        also stored, so that a retry with the same idempotency key gets it."""
+        """Emits the result for the given requests of a waiter. If these are all of its requests, also stores the
+        result, so that a retry with the same idempotency key gets the same result."""
         for listener in listeners:
             context.events.append((OUTCOME_TOPIC, WaitOutcome(listener.id, waiter.key, waiter.owner, answer)))
         if len(listeners) == len(waiter.listeners):
@@ -284,13 +285,13 @@ class WaitLists:
         self._notify(context, waiter, requests, {**answer, "key": waiter.key} if waiter.also else answer)
 
     def refusal_of_all(self, reason: str, wanted: tuple[tuple[str, bool], ...]) -> Answer:
-        """Returns the rejection of a request for the `(key, exclusive)` pairs. Its `key` is the blocking lock."""
+        """Returns the rejection of a request for several locks. `wanted` has their `(key, is exclusive)` pairs."""
         key = self._blocking_key(wanted)
         return {**self.refusal(reason, key), "key": key}
 
     def _blocking_key(self, wanted: tuple[tuple[str, bool], ...]) -> str:
-        """Returns the first key with a conflicting holder, or else the first key with waiters. A holder is the more
-        useful cause to report, because a waiter is itself only waiting for another owner."""
+        """Returns the key to report as the reason why `wanted` was not granted. Prefers the first key with a
+        conflicting holder, which is the root cause. Otherwise returns the first key with waiters."""
         first_contended = ""
         for key, exclusive in wanted:
             lock = self._tables.locks.get(key)

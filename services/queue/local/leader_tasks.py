@@ -1,4 +1,5 @@
-"""Starts the leader's tasks: firing schedules, moving messages between queues, and applying `not_before`."""
+"""Starts the leader's tasks, which enqueue scheduled messages, move messages between queues, and make a message
+ready at its `not_before` time."""
 
 import asyncio
 

@@ -1,8 +1,8 @@
 """Checks the capacity limits for new messages, queues and labels.
 
 A check changes nothing. It returns None, or an error result that says how to free space. Dead letters have separate
-limits (see `aging`) and do not count towards the limits of their queue. Otherwise, a queue with failing consumers
-would reject all messages until an operator purged it.
+limits (see `aging`) and do not count towards the limits of their queue. If they counted, failing consumers could
+fill a queue with dead letters, and it would reject new messages until an operator purged it.
 """
 
 from collections.abc import Iterable, Mapping
@@ -34,7 +34,7 @@ class Capacity:
         return min(self._limit["dead_bytes_max"], self._limit["bytes_max"] // 2)
 
     def check(self, wanted: Mapping[str, tuple[int, int]]) -> dict[str, Any] | None:
-        """Checks the space for `wanted`: `{queue name: (added messages, added bytes)}`. Both can be negative."""
+        """Checks the space for `wanted`: `{queue name: (added messages, added bytes)}`. Numbers may be negative."""
         store = self._store
         error = self.check_queues(wanted)
         if error is not None:
@@ -58,7 +58,7 @@ class Capacity:
         return error
 
     def check_dedup_ids(self, size: int) -> dict[str, Any] | None:
-        """Checks the space for `size` more bytes of `dedup_id`s that stay reserved for the `dedup_window`."""
+        """Checks the space for new deduplication ids, which are stored until the queue's `dedup_window` ends."""
         if not size or self._store.dedup_bytes + size <= DEDUP_BYTES_MAX:
             return None
         return quota(
@@ -91,7 +91,7 @@ class Capacity:
         )
 
     def _full_error(self, queue: Queue, limit: str) -> dict[str, Any]:
-        """Returns the error result for the queue setting that `Queue.exceeded_limit` reported."""
+        """Returns the error result for a full queue. `limit` is "max_messages" or "max_bytes"."""
         if limit == "max_messages":
             return quota(
                 f"this queue holds at most {queue.settings.max_messages} messages beside its dead letters; consume "

@@ -1,8 +1,9 @@
 """Rebuilds the messages and their delivery order from a snapshot.
 
 A starting node serves no client until this is finished, so speed matters: a million messages take two seconds. Most
-messages were never delivered, and these have a fast path. Message groups are built at the end, when all their
-messages are known. The delivery order has only one message of each message group, the *active* message.
+messages were never delivered, and these have a fast path. The messages of a *message group* are delivered strictly
+in order, as in SQS FIFO. Only the group's next message, the *active* one, is in the queue's delivery order.
+The groups are built at the end, when all their messages are known.
 """
 
 from collections.abc import Iterable, Sequence
@@ -21,22 +22,22 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 #: Indexes in the snapshot row of a message. Index 0 is the id. The last two fields are optional.
 QUEUE, PAYLOAD, PRIORITY, ENQUEUED_MS, EXPIRES_MS, STATE, _, RECEIPT, DELIVERIES, CONSUMER, DETAILS = range(1, 12)
 
-#: If `_groups` has more message groups than this for a queue, they are flushed early. Resizing a larger dict would
-#: block for too long.
+#: When more message groups than this are collected for one queue, they are added to the queue early. Resizing a
+#: larger dict would block the event loop for too long.
 GROUPS_MAX = 200_000
 
 
 class Restorer:
     def __init__(self, store: QueueStore) -> None:
         self._store = store
-        #: By queue and message group: the shared `Details`, and the ids of the messages that were never delivered.
+        #: Queue -> message group -> (the `Details` object that its messages share, ids of never delivered messages).
         self._groups: dict[str, dict[str, tuple[Details, list[int]]]] = {}
         #: By queue and priority: the delivery order of the messages that were never delivered.
         self._orders: dict[tuple[str, int], Fifo] = {}
 
     def restore_messages(self, rows: Sequence[list[Any]], stamped_ms: dict[str, int]) -> None:
-        """Restores messages in id order. `stamped_ms` maps a queue to its `message_ttl` if an old release wrote the
-        snapshot. That release copied this TTL into each message, and the copy is removed here."""
+        """Restores messages in id order. An old release copied the queue's `message_ttl` into each message. For its
+        snapshots, `stamped_ms` has that TTL by queue name, so that the copies can be removed."""
         for name, run in groupby(rows, itemgetter(QUEUE)):
             queue = self._store.queues[name]
             for row in self._restore_fresh(queue, run):
@@ -113,7 +114,7 @@ class Restorer:
         self._activate_requeued()
 
     def _enter_groups(self, queue: Queue) -> None:
-        """Flushes the collected message groups into their queue."""
+        """Moves the message groups that were collected in `_groups` into the queue."""
         groups = self._groups[queue.name]
         while groups:
             group, (details, ids) = groups.popitem()
@@ -122,7 +123,7 @@ class Restorer:
             queue.groups.enter_all(group, ids)
 
     def _activate_all(self, queue: Queue, ids: Iterable[int]) -> None:
-        """Makes each of these messages the active message of its message group. `ids` is a delivery order."""
+        """Marks each message in `ids`, the queue's delivery order, as the active message of its message group."""
         if queue.groups is None:
             return
         for message_id in ids:
@@ -133,8 +134,8 @@ class Restorer:
                 queue.held_up -= 1
 
     def _activate_requeued(self) -> None:
-        """Activates the first requeued message of each message group, unless the message group already has a
-        message that is active, in flight or waiting for a retry."""
+        """Activates the first requeued message of each message group. Skips a group that already has a message that
+        is active, in flight or waiting for a retry."""
         store = self._store
         for queue, group in store.changed_groups:
             ready = None if queue.groups is None else queue.groups.ready_of(group)

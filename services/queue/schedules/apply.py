@@ -1,8 +1,8 @@
 """Applies the commands of schedules, which enqueue a message at each *due time*.
 
-The leader proposes a *firing* when due times are reached. Every change of a schedule, including a firing, gives it
-a new revision. A firing applies only to the revision for which it was computed. So if two leaders fire the same due
-time, only the first has an effect.
+When a due time is reached, the leader proposes a *firing*, which enqueues the message. A firing names the current
+revision of its schedule, and is ignored if that revision has changed. Every change, including a firing, creates a new
+revision. So if an old and a new leader both fire the same due time, only the first firing has an effect.
 """
 
 from collections.abc import Callable
@@ -21,7 +21,7 @@ Answer = dict[str, Any]
 
 
 def schedule(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Schedule) -> Answer:
-    """Creates or replaces a schedule. If its timing is unchanged, the schedule keeps its progress."""
+    """Creates or replaces a schedule. If the timing is unchanged, it continues with its next due time."""
     schedules = store.schedules
     before = schedules.get(command.name)
     if before is not None and _times(before.said) == _times(command):

@@ -1,14 +1,14 @@
 """Log commands for schedules, which enqueue a message at each *due time*.
 
 The state machine has no wall clock and does not evaluate time zones or cron expressions. So the proposing node
-computes all due times, as Unix time in milliseconds. The rules of `services.queue.replicated.commands` apply.
+computes all due times, as Unix time in milliseconds. Before a change, read `services.queue.replicated.commands`.
 """
 
 from typing import ClassVar, Literal, NamedTuple
 
 from msgspec import Struct
 
-#: Selects which due times still produce a message after they were missed, for example during an outage.
+#: Which missed due times, for example those during an outage, are made up for with a late message.
 Missed = Literal["none", "last", "all"]
 
 
@@ -43,10 +43,10 @@ class Unschedule(Struct, frozen=True):
 
 
 class Firing(NamedTuple):
-    """The due times that one schedule has reached, and its new progress."""
+    """The due times that one schedule has reached, and the point from which the schedule continues."""
 
     name: str
-    #: The revision for which this firing was computed. The firing is ignored if the schedule has changed since.
+    #: The schedule's revision when the leader computed this firing. The firing is ignored if it has changed since.
     revision: int
     #: The due times that produce a message now, oldest first.
     due: tuple[int, ...]
@@ -63,7 +63,6 @@ class Fire(Struct, frozen=True):
 
     OP: ClassVar[str] = "fire"
     SINCE: ClassVar[int] = 7
-    #: Each item has the fields of a `Firing`.
     firings: tuple[Firing, ...]
     #: The time of the retry if a queue is full.
     again_ms: int

@@ -60,7 +60,7 @@ def evaluate(staged: StagedChanges, arguments: Arguments) -> Any:
             raise RedisError("NOSCRIPT No matching script. Please use EVAL.")
         replaced = find_replacement(digest, text)
         if replaced is None:
-            # A `SELECT` in the script ends with the script.
+            # If the script calls `SELECT`, switch back to the client's database afterwards.
             with staged.selecting(staged.database):
                 return staged.interpreter.run(staged, text, digest, keys, others, is_read_only=is_read_only)
     before = staged.mark()
