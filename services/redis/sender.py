@@ -70,8 +70,8 @@ class Sender:
     async def send(
         self, versions: Mapping[str, int], staged: StagedChanges, subscriptions: int | None
     ) -> dict[str, Any]:
-        """Commits `staged` if its keys still have these `versions`. If `subscriptions` is set, the table of subscribers
-        and blocked clients must also have that version. Returns the result, or raises `RaftError`."""
+        """Commits `staged` if its keys still have these `versions`. If `subscriptions` is set, the table of
+        subscribers and blocked clients must also have that version. Returns the result, or raises `RaftError`."""
         self.changing = staged.changes.keys()
         try:
             return await self._send(versions, staged, subscriptions)
