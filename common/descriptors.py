@@ -18,9 +18,9 @@ OWN_DESCRIPTORS = 64
 PEER_CONNECTIONS_MAX = 128
 #: Extra client connections above the limit, only for health checks and metric scrapes.
 SPARE_CONNECTIONS = 16
-#: Maximum number of client streams that this node relays to other nodes. Each needs an outgoing connection, too.
+#: Maximum number of client streams (such as watches) relayed to other nodes. Each uses an outgoing connection.
 RELAYS_MAX = 1_000
-#: Maximum listen backlog. This many connections can be accepted at once, before the node can reject any.
+#: Maximum listen backlog. The event loop may accept this many connections in one go, and each takes a descriptor.
 BACKLOG_MAX = 128
 #: The highest limit that the node requests.
 DESCRIPTORS_MAX = 1 << 20

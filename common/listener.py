@@ -4,9 +4,9 @@
     Listener         counts connections, rejects those above the limits, and checks all of them once a second
     HttpConnection   the protocol of one connection; an error causes a JSON response and at most one log line
 
-A valid request costs only two extra header lookups. The periodic check finds clients that send a body or read a
-response too slowly, and aiohttp's own timer closes idle connections. No timeout in this module applies while a
-client waits for a response or receives a stream.
+These checks add only two header lookups to a valid request. The periodic check finds clients that send a body or
+read a response too slowly, and aiohttp's own timer closes idle connections. No timeout in this module applies while
+a client waits for a response or receives a stream of events.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ QUOTED_LENGTH_MAX = 60
 PROBE_AFTER_MS, PROBE_SECONDS, PROBES_MAX = 30_000, 10, 3
 
 _CONTENT_ENCODING, _EXPECT = istr(hdrs.CONTENT_ENCODING), istr(hdrs.EXPECT)
-#: Headers that close the connection, for errors after which the node cannot find the start of the next request.
+#: Closes the connection. Used after an error that leaves it unclear where the next request starts.
 _CLOSE: dict[str, str] = {hdrs.CONNECTION: "close"}
 _TOO_MANY_CONNECTIONS = ApiError(
     429,
@@ -70,20 +70,19 @@ class Limits:
     header_timeout_s: float = 10.0
     #: Time from a response to the end of the next request's headers.
     idle_timeout_s: float = 75.0
-    #: Window over which a client must send a body, or read a response, at `bytes_per_second_min` on average.
+    #: In each period of this length, a body or a response must be transferred at `bytes_per_second_min` on average.
     body_timeout_s: float = 20.0
     bytes_per_second_min: int = 4_096
 
 
-#: A checkpoint of a transfer (a request body or a response): an object that identifies the transfer, its position
-#: in bytes, and the time.
+#: A checkpoint in the transfer of a request body or a response: (id of the transfer, position in bytes, time).
 Progress = tuple[object, int, float]
 
 
 class ListenerRunner(web.AppRunner):
     """Serves `app` with a `Listener`, which calls `count_refused(reason)` for each rejection.
 
-    `find` selects the requests that bypass `app` (see `common.http_fast_path`).
+    `find` selects the requests for the fast path, which bypasses `app` for speed (see `common.http_fast_path`).
     """
 
     def __init__(
@@ -124,7 +123,7 @@ class Listener(web.Server):
         #: Connections above the limits, oldest first.
         self._spare: dict[HttpConnection, None] = {}
         self._check_seconds = min(CHECK_SECONDS, limits.body_timeout_s / 4)
-        #: Loop time of the last check. `_watched_s` is the clock for transfer rates; it skips stalls of the loop.
+        #: Loop time of the last check. Transfer rates use `_watched_s`, a clock that omits stalls of the event loop.
         self._checked_at = self._loop.time()
         self._watched_s = 0.0
         self._timer: asyncio.Handle = self._loop.call_later(self._check_seconds, self._check_all)
@@ -176,13 +175,13 @@ class Listener(web.Server):
             del self._by_address[handler.address]
 
     def handle(self, request: web.BaseRequest) -> Awaitable[web.StreamResponse]:
-        """Runs the checks that precede the application for every request on the normal path."""
+        """Checks a request and passes it to the application. Requests on the fast path do not come here."""
         connection, headers = request.protocol, request.headers
         assert isinstance(connection, HttpConnection)
         connection.usage.requests += 1
         connection.last_headers = headers
         if connection._close:
-            # The node is stopping. `shutdown` calls `stop_reading` too early for a request that starts only now.
+            # The node is stopping. This request began after `shutdown` called `stop_reading`, so call it again.
             connection.stop_reading()
         if _CONTENT_ENCODING in headers or _EXPECT in headers:
             self._check_headers(request)
@@ -213,7 +212,7 @@ class Listener(web.Server):
 
     def _check_all(self) -> None:
         now = self._loop.time()
-        # A long gap between checks means that this node stalled. Count at most two intervals against the clients.
+        # A long gap means that this node stalled. Count at most two intervals, or clients would seem too slow.
         self._watched_s += min(now - self._checked_at, 2 * self._check_seconds)
         self._checked_at = now
         self._check_batch(iter(tuple(self._open)))
@@ -247,9 +246,8 @@ class HttpConnection(DirectHandler):
         self.usage.peer = transport.get_extra_info("peername")
         self.address = counted_address(self.usage.peer)
         super().connection_made(transport)
-        # aiohttp has one timer, for the idle timeout. Restart it, because the header timeout applies before the
-        # first request. Use the shorter of the two timeouts: aiohttp postpones a timer that fires too early, but
-        # never moves a running timer to an earlier time.
+        # Reuse aiohttp's idle timer for the header timeout of the first request. Start it with the shorter of the
+        # two timeouts. If it fires too early, aiohttp restarts it, but aiohttp never shortens a running timer.
         if self._keepalive_handle is not None:
             self._keepalive_handle.cancel()
         limits, now = self._listener.limits, self._loop.time()
@@ -296,7 +294,7 @@ class HttpConnection(DirectHandler):
             self.abort()
 
     def stop_reading(self) -> None:
-        """Fails a request with an incomplete body, because aiohttp discards all input during shutdown."""
+        """Fails a request whose body is incomplete. The rest would never arrive: aiohttp drops input in shutdown."""
         detail = "This node is shutting down, so the request was not executed. Retry on another node."
         error = ApiError(503, "stopping", detail, headers=_CLOSE)
         request = self._current_request
@@ -306,8 +304,8 @@ class HttpConnection(DirectHandler):
     async def shutdown(self, timeout: float | None = 15.0) -> None:
         """Waits for the current request, then closes the connection.
 
-        aiohttp's own implementation cancels its future on a timeout. A request that ends at that moment then fails
-        with `InvalidStateError`, so this method waits without cancelling.
+        On a timeout, aiohttp's own method cancels the future `_handler_waiter`. A request that ends just then
+        would fail with `InvalidStateError`. So this method waits without cancelling the future.
         """
         self._force_close = True
         if self._request_in_progress:
@@ -317,18 +315,18 @@ class HttpConnection(DirectHandler):
         await super().shutdown(timeout)
 
     def _current_transfer(self) -> tuple[object, int] | None:
-        """Returns the current transfer (a request body or a response) and a number that grows as it progresses."""
+        """Returns (id, position) of the request body or response in transfer. The position grows with progress."""
         request, transport = self._current_request, self._transport
         assert transport is not None
         if transport.is_closing():
             return "the last response", -transport.get_write_buffer_size()
         if request is None and self.writing_paused:
-            # The client has not read a response yet. The two request counts identify this response.
+            # The client has not finished reading a response. The two request counters serve as its id.
             return (self._request_count, len(self._messages)), -transport.get_write_buffer_size()
         if request is None or self._reading_paused or request.content.is_eof() or request.content.exception():
             return None
         if self._messages:
-            # The parser queues a message before the body has ended only to report invalid data in the body.
+            # The body is incomplete, so the queued item is not the next request. It is a parse error in the body.
             self._fail_body(request, bad_request("The body has invalid chunked encoding; send it again."))
             return None
         return request, request.content.total_bytes
@@ -381,7 +379,7 @@ def check_rate(
     """Checks the rate of a transfer. Returns the checkpoint for the next call, and whether the client is too slow.
 
     Args:
-        transfer: the identity of the transfer and a number that grows as it progresses, or None if there is none.
+        transfer: (id, position in bytes), or None if nothing is being transferred.
     """
     if transfer is None:
         return None, False

@@ -10,8 +10,8 @@ WAKE_MS = 100
 class Alarm:
     """Calls `wake` at the deadline that was last passed to `set`.
 
-    Most deadlines are postponed before they expire, for example by each heartbeat. Postponing is free: the running
-    timer is kept, and restarts itself if it fires before the new deadline.
+    Most deadlines are postponed before they expire, for example by each heartbeat. To make that cheap, `set` keeps
+    the running timer. When that timer fires too early, it is restarted for the remaining time.
     """
 
     def __init__(self, clock_ms: Callable[[], int], wake: Callable[[], None]) -> None:

@@ -1,8 +1,8 @@
 """Drives the Raft core and the state machine of one replica, one turn at a time, without doing any I/O.
 
-A turn is one batch of work: it feeds the input to the core, processes the resulting `Ready`, and applies committed
-entries. A turn runs to completion, so the term and the role cannot change between a check and the action that
-depends on it. The order of the steps is part of the protocol, so only this module defines it.
+A turn is one batch of work. It feeds the input to the core, handles the core's output (a `Ready`, as in etcd), and
+applies committed entries. Nothing interrupts a turn, so the term and the role cannot change between a check and the
+action that depends on it. The order of the steps is part of the protocol, so only this module defines it.
 
 A turn applies a limited amount of work. The remaining entries wait for the next turn, so that heartbeats and client
 requests are not delayed. The limit counts *work units* (about one for each entry or event) instead of time, so that
@@ -35,8 +35,8 @@ from mufakat_server.raft.withheld import Publisher, Withheld
 #: Event topic for `subscribe`: the state machine was restored from a snapshot. The body is the snapshot's metadata.
 RESTORED_TOPIC = "raft.restored"
 #: A turn stops applying entries after this many work units, of about 10 us each. The last entry may exceed the
-#: limit. Long turns would slow down elections, because each election message waits for one or two turns. So the
-#: limit is low, and leaves a margin for a busy host, where a turn takes several times longer.
+#: limit. Each election message waits for one or two turns, so long turns would slow down elections. The limit is
+#: low enough even for a busy host, where a turn takes several times longer.
 TURN_WORK_MAX = 1_000
 
 
@@ -59,13 +59,13 @@ class Driver(ABC):
         self.applier = Applier(machine, start=core.log.snapshot)
         self.proposals = Proposals(core, self.send, random)
         self.reads = ReadIndexClient(clock_ms, random)
-        #: Tracks responses that are delayed until cached copies are invalidated. Set only with read leases.
+        #: Set only if nodes may serve cached reads (read leases). Tracks writes that wait for cache invalidation.
         self.withheld: Withheld | None = None
         #: Set by the application. Counts local clients that wait for another client's write, such as an unlock.
         self.count_waiting: Callable[[], int] = lambda: 0
         #: Called after entries were applied, because the log may now exceed the snapshot thresholds.
         self.maybe_take_snapshot: Callable[[], object] = lambda: None
-        #: Returns the error for a read that timed out because this node is loading, or None in other cases.
+        #: Returns the error for a timed-out read if this node is still loading its state, otherwise None.
         self.why_loading: Callable[[], RaftError | None] = lambda: None
         #: The last log index that a turn saw, and the time at which that index changed.
         self._last_index = core.log.last_index
@@ -91,7 +91,7 @@ class Driver(ABC):
     @abstractmethod
     def write(self, persist: Persist | None, messages: tuple[PeerMessage, ...]) -> None:
         """Makes `persist` durable, then calls `core.persisted`, sends the messages and requests another turn.
-        Without `persist`, the messages only wait for the earlier writes, and the core is not notified."""
+        If `persist` is None, it sends the messages once all earlier writes are durable, without `core.persisted`."""
 
     @abstractmethod
     def wake(self) -> None:
@@ -139,7 +139,7 @@ class Driver(ABC):
             self.expire(now_ms)
 
     def dispatch(self, message: PeerMessage) -> None:
-        """Sends a message from the core. Pending reads are retried if their ReadIndex request cannot be sent."""
+        """Sends a message that the core produced. If a ReadIndex request cannot be sent, its reads are retried."""
         if not self.send(message) and isinstance(message, ReadIndex):
             self.reads.ask_again()
 
@@ -150,7 +150,7 @@ class Driver(ABC):
             self.reads.expire(now_ms, self.why_loading)
 
     def expect(self, snapshot: SnapshotMeta) -> None:
-        """Pauses applying at startup, until `on_restored` reports that the state machine has loaded this snapshot."""
+        """Called at startup. No entries are applied until `on_restored` reports that this snapshot is loaded."""
         self._awaiting_snapshot = snapshot
         self.applier.restored(SnapshotMeta())
         self.core.defers_election = True
@@ -190,10 +190,10 @@ class Driver(ABC):
                 self.reads.ask_again()
 
     def _on_log_changed(self, now_ms: int) -> None:
-        """Follower only: asks the leader to report commits immediately, if local clients may wait for new entries.
+        """Follower only: asks the leader to report commits immediately, if local clients wait for others' writes.
 
-        Under steady load, the next AppendEntries brings the commit index anyway, so most requests are skipped. But
-        the leader reports promptly only for `NOTIFY_MS` after a request, so one is sent after half that time.
+        Under steady load this is mostly unnecessary, because the next AppendEntries brings the commit index. So the
+        follower asks only after a pause in the log's growth, or to renew its request, which lasts for `NOTIFY_MS`.
         """
         was_quiet = now_ms - self._grown_ms >= self.core.config.commit_notice_ms
         self._last_index, self._grown_ms = self.core.log.last_index, now_ms
@@ -210,9 +210,9 @@ class Driver(ABC):
     def _apply_committed(self, withheld: Withheld) -> None:
         """Applies committed entries before this turn's messages are built. Only for groups with read leases.
 
-        There, the response to a write is delayed until no node can serve the old cached value, and is then
-        *released*. Applying can release responses, and this order lets the same turn report that to the followers.
-        Other groups apply later, while the disk is already writing.
+        In such a group, the response to a write is delayed until no node can serve the old cached value. Applying
+        an entry can end that delay. By applying first, the leader can tell the followers so in the same turn.
+        Other groups apply after building the messages, so that applying overlaps with the disk write.
         """
         self._publisher.before_apply(withheld)
         if not self.core.is_installing:
@@ -231,7 +231,7 @@ class Driver(ABC):
                 self._awaiting_snapshot = ready.persist.snapshot
         self._to_apply.extend(ready.committed)
         if self._to_apply and self._apply() and self.withheld is not None:
-            # Applying may have released delayed responses, and only the next turn can report that to the followers.
+            # Applying may have ended the delay of some responses. Another turn is needed to tell the followers.
             self.wake()
         for read_state in ready.read_states:
             self.reads.on_read_state(read_state)

@@ -7,7 +7,7 @@ RaftError
 │   ├── NoQuorum          a majority of the voters is unreachable
 │   ├── Overloaded        too many commands are pending at this node or in the log
 │   ├── StorageFailed     this node's disk failed or is full
-│   ├── NotKnownToAll     a member of the group may not support the command yet
+│   ├── NotKnownToAll     some member may run a release that does not support the command
 │   └── Stopping          this node is shutting down
 ├── TooLarge              the command does not fit into a peer message, so it can never be executed
 ├── MembershipRefused     the membership change is not possible
@@ -48,7 +48,7 @@ class StorageFailed(NotDone):
 
 
 class NotKnownToAll(NotDone):
-    """Not all members are known to support this command yet. They may run an older release (`raft.versions`)."""
+    """Some member may run an older release that does not support this command (`raft.versions`)."""
 
     def __init__(self) -> None:
         super().__init__("not every node of the group knows this yet; upgrade all of them first")

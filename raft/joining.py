@@ -1,25 +1,24 @@
 """Admits a node with an empty data directory to its Raft group, and detects a member whose disk was wiped.
 
 Each data directory has a random id, its *incarnation*. The Raft configuration *binds* each member's node id to one
-incarnation, so that a wiped disk is recognized. A node with an empty directory polls its peers:
+incarnation, so that a wiped disk is recognized. A node with an empty directory (an *empty* node) polls its peers:
 
     empty ──all peers that reply are empty, and form a majority with this node──> founder of a new group
-      ├──its node id is not a member, and the node may add itself──> learner with an unbound id
-      ├──the leader finds its node id unbound, or bound to this directory──> admitted
-      └──its node id is not a member, or is bound to another directory──> rejected until an operator adds or replaces
-      it
+      ├──it is not a member, but may add itself──> learner whose node id is not bound yet
+      ├──the leader finds its node id not bound yet, or bound to this directory──> admitted
+      └──it is not a member, or its node id is bound to another directory──> rejected until an operator adds it
 
 A node with any data participates at once. An empty node may have forgotten votes that it granted and entries that
-it acknowledged. So its core receives no input until it is admitted, and a leader admits it only after the entry
-that binds its id is committed, by a majority that does not include this node.
+it acknowledged, so it takes no part in Raft until it is admitted. The leader first commits an entry that binds the
+node's id, and only then admits the node. The majority for that entry therefore does not include the empty node.
 
-The leader also assigns a group identity (`life`, see `raft.group_identity`), which distinguishes unrelated logs
-of the same group. A node whose data has a different identity reports the mismatch.
+The leader also gives the group an identity, called `life` in the code (`raft.group_identity`). It tells unrelated
+logs apart, such as those before and after a restore. A node whose data has another identity reports the mismatch.
 
-Safety: a node that was removed and added again is a new server to Raft. The case that needs a proof is an empty
-node that takes over the id of a voter X that was not bound yet. Let B be the entry that binds the id, and T its
-term. No reply from that id counts towards committing B, so a majority without X stores B. X's old disk was lost
-before B was created, so it never stored B (*).
+Safety: a node that was removed and added again is a new server to Raft. Only one case needs a proof: voter X loses
+its disk before its id is bound, and returns as an empty node. Let B be the entry that then binds X's id, and T its
+term. The empty X does not help to commit B, so a majority without X stores B. X's old disk was lost before B was
+created, so the old disk never stored B (*).
 
 - No committed entry is lost. Let E be an entry that X's old disk helped to commit. There are three cases:
   1. E is older than B. Then B's leader had E, so every node that stores B also stores E.
@@ -27,9 +26,10 @@ before B was created, so it never stored B (*).
   3. E has a term after T. Some node S other than X stored both E and B, because their majorities overlap. S did
      not store E first, because it would then have rejected B for its older term. So S stored B first, and E follows
      B in its log. By Log Matching, X's old disk then stored B as well, which contradicts (*).
-- No term has two leaders. The new node never votes in a term up to and including T. Suppose that X's old disk
-  voted for the winner of a later term. Another of the winner's voters is in B's majority, and stored B before it
-  voted. So the winner had B when it asked X for the vote. That is impossible, because B did not exist yet.
+- No term has two leaders. For that, the old X and the new X would have to vote for different winners of one term.
+  The new X votes only in terms after T. Suppose that the old X voted for the winner of such a term. Another voter of
+  that winner is in B's majority, and stored B before it voted. So the winner had B when it asked the old X for its
+  vote. That is impossible, because B did not exist yet.
 - A new group is founded only if a majority of the nodes is empty. If these nodes were wiped, the old group has lost
   its quorum. Entries that remain on an unreachable node are then not part of the new group.
 """
@@ -72,8 +72,8 @@ BIND_SECONDS_MAX = 0.8
 EMPTY, ADMITTED, REFUSED, WAIT, OTHER_LIFE = "empty", "admitted", "refused", "wait", "other life"
 #: Replaces the verdict of any reply from a node of another cluster. Never sent.
 OTHER_CLUSTER = "other cluster"
-#: This verdict is never sent. The joining node uses it when a node of the old release `fc3f489` replies `ADMITTED`
-#: or `EMPTY`. That release does not report the group's first log version, which is needed to apply the entries.
+#: Never sent. Replaces an `ADMITTED` or `EMPTY` reply from a node of the old release `fc3f489`. Such a reply lacks
+#: the field `JoinReply.begins`, without which the joining node cannot apply the entries.
 TOO_OLD = "too old"
 
 logger = get_logger("raft.admission")
@@ -100,8 +100,8 @@ class JoinReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=True
     reason: str = ""
     #: The leader's commit index. Only nodes of earlier releases read it.
     commit_index: Index = 0
-    #: Only in an `ADMITTED` reply: the version with which the group's log began. The version defines which commands
-    #: exist and how they are applied.
+    #: Only in an `ADMITTED` reply: the *log version* at the start of the group's log. A log version defines which
+    #: commands exist and how they are applied.
     begins: int = FIRST_VERSION
 
 
@@ -147,7 +147,7 @@ async def answer(
     try:
         node.versions.check(request.node, known)
     except ConfigurationBusy:
-        # Continue, although the required log version is not known yet. `change_here` below checks it again.
+        # The leader does not know yet which log version the node must support. `change_here` below checks again.
         pass
     except ConfigurationRefused as refusal:
         return JoinReply(REFUSED, reason=str(refusal))
@@ -170,9 +170,8 @@ async def answer(
 
 
 def _knows_no_group(core: RaftCore) -> bool:
-    """Returns True if this node is a founder that has no entries and has never seen a leader, so the group may not
-    exist yet. The `voters` check excludes a node that has just joined: its log is empty, too, but it has no
-    configuration."""
+    """Returns True if this node is a founder with no entries that never saw a leader: the group may not exist yet.
+    A node that has just joined an existing group has no entries either, but unlike a founder it knows no voters."""
     return core.log.last_index == 0 and not core.state.leader_changes and bool(core.configuration.voters)
 
 
@@ -207,13 +206,13 @@ class Joining:
     Args:
         founders: the ids and addresses of the initial voters of a new group, including this node if it is a
             founder.
-        joins: never found a group; wait for an existing one.
+        joins: if True, this node never creates a new group, and waits for an existing one.
         joins_itself: ask the leader to add this node, without `mufakat member add` (sent as `JoinRequest.joins`).
             This applies only while the disk is empty, so that a removed node cannot return by restarting.
         ask: sends a join request to another node.
         knows_lives: returns True if a peer is connected and its release supports group identities.
         save_life: saves the group identity durably next to the log. Runs in a thread and may raise OSError.
-        begin_version0: prepares this empty replica for a log that began with version 0. May raise OSError.
+        begin_version0: prepares this replica for a log that the old release `fc3f489` began. May raise OSError.
         wall_us, random: the clock and the random number generator for a new group identity.
     """
 
@@ -288,7 +287,7 @@ class Joining:
         self._admit(reply.term, reply.leader, "admitted by the leader")
 
     def _can_found_group(self, replies: Mapping[NodeId, JoinReply]) -> bool:
-        """Returns True if all replies are `EMPTY` and a majority of the founders, including this node, is empty."""
+        """Returns True if every reply is `EMPTY`, and this node and the replying founders are a majority."""
         if not self._may_found or any(reply.verdict != EMPTY for reply in replies.values()):
             return False
         empty = 1 + sum(1 for founder in self._founders if founder != self._node.id and founder in replies)
@@ -318,7 +317,7 @@ class Joining:
     # After admission
 
     async def _keep_bound(self) -> None:
-        """Checks that the configuration has this node's directory and address, and requests an update if not."""
+        """Asks the leader to record this node's incarnation and address, unless the configuration has them."""
         node, request, loop = self._node, self._request, asyncio.get_running_loop()
         configuration, leader = node.core.configuration, node.core.state.leader
         now_s = loop.time()
@@ -349,7 +348,7 @@ class Joining:
         await asyncio.sleep(CHECK_SECONDS if refusals or leader == NO_NODE else ASK_SECONDS)
 
     def _life_to_give(self, configuration: Configuration) -> str:
-        """Returns the identity to assign, or "" if the group has one or a member may not support identities."""
+        """Returns an identity for the group. Returns "" if it has one, or if a member's release may be too old."""
         others = (member for member in configuration.members if member != self._node.id)
         if configuration.life or not all(map(self._knows_lives, others)):
             return ""

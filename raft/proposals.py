@@ -8,8 +8,8 @@ A log position is an index and a term. A command fails with `NotDone` only if it
 fails with `OutcomeUnknown` if the leader is lost before it reports the position, or if the deadline passes after
 the command was forwarded or appended.
 
-Batch numbers start at a random value, and a reply counts only if its sender is the node that got the batch. So a
-reply from another leader, or a reply from before this node restarted, is never matched to a current batch.
+A follower forwards commands in numbered batches. It accepts a reply only from the node that got the batch. The
+numbers start at a random value, so that a late reply from before a restart does not match a new batch.
 """
 
 from asyncio import Future, get_running_loop
@@ -45,7 +45,7 @@ Send = Callable[[Forward | ForwardReply], bool]
 PROPOSAL_OVERHEAD_BYTES = 500
 #: Maximum number of commands that one call of `expire` fails because they found no leader.
 EXPIRED_PER_TURN_MAX = 256
-#: Maximum commands and bytes in one shared log entry. They are low because applying an entry blocks the event loop.
+#: Limits for combining several commands into one *shared* log entry. Applying a large entry would block the loop.
 SHARING_MAX = 8
 SHARING_BYTES_MAX = 32 << 10
 
@@ -61,13 +61,13 @@ class Proposal(Struct, eq=False):
     on_undelivered: Callable[[Any], None] | None = None
     #: True if the command may share an entry with other commands (`Proposals.join`).
     shares: bool = False
-    #: The index of the command's entry, relative to the first entry of its batch.
+    #: The log index of the command's entry minus the log index of the first entry of its batch.
     offset: int = 0
     #: The position of the command within a shared entry. None means that the entry is not shared.
     part: int | None = None
 
     def settle(self, result: Any) -> None:
-        """Completes the proposal. `result` is the result of the whole entry."""
+        """Completes the proposal. For a shared entry, `result` is the list of the results of all its commands."""
         if self.part is not None:
             result = result[self.part]
         if not self.future.done():
@@ -83,7 +83,7 @@ class Proposal(Struct, eq=False):
 
 
 class AppendedProposals:
-    """The proposals that have a log position, by index. Proposals of different terms can have the same index."""
+    """The proposals that have a log position, by index. After a leader change, two can have the same index."""
 
     def __init__(self) -> None:
         self.by_index: dict[Index, list[tuple[Term, Proposal]]] = {}
@@ -100,7 +100,6 @@ class AppendedProposals:
             heappush(self.by_deadline, (proposal.settle_by_ms, next(self._numbers), index, proposal))
 
     def take_up_to(self, index: Index) -> list[Proposal]:
-        """Removes and returns the proposals up to and including `index`."""
         removed = [key for key in self.by_index if key <= index]
         return [proposal for key in removed for _, proposal in self.by_index.pop(key)]
 
@@ -156,12 +155,11 @@ class Proposals:
         self._forwarded: dict[int, tuple[NodeId, list[Proposal]]] = {}
         self._last_batch = random.getrandbits(61)
         self.appended = AppendedProposals()
-        #: Applied proposals whose response must wait, because a node may still serve the old value from its cache.
-        #: The leader *releases* the response when that is no longer possible. Maps index -> (proposals, result).
+        #: Applied writes whose response must wait, because another node may still serve the old value from its cache.
+        #: When no node can do so anymore, the leader *releases* the response. Maps index -> (proposals, result).
         self.withheld: dict[Index, tuple[list[Proposal], Any]] = {}
         #: Number of pending commands and their memory use.
         self.count = self.memory_bytes = 0
-        #: The future that `wait_settled` awaits.
         self._settling: Future[None] | None = None
 
     def __len__(self) -> int:
@@ -197,7 +195,7 @@ class Proposals:
             self._forward(batch, state.leader)
 
     def on_forward(self, message: Forward, now_ms: int) -> None:
-        """Appends the commands that a follower forwarded, and replies with their log position."""
+        """Appends forwarded commands and replies with their log position. `want_commit` sends the empty messages."""
         if not message.commands:
             self._core.hurry_commit(message.sender)
             return
@@ -230,7 +228,7 @@ class Proposals:
             self.appended.add(message.index, message.term, proposals)
 
     def on_leader_lost(self, leader: NodeId) -> None:
-        """Fails the batches forwarded to a lost or replaced leader, because it may or may not have appended them."""
+        """Fails the batches forwarded to a lost or replaced leader. It is unknown whether it appended them."""
         for batch in [batch for batch, (asked, _) in self._forwarded.items() if asked == leader]:
             _, proposals = self._forwarded.pop(batch)
             self._fail(proposals, OutcomeUnknown("the leader was lost while it had the request"))
@@ -322,8 +320,8 @@ class Proposals:
     def _entries(self, batch: list[Proposal]) -> list[bytes]:
         """Returns the data of the log entries for a batch, and sets `offset` and `part` of each proposal.
 
-        Adjacent commands share an entry if they allow it. Replicating an entry to three nodes costs about the same
-        for one command as for eight.
+        Adjacent commands with `shares` are combined into one entry. This saves work, because replicating an entry
+        costs about the same whether it contains one command or eight.
         """
         entries: list[bytes] = []
         for shares, neighbours in groupby(batch, attrgetter("shares")):
@@ -368,7 +366,7 @@ def _refusal_code(refusal: ProposalRefused) -> str:
 
 
 def split(proposals: list[Proposal], count_max: int, bytes_max: int) -> list[list[Proposal]]:
-    """Splits the proposals into runs within both limits. A command above `bytes_max` gets a run of its own."""
+    """Splits the proposals, in order, into lists within both limits. A command above `bytes_max` stands alone."""
     runs, start, size = [], 0, 0
     for position, proposal in enumerate(proposals):
         added = len(proposal.command)

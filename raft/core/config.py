@@ -9,30 +9,29 @@ from mufakat_server.raft.core.types import NodeId
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoreConfig:
     """Limits and timeouts of one core. All nodes of a group should use the same timeouts, but safety does not
-    depend on that. Safety requires only that clock rates differ by at most each node's `lease_drift_percent`."""
+    depend on that. For safety, the nodes' clock rates must differ by no more than `lease_drift_percent`."""
 
     id: NodeId
     heartbeat_ms: int = 50
-    #: A follower grants no vote within this time after a message from the leader (paper 6, thesis 4.2.3).
+    #: A follower grants no vote within this time after a message from the leader (Raft paper 6, thesis 4.2.3).
     election_timeout_min_ms: int = 400
     #: Election timeouts are uniformly random between min and max (paper 5.2). A leader steps down if no quorum has
     #: acknowledged it for this long (CheckQuorum).
     election_timeout_max_ms: int = 800
     #: Maximum random delay before a follower starts a pre-vote after its connection from the leader broke.
     fast_election_delay_max_ms: int = 40
-    #: Duration of the read leases that this node grants as leader (`raft.core.leases`). The leader first writes
-    #: this value to the group's configuration. 0 disables read leases. Nodes may use different values.
+    #: Duration of the read leases that this node grants as leader; 0 disables them. A lease lets a node serve reads
+    #: locally. Nodes may differ in this value, because a leader stores it in the group's configuration before use.
     lease_ms: int = 0
     #: Maximum difference between the clock rates of two nodes, in percent.
     lease_drift_percent: int = 5
-    #: Maximum delay before the leader sends a new commit index to a follower, so that the index can go out with the
-    #: next entries. This halves the messages per write under load. There is no delay if a client on that follower
-    #: is waiting. If no client has waited there recently, the next heartbeat carries the index. 0 disables both
-    #: delays.
+    #: The leader delays a new commit index by up to this time, to send it together with the next entries. This
+    #: halves the messages per write under load. A follower with a waiting client gets the index at once. A follower
+    #: where no client has waited recently gets it with the next heartbeat. 0 means: always send it at once.
     commit_notice_ms: int = 5
-    #: While the state machine has a pending timer, the leader appends an entry at this interval to store the
-    #: cluster time (the group's replicated clock). A restart of all nodes then loses at most this interval plus the
-    #: downtime.
+    #: While the state machine has a pending timer, the leader appends an entry at this interval to store the cluster
+    #: time (the group's replicated clock). After a restart of all nodes, that clock resumes from the last entry. So
+    #: timers are late by at most this interval plus the downtime.
     time_entry_ms: int = 1_000
     pre_vote: bool = True
     check_quorum: bool = True
@@ -40,7 +39,7 @@ class CoreConfig:
     #: Maximum entries and bytes in one AppendEntries. The first entry is sent even if it is larger.
     append_entries_max: int = 1024
     append_bytes_max: int = 1 << 20
-    #: Maximum number and total bytes of unacknowledged, non-empty AppendEntries per follower in state REPLICATE.
+    #: Maximum number and total bytes of unacknowledged, non-empty AppendEntries pipelined to one follower.
     inflight_messages_max: int = 64
     inflight_bytes_max: int = 8 << 20
     #: Maximum bytes of uncommitted entries on a leader. The first proposal is accepted even if it is larger.
@@ -48,11 +47,11 @@ class CoreConfig:
     #: Maximum log memory that a leader retains for a follower that is catching up. The leader throttles proposals
     #: to stay within this limit.
     catch_up_bytes_max: int = 128 << 20
-    #: The leader stops waiting for a follower that has made no progress for this long.
+    #: The leader stops retaining entries for a follower that has made no progress for this long.
     catch_up_patience_ms: int = 10_000
     #: Maximum time for which the leader throttles proposals while one follower catches up.
     catch_up_slowing_ms: int = 30_000
-    #: Maximum entries and bytes to apply in one `Ready`. This limits how long the event loop is blocked.
+    #: Maximum entries and bytes to apply in one batch. This limits how long the event loop is blocked.
     committed_entries_max: int = 2048
     committed_bytes_max: int = 4 << 20
     #: Maximum number of reads that wait for a ReadIndex round.

@@ -1,4 +1,4 @@
-"""Single-server membership changes (thesis 4, with the fix for the bug reported on raft-dev in 2015).
+"""Single-server membership changes (Raft thesis, chapter 4, with the bug fix posted to raft-dev in 2015).
 
 A configuration takes effect as soon as it is in the log, even before it is committed (4.1). A leader proposes a
 change only after it has committed an entry of its own term, and only if no other change is uncommitted. New servers
@@ -41,7 +41,7 @@ def propose(raft: Server, configuration: Configuration) -> Index:
     bound = dict(current.incarnations)
     for member, incarnation in configuration.incarnations:
         if bound.get(member, incarnation) != incarnation:
-            # A member with another data directory is another server. That would be two changes: remove and add.
+            # An incarnation identifies a data directory. Replacing it would remove one server and add another.
             raise ConfigurationRefused(f"{member} is already bound to another data directory; remove it first")
     voter_liveness.check_removal(raft, configuration)
     raft.append_own(EntryKind.CONFIGURATION, (encode_configuration(configuration),))
@@ -49,7 +49,7 @@ def propose(raft: Server, configuration: Configuration) -> Index:
 
 
 def on_entries_appended(raft: Server, entries: Sequence[Entry]) -> None:
-    """Switches to a newly appended configuration, or back to an earlier one if a configuration entry was replaced."""
+    """Activates a newly appended configuration. If one was overwritten, goes back to the one before it."""
     if not raft.configurations.may_change_by(entries):
         return
     _record_membership_change(raft, entries)
@@ -69,13 +69,13 @@ def on_entries_appended(raft: Server, entries: Sequence[Entry]) -> None:
             known = raft.new_progress(contact_ms)
             raft.leases.on_joined(peer)
         raft.progress[peer] = known
-    # Check pending reads now. Earlier replies may form a quorum of the new voters, and no more replies may arrive.
+    # Recheck pending reads. The acks received so far may be a quorum of the new voters, and may be the last acks.
     reads.on_ack(raft)
 
 
 def _record_membership_change(raft: Server, entries: Sequence[Entry]) -> None:
-    """Records the time of a membership change, because a removed node may still hold a read lease. Checks every
-    entry, because one entry may remove a server and the next may add another server with the same id."""
+    """Records the time of a membership change, so that a leader can wait until a removed node's read lease expires.
+    Checking only the last entry would miss a server that is removed and then added again with the same id."""
     before = raft.configurations.at(entries[0].index - 1)
     for entry in entries:
         if entry.kind is EntryKind.CONFIGURATION:
@@ -105,7 +105,7 @@ def maybe_promote(raft: Server, peer: NodeId) -> None:
 
 
 def maybe_propose_lease_duration(raft: Server) -> None:
-    """Leader: proposes its own read lease duration if the configuration has a different one."""
+    """Leader: proposes a configuration with this node's `lease_ms` (read lease duration), if the value differs."""
     lease_ms, configuration = raft.config.lease_ms, raft.configuration
     if lease_ms == configuration.lease_ms or not raft.may_agree:
         return

@@ -16,7 +16,7 @@
     ENTRY         u64 index, u64 term, u64 time_ms, data
     SNAPSHOT      u64 index, u64 term, u64 time_ms, u16 voters, u16 learners, then each id as a string (u8 length
                   and UTF-8). Three optional parts follow. Each is written if it or a later part is set:
-                  (1) u16 addresses, u16 incarnations, then each pair as two strings (id and value);
+                  (1) u16 addresses, u16 incarnations (data directory ids), then each as two strings (node, value);
                   (2) the group identity `life` as a string; (3) u32 lease_ms
     RESET         like SNAPSHOT; discards all earlier entries
     SEAL          empty
@@ -28,12 +28,12 @@ Integers are little-endian and unsigned. Every file has a 16-byte header before 
 
     0       8     magic     "MUFAKWAL", "MUFAKSNP" or "MUFAKBAK"
     8       4     version   format version: 2 if the file's SNAPSHOT record has `life` or `lease_ms`, otherwise 1
-    12      4     seed      checksum seed. In a log it is random, so client data cannot forge a record. In a
-                            snapshot it is the CRC-32 of the SNAPSHOT body, so equal snapshots give identical files.
+    12      4     seed      checksum seed. In a log it is random, so clients cannot send data that looks like a valid
+                            record. In a snapshot it is the CRC-32 of the SNAPSHOT body, so the file is reproducible.
 
-`durable` distinguishes a torn write from corruption. Each batch is synced before the next is written. If a record's
-`durable` is beyond a damaged offset, the data there was once intact, so a power loss is not the cause. Without such
-a record, the damaged offset is taken to be in the last batch, which was never acknowledged.
+`durable` distinguishes a torn write from corruption. Records are written in batches, and each batch is synced before
+the next is written. Suppose that offset 100 is damaged. If a later record has `durable` > 100, that data was once
+synced, so this is corruption. Otherwise it counts as a torn write in the last batch, which was never acknowledged.
 """
 
 import struct
@@ -131,7 +131,7 @@ _ENTRY_TYPE = int(RecordType.ENTRY)
 
 
 def encode_file_header(magic: bytes, *, seed: int, meta: SnapshotMeta | None = None) -> bytes:
-    """Returns a file header with the lowest format version that can represent `meta`."""
+    """Returns a file header. It has format version 1, unless the configuration in `meta` needs a later version."""
     later = meta is not None and meta.configuration.needs_later_version
     version = FORMAT_VERSION if later else 1
     return _FILE_HEADER.pack(magic, version, seed)

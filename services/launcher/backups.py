@@ -66,7 +66,6 @@ def take_backup(context: LauncherContext, group: str, file: Path, *, address: st
 
 
 def _counted(pieces: Iterable[bytes], progress: ProgressLine) -> Iterator[bytes]:
-    """Yields the pieces unchanged and shows the number of bytes received."""
     count = 0
     for piece in pieces:
         count += len(piece)
@@ -145,8 +144,8 @@ def _check_apart(file: Path, root: Path) -> None:
 
 
 def _pieces(disk: "Disk", node: str) -> Iterator[bytes]:
-    # Use the time of the last write to this disk as the time of the backup. Other nodes may have issued fencing
-    # tokens and message ids after that. A restore skips these values: it advances the counters by the backup's age.
+    # Date the backup at the last write to this disk, not now. Other nodes may have issued fencing tokens and message
+    # ids since that write. A restore avoids reusing them: the older the backup, the further it advances the counters.
     cluster = load_cluster_id(disk.directory.absolute().parent)
     head = BackupHead(disk.written_us // 1_000, disk.group, node, VERSION, cluster)
     encoder = BackupEncoder(head, disk.meta)

@@ -26,14 +26,14 @@ JOURNAL_NAME = "restoring.json"
 
 @dataclass(frozen=True, slots=True)
 class Restoring:
-    """The journal's content: a restore into a local cluster."""
+    """The journal's content: a restore into a local cluster. `topology` names the layout of that cluster."""
 
     group: str
     topology: str
     #: The path and `Backup.checksum` of the backup.
     file: str
     checksum: int
-    #: The new identity that the restore gives to the group (`raft.group_identity`). A resumed restore reuses it.
+    #: The group's new identity, which keeps restored data from mixing with old data. A resumed restore reuses it.
     life: str
     #: The group's folder on each node, by node id and relative to the home folder.
     folders: Mapping[str, str]
@@ -68,7 +68,6 @@ def restores_into(home_root: Path, topology: str) -> bool:
 
 
 def read_journal(home_root: Path) -> Restoring | None:
-    """Returns the unfinished restore from the journal, if there is one."""
     path = home_root / JOURNAL_NAME
     try:
         restoring = Restoring(**json.loads(path.read_text(encoding="utf-8")))
@@ -96,6 +95,6 @@ def remove_journal(home_root: Path) -> None:
 
 
 def remove_temporary_folders(home_root: Path) -> None:
-    """Deletes the temporary folders of interrupted restores. The caller must hold `Home.exclusive`."""
+    """Deletes the temporary folders of interrupted restores. The caller must hold the lock `Home.exclusive`."""
     for temporary in home_root.glob(f"*/*/data/*{RESTORING_SUFFIX}"):
         shutil.rmtree(temporary, ignore_errors=True)

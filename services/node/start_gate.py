@@ -1,7 +1,7 @@
 """Delays the requests for a Raft group until this node has caught up after its start (`raft.startup_read`).
 
-Operations read local state to choose a command, for example the log version or the attributes of a queue. That
-state may be stale after a start, so every protocol waits at this gate before it starts an operation.
+Before an operation proposes a command, it may read local state, such as the attributes of a queue. That state may
+be stale just after a start. So the requests of all client protocols wait at this gate first.
 """
 
 import asyncio
@@ -54,7 +54,7 @@ class StartGate:
     async def run_when_open(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Runs `work` after the gate has opened. Use it for background tasks that read the state machine."""
         await self._opened.wait()
-        # Use a separate task: the simulator (`services.simulation.skipping`) identifies tasks by their coroutine.
+        # Give `work` its own task, because `services.simulation.skipping` recognizes a task by its outer coroutine.
         await asyncio.create_task(work())
 
     def _release(self, _: object = None) -> None:

@@ -1,4 +1,9 @@
-"""Runs the commands of a client on the changes of a batch, and decides which of them fit and which must wait."""
+"""Collects Redis commands of several clients into a batch, which is committed as one log entry.
+
+Commands run on a staging area (`StagedChanges`), which records their writes and the versions of the keys they read.
+The commit fails if such a key has changed since, and the commands then run again. A slow command is repeated as a
+*long run*, which pauses regularly so that it does not block the node.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence, Set
@@ -13,7 +18,7 @@ from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.sender import ENTRY_STEPS_MAX, entry_steps
 from mufakat_server.services.redis.staging import NotUpgraded, StagedChange, StagedChanges, TooMuchWork
 
-#: Maximum number of retries of a command after conflicts with other nodes, and of a long run.
+#: Maximum number of retries after failed commits: for a normal command, and for a long run.
 TRIES_MAX, LONG_TRIES_MAX = 200, 20
 #: Limits of a batch: commands, bytes changed, bytes read or written, and CPU time (in steps of 0.1 us).
 #: A command that changes more than `CHANGED_BYTES_MAX` gets its own batch.
@@ -28,7 +33,7 @@ _OVERTAKEN = RedisError("TRYAGAIN other clients kept changing these keys; the co
 
 #: One command, transaction or script. It may run several times.
 Run = Callable[[StagedChanges], Any]
-#: Callback with the versions that a command read, the keys that it changed, and the log index (0 without an entry).
+#: Arguments: the version of each key read, the keys changed, and the commit's log index (0 if there was no entry).
 OnDone = Callable[[Mapping[str, int], Set[str], int], None]
 
 
@@ -39,18 +44,18 @@ class Request(Struct, eq=False):
     answered: asyncio.Future[list[Any]]
     #: Called when the request has succeeded. A request that has `on_done` gets its own batch.
     on_done: OnDone | None
-    #: For each command that has run: its reply or error, the versions that it read, and its undo log.
+    #: Per command run: its reply or error, the versions that it read, and the staged changes that it overwrote.
     outcomes: list[Any] = []
     versions: list[Mapping[str, int]] = []
     replaced: list[list[tuple[str, StagedChange | None]]] = []
-    #: The key that the request waits for because a pending commit changes it, or empty.
+    #: The key that makes this request wait (see `BatchBuilder.add`), or "".
     blocked_by: str = ""
     #: True if a linearizable read has completed since the request arrived.
     has_read: bool = False
-    #: True if the request has waited for this node to catch up with the log, and the error if that has failed.
+    #: True once the request has waited for this node to catch up with the log. If that failed, the error is set.
     has_caught_up: bool = False
     catch_up_error: RaftError | None = None
-    #: True if the request has waited for the log version that supports collections and messages.
+    #: True once the request has waited for the cluster to enable collections (lists, sets, ...) and pub/sub.
     has_waited: bool = False
     #: Number of failed commits.
     losses: int = 0
@@ -60,10 +65,10 @@ class Request(Struct, eq=False):
 
 class BatchBuilder:
     def __init__(self) -> None:
-        #: Requests that must wait until this node has caught up with the log. They list keys, or they need a script
-        #: that this node does not know and that may have been loaded at another node.
+        #: Requests that must wait until this node has caught up with the log. They either list keys, or call a script
+        #: that is unknown here. A client may have loaded that script through another node.
         self.behind: list[Request] = []
-        #: Requests that must wait for the log version.
+        #: Requests that must wait until the cluster has enabled collections and pub/sub.
         self.early: list[Request] = []
         #: Number of upcoming commands that each get their own batch. Set when a batch exceeds a storage quota.
         self.singles = 0
@@ -71,7 +76,8 @@ class BatchBuilder:
     def add(self, request: Request, staged: StagedChanges, changing: Set[str], reserved: Set[str]) -> bool:
         """Runs the commands of a request until a command has to wait. Returns whether the batch is full.
 
-        A command waits if it reads one of the `changing` keys, or writes one of the `reserved` keys.
+        A command waits if it writes one of the `reserved` keys, which another node or a long run has claimed. It
+        also waits if it reads one of the `changing` keys: those are reserved, or are changed by a pending commit.
         """
         request.blocked_by, request.outcomes, request.versions, request.replaced = "", [], [], []
         for run in request.runs:
@@ -101,8 +107,8 @@ class BatchBuilder:
             if (is_full and staged.commands) or isinstance(outcome, NeedsLongRun):
                 staged.reject()
                 return True
-            # `KEYS_MAX` does not apply to scripts that use collections, because job queues remove many keys at once.
-            # The cost of the entry limits those scripts.
+            # `KEYS_MAX` does not apply to scripts that use collections (`work_steps` > 0), because job queues remove
+            # many keys at once. Such scripts are limited by the time needed to apply their entry.
             if has_many_keys and not staged.work_steps:
                 staged.reject()
                 outcome = _TOO_MANY_KEYS
@@ -129,7 +135,8 @@ class BatchBuilder:
             return _OVERTAKEN
         try:
             reply = run(staged)
-            # Without a leader, a listing fails. A missing script is still reported, so that the client sends it.
+            # If this node could not catch up, listing keys fails. An unknown script still gets its usual error,
+            # which makes the client send the script.
             if staged.reads_replica and request.catch_up_error is not None:
                 raise request.catch_up_error
             return reply

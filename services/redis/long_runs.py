@@ -2,7 +2,8 @@
 
 A command first runs without interruption. If it needs more than a few milliseconds, it is undone and runs again as a
 long run. A long run has its own stack (a greenlet), so it can pause anywhere, even inside a Lua script. Other clients
-and Raft run during the pauses. That is safe because values are immutable, and the commit checks their versions.
+and Raft run during the pauses. That is safe: values are immutable, and the command's writes are committed only if
+the keys that it read have not changed.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ class _Abandoned(Exception):
 
 
 class LongRun:
-    """One attempt. `check` is called after each pause; an exception from it ends the attempt."""
+    """One attempt to run a command with pauses. `check` is called after each pause, and may raise to abort."""
 
     def __init__(self, check: Callable[[], None] = lambda: None) -> None:
         self._check = check
@@ -40,7 +41,7 @@ class LongRun:
         return time.thread_time() - self._paused_s
 
     def pause(self) -> None:
-        """Lets the event loop run once. Only the function of `run` may call this."""
+        """Lets the event loop run once. Only the function that was passed to `run` may call this."""
         if not self._is_abandoned:
             self.resumed_s = self.cpu_s()
             self._caller.switch()
@@ -64,6 +65,6 @@ class LongRun:
                     self._resume(runner)
 
     def _resume(self, runner: greenlet) -> Any:
-        # The simulation runs the event loop in changing greenlets.
+        # Look up the caller each time, because in the simulator the event loop may have moved to another greenlet.
         runner.parent = self._caller = getcurrent()
         return runner.switch()

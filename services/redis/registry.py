@@ -1,7 +1,9 @@
-"""Keeps this node's rows in the replicated table of subscriptions up to date, and reads the rows of all nodes.
+"""Tells all nodes what this node's Redis clients wait for, through a replicated table, and reads that table.
 
-The node compares the table with its own state after each entry that changes its rows, and after a snapshot. So the
-rows become correct again after a restart or a lost entry. The rows of a node count only while that node is connected.
+A row maps (node, kind, name) to a number. For a channel or a pattern, the number counts the node's subscribers.
+For a key with blocked commands, it is the time at which the first client began to wait. Rows of disconnected nodes
+are ignored. A node rechecks its own rows after each entry that changes them, and after loading a snapshot. This
+repairs the rows after a restart or a lost entry.
 """
 
 import asyncio
@@ -18,7 +20,7 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.replicated.envelope import propose
 
-#: Maximum memory for the subscriptions and blocked commands of a node's clients, and the overhead of one name.
+#: Maximum memory for the subscriptions and blocked commands of a node's clients; overhead per channel or key name.
 WAITING_BYTES_MAX, NAME_OVERHEAD_BYTES = 64 << 20, 500
 ROWS_PER_ENTRY_MAX = 500
 
@@ -27,10 +29,10 @@ class Registry:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         self._node = context.nodes[GROUP]
-        #: The correct numbers by `(kind, name)`, and the rows for which the table may have another number.
+        #: This node's current numbers by `(kind, name)`. A row is *dirty* if the table may have another number.
         self._numbers: dict[tuple[int, bytes], int] = {}
         self._dirty: dict[tuple[int, bytes], None] = {}
-        #: Futures that complete when the rows that were dirty at their creation are replicated.
+        #: One future for each waiting call of `flush`.
         self._flushes: list[asyncio.Future[None]] = []
         self._is_sending = False
         self._bytes = 0
@@ -44,7 +46,7 @@ class Registry:
         return table
 
     def rows(self, kind: int) -> Iterator[tuple[str, dict[bytes, int]]]:
-        """Yields each connected node, including this one, that has rows of this kind, and these rows."""
+        """Yields (node id, {name: number}) for the rows of this kind, for this node and each connected peer."""
         if tables := self.table.tables:
             for node in (self._node.id, *self._node.connected_peers()):
                 if (node, kind) in tables:

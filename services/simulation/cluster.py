@@ -44,8 +44,8 @@ NO_THREADS = (
 
 
 class _World(World):
-    """A `World` whose nodes are named node1, node2 and so on. Their addresses are loopback addresses, so code that
-    connects to them from outside the simulation cannot reach another host."""
+    """A `World` whose nodes are named node1, node2 and so on. They have loopback addresses, so that code which uses
+    such an address outside the simulation by mistake does not contact a real remote host."""
 
     NAME = "node"
     NETWORK = "127.0.1."
@@ -175,8 +175,8 @@ def _refuse(*_: object) -> NoReturn:
 
 
 def _failures_of(world: World) -> list[str]:
-    # Collect garbage first. A task reports an unretrieved exception only when it is destroyed, and since
-    # Python 3.12 that may need a collection.
+    # Collect garbage first. asyncio reports a task's unhandled exception only when the task is destroyed. Since
+    # Python 3.12, that may not happen until a garbage collection.
     gc.collect()
     return world.failures
 
@@ -190,8 +190,8 @@ def open_cluster(nodes: int, seed: int, now: datetime | None) -> Iterator[Simula
     if asyncio._get_running_loop() is not None:
         raise ClusterFailed(ELSEWHERE)
     with ExitStack() as stack:
-        # A waiting consumer checks its queue every second, and that timer would prevent skipping idle time. Turn
-        # the check off. It is needed only for messages that arrive in a Raft snapshot.
+        # The simulator jumps over idle time, but only to the next timer. So turn off the timer with which a waiting
+        # consumer polls its queue every second. Polling is needed only for messages that arrive in a Raft snapshot.
         stack.enter_context(replaced(consuming, RECHECK_S=RUN_SECONDS_MAX))
         stack.enter_context(replaced(mufakat.sync, Portal=_refuse))
         stack.enter_context(seeded_random(seed))

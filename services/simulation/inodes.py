@@ -1,7 +1,7 @@
 """Files and directories of a simulated disk, and the effects of a power loss on them.
 
-Each file and directory has a cached state, which a process reads, and a durable state. A list holds the changes
-between the two, in order. A sync applies these changes, so its cost does not depend on the size of the file.
+Each file and directory has a cached state, which a process reads, and a durable state. A list holds the unsynced
+changes. A sync applies only these changes to the durable state, and need not copy the whole file.
 
 A power loss picks one of the outcomes that tests/storage/power_loss.py enumerates:
 
@@ -19,10 +19,10 @@ SECTOR_BYTES = 512
 #: Probability that a file with unsynced writes gets a torn sector.
 TORN_PROBABILITY = 0.2
 
-#: A change of a file: (offset, data) for a write, or (size, None) for a new size.
+#: A change of a file: (offset, data) for a write, or (new size, None) for a truncation or extension.
 Change = tuple[int, bytes | None]
 Node = Union["Inode", "Directory"]
-#: A change of a directory: (name, node, old name). A node of None removes the name. Only a rename has an old name.
+#: A change of a directory: (name, node, "") creates, (name, None, "") removes, (name, node, old name) renames.
 Naming = tuple[str, Node | None, str]
 
 
@@ -89,7 +89,6 @@ class Inode:
         self.change(size, None)
 
     def sync(self) -> None:
-        """Makes all changes durable."""
         durable, changes = self.durable, self.changes
         for offset, data in changes:
             durable.apply(offset, data)
@@ -99,7 +98,7 @@ class Inode:
             durable.apply(self.cached.size, None)
 
     def sync_until(self, number: int) -> None:
-        """Makes the changes durable whose sequence number is below `number`."""
+        """Syncs the changes whose sequence number is below `number`."""
         count = max(0, number - self.passed)
         if count == len(self.changes):
             self.sync()
@@ -138,15 +137,15 @@ class Directory:
         self.namings.append(naming)
 
     def sync(self, count: int) -> None:
-        """Makes the first `count` changes durable. A concurrent sync may have shortened the list since the caller
-        counted. Then newer changes become durable too, which is safe."""
+        """Makes the first `count` changes durable. If a concurrent sync has already removed some of them from the
+        list, newer changes become durable in their place. A real sync may do that too."""
         for naming in self.namings[:count]:
             _apply(naming, self.durable)
         del self.namings[:count]
 
 
 class PowerLoss:
-    """One power loss. The outcome for a file or directory is chosen once, even if it has several names."""
+    """One power loss. A file or directory that survives under two names has the same content under both."""
 
     def __init__(self, random: Random, count: Callable[[str], None]) -> None:
         """

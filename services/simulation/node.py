@@ -52,7 +52,7 @@ class Node:
         self.random = Random(f"{seed} {name}")
         self.host = network.new_host(name, address)
         self.clock = ComputerClock(offset_us=self.random.randint(0, 10_000_000))
-        #: The wall clock time at which the boottime clock is 0.
+        #: The wall clock is this value plus the boottime clock (Linux's CLOCK_BOOTTIME, which includes suspends).
         self.wall_beginning_us = WALL_BEGINNING_US
         self.disk = Disk(self.random, threads.pause, count=count)
         #: Returns the settings for the next start.
@@ -61,7 +61,7 @@ class Node:
         self.variables: dict[str, str] = {}
         #: The process of the node; None if the node is not running.
         self.process: Process | None = None
-        #: The `NodeContext` of the running node, with its Raft groups. None until the node has created it.
+        #: The running node's internal state, including its Raft groups. None until the node has created it.
         self.context: NodeContext | None = None
         #: True once the node accepts clients. Only the next start resets it.
         self.serves = False
@@ -158,7 +158,7 @@ class Node:
     def power_off(self) -> None:
         if not self.host.is_up:
             return
-        # Disconnect first. Otherwise the kill would close the connections and notify the peers.
+        # Disconnect first. Otherwise `kill` would close the connections, and the peers would notice at once.
         self.host.power_off()
         self.kill()
         self.disk.power_lost()
@@ -173,8 +173,7 @@ class Node:
         self.power_on()
 
     def suspend(self) -> None:
-        """Suspends the computer, so that no code runs on it until `resume`. Only the boottime clock keeps counting.
-        """
+        """Suspends the computer, like a laptop, until `resume`. Only its boottime and wall clocks keep counting."""
         if self._suspended_us is None:
             self._suspended_us = self._loop.now_us
             self.freeze()

@@ -71,7 +71,7 @@ class World:
         settings: environment variables for all nodes.
     """
 
-    #: Node 1 has the name NAME + "1" and the address NETWORK + "1".
+    #: Prefixes of the nodes' names and addresses: the first node is "n1" at 10.0.0.1.
     NAME = "n"
     NETWORK = "10.0.0."
 
@@ -95,7 +95,7 @@ class World:
         self.groups = groups
         self._settings = dict(settings or {})
         self._clients = 0
-        #: The blocked directions, as (sender, receiver). A cut of "nodes" or "clients" also covers later hosts.
+        #: The blocked directions, as (sender, receiver). The names "nodes" and "clients" include hosts added later.
         self.cuts: list[tuple[str, str]] = []
         self._ended: list[str] = []
         #: Called with (node, process, failure) when a node exits without being killed.
@@ -167,8 +167,7 @@ class World:
         return [*self._ended, *unhandled]
 
     def leader(self, group: str) -> Node | None:
-        """Returns the running, unfrozen leader of a group, or None. If two nodes claim to lead, the later term
-        wins."""
+        """Returns the running, unfrozen leader of a group, or None. If two nodes lead, the later term wins."""
         leading = []
         for node in self.nodes.values():
             replica = node.context.nodes.get(group) if node.context is not None else None
@@ -201,7 +200,7 @@ class World:
         self.network.mend_all()
 
     def hosts(self, name: str) -> list[Host]:
-        """Returns the host of a node, or all hosts of "nodes" or "clients"."""
+        """Returns the hosts that `name` stands for. It is the name of a node, "nodes" or "clients"."""
         if name == "nodes":
             return [node.host for node in self.nodes.values()]
         if name != "clients":
@@ -240,13 +239,11 @@ class World:
         self.story.append((self.loop.now_us, text))
 
     def on_log(self, process: str, level: str, event: str, fields: Mapping[str, Any]) -> None:
-        """Records a log message of a node."""
         self.count(f"log: {event}")
         if level not in ("debug", "info"):
             self.tell(f"{process} logs: {event} " + " ".join(f"{name}={value}" for name, value in fields.items()))
 
     def close(self) -> None:
-        """Ends the simulation."""
         self.loop.close()
         close_real_sockets(self._sockets)
 
@@ -275,8 +272,7 @@ class World:
 
     def settings_of(self, name: str) -> Settings:
         """Returns the settings with which a node starts."""
-        # MUFAKAT_CLUSTER lists the initial nodes and this node. As in a real deployment, it omits other added
-        # nodes.
+        # As in a real deployment, MUFAKAT_CLUSTER lists only the initial nodes and this node.
         named = dict.fromkeys((*self._founders, name))
         return load_settings(
             {
@@ -294,7 +290,7 @@ class World:
 
 @contextmanager
 def captured_logs(world: World) -> Iterator[None]:
-    """Redirects the log messages of nodes to the world. Messages of the application are not affected."""
+    """Redirects the log messages of nodes to the world. Messages of client processes are not affected."""
     before = structlog.get_config()
 
     def tell(logger: Any, method: str, fields: structlog.typing.EventDict) -> structlog.typing.EventDict:

@@ -39,7 +39,7 @@ def check_batch(entries: Sequence[Any], entry_type: type) -> None:
 def read_entries(
     entries: Sequence[Entry], read: Callable[[Entry], Read]
 ) -> tuple[list[tuple[Entry, Read]], list[BatchResultErrorEntry]]:
-    """Calls `read` for each entry. Returns the valid entries with their results, and the errors of the others."""
+    """Calls `read` for each entry. Returns the (entry, result) pairs, and the errors of entries that raised."""
     good, failed = [], []
     for entry in entries:
         try:
@@ -56,20 +56,17 @@ def failed_entry(entry_id: str, error: SqsError) -> BatchResultErrorEntry:
 
 
 def check_count(name: str, value: int | None, highest: int) -> None:
-    """Raises `SqsError` if the value is given and not between 1 and `highest`."""
     if value is not None and not 1 <= value <= highest:
         raise invalid_value(name, value, f"Must be between 1 and {highest}, if provided.")
 
 
 def check_seconds(name: str, value: int | None, highest: int) -> None:
-    """Raises `SqsError` if the value is given and not between 0 and `highest`."""
     if value is not None and not 0 <= value <= highest:
         raise invalid_value(name, value, f"Must be >= 0 and <= {highest}, if provided.")
 
 
 def visibility_ms_of(asked_s: int | None) -> int:
-    """Converts a VisibilityTimeout to ms. None gives 0, which selects the queue's default. 0 s must then give 1 ms.
-    """
+    """Converts a VisibilityTimeout to ms. None gives 0, which means the queue's default. So 0 s gives 1 ms."""
     if asked_s is None:
         return 0
     highest = NUMBERS["VisibilityTimeout"][1]

@@ -1,4 +1,4 @@
-"""Checks the queues of an SQS request against the prefixes of its token."""
+"""Checks that an SQS request uses only queues that its access token allows. A token lists allowed name prefixes."""
 
 from collections.abc import Iterator
 
@@ -12,12 +12,12 @@ from mufakat_server.services.sqs.shapes import CancelMessageMoveTask, Shape
 
 
 async def check_request(call: SqsCall, params: Shape) -> None:
-    """Raises a 403 `ApiError` if the request uses a queue outside the prefixes. Listings omit such queues
-    themselves (`Call.prefixes`)."""
+    """Raises a 403 `ApiError` if the request uses a queue whose name has none of the token's prefixes. Operations
+    that list queues do not fail, but filter their own results."""
     if call.token is None or not call.token.is_limited:
         return
     check_names(call.token, _queues(params))
-    # A handle begins with a message id and a receipt. The message may be in another queue than the URL names.
+    # A receipt handle starts with "<message id>-<receipt>". Its message may belong to a queue other than the URL's.
     handles = (getattr(each, "receipt_handle", "").split("-") for each in getattr(params, "entries", (params,)))
     await check_messages(call, [(message_id_of(parts[0]), parts[1]) for parts in handles if len(parts) > 1])
     if isinstance(params, CancelMessageMoveTask):
@@ -25,8 +25,8 @@ async def check_request(call: SqsCall, params: Shape) -> None:
 
 
 def _queues(params: Shape) -> Iterator[str | None]:
-    """Yields the queues in the fields that the requests of SQS have in common. An invalid ARN or policy gives None,
-    and the operation rejects it."""
+    """Yields the name of each queue that the request mentions. Yields None for a missing field, and for an invalid
+    ARN or policy, which the operation itself rejects later."""
     if hasattr(params, "queue_url"):
         yield queue_of_url(params.queue_url)
     yield getattr(params, "queue_name", None)

@@ -1,8 +1,8 @@
 """The SQS operations SendMessage and SendMessageBatch.
 
-A batch is one Raft log entry. An invalid message in it gets its own error, and the others are still enqueued. A
-request with a repeated idempotency key must have the same content as the first request. The compared content is
-called the fingerprint. It omits the send time and the HTTP trace header, which differ between retries.
+A batch is one Raft log entry. An invalid message in it gets its own error, and the others are still enqueued.
+A retry with the same idempotency key must have the same content as the first request. This check compares a
+*fingerprint*: the content without the send time and the HTTP trace header, which differ between retries.
 """
 
 import re
@@ -40,7 +40,7 @@ _NOT_FOR_QUEUE_TYPE = "The request include parameter that is not valid for this 
 class PreparedMessage(NamedTuple):
     fields: NewFields
     more: More
-    #: The same as `more`, but without the values that differ between retries.
+    #: Like `more` (message group, deduplication id, headers), but without the send time and the HTTP trace header.
     fingerprint: More
     result: dict[str, Any]
 
@@ -56,7 +56,7 @@ async def send_message(call: SqsCall, params: shapes.SendMessage) -> shapes.Send
 async def send_message_batch(call: SqsCall, params: shapes.SendMessageBatch) -> shapes.SendMessageBatchResult:
     queue = await find_queue(call, params.queue_url)
     check_batch(params.entries, shapes.SendMessageBatchRequestEntry)
-    # Reject the whole batch for these errors, as Amazon does. Otherwise a message could overtake a rejected one.
+    # A missing FIFO id fails the whole batch, as at Amazon. Otherwise later messages could overtake the rejected one.
     for entry in params.entries:
         _check_fifo_ids(queue, entry, "InvalidParameterValue")
     size = sum(map(_content_bytes, params.entries))
@@ -89,7 +89,6 @@ async def _enqueue(call: SqsCall, name: str, prepared: Sequence[PreparedMessage]
 
 
 def check_id(name: str, text: str | None) -> None:
-    """Raises `SqsError` if the id is given and invalid."""
     if text is not None and not _ID.fullmatch(text):
         reason = f"{name} can only include alphanumeric and punctuation characters. 1 to {ID_MAX} in length."
         raise invalid_value(name, text, reason)
@@ -106,7 +105,7 @@ def uuid_of(call: SqsCall, message_id: str) -> str:
 
 @lru_cache(maxsize=1)
 def _uuid_prefix(cluster: str) -> str:
-    """Returns the cluster's prefix of message ids. They are UUIDs of version 8, which allows a custom layout."""
+    """Returns the first two parts of each `MessageId`. These UUIDs have version 8, which allows a custom layout."""
     digits = sha256(cluster.encode()).hexdigest()
     return f"{digits[:8]}-{digits[8:12]}"
 
@@ -201,7 +200,7 @@ def _check_fifo_ids(queue: Queue, params: shapes.MessageToSend, missing_code: st
 def _order_of(queue: Queue, params: shapes.MessageToSend) -> tuple[str, str]:
     """Returns the message group and the deduplication id of a message that has passed `_check_fifo_ids`.
 
-    Both are empty for a standard queue, which only passes the message group id on to the receiver.
+    Both are "" for a standard queue. Such a queue does not order by message group, and only shows it to receivers.
     """
     group, dedup_id = params.message_group_id, params.message_deduplication_id
     for name, text in (("MessageGroupId", group), ("MessageDeduplicationId", dedup_id)):

@@ -15,7 +15,7 @@ import msgspec
 
 _as_json = msgspec.json.Encoder().encode
 _as_msgpack = msgspec.msgpack.Encoder().encode
-#: Finds NaN or infinity in MessagePack data. A match is only a hint, because other data can contain the same bytes.
+#: Finds the MessagePack encoding of NaN or infinity. It can also match other data that has the same bytes.
 _find_non_finite = re.compile(rb"\xcb[\x7f\xff][\xf0-\xff]").search
 
 
@@ -39,7 +39,7 @@ def encode(value: Any) -> bytes:
 def check_finite(value: Any) -> None:
     """Raises `NotFinite` if the value contains NaN or infinity, at any depth."""
     # Fast path: MessagePack preserves these numbers, and searching its bytes is many times faster than the loop
-    # below. MessagePack cannot encode some values, such as integers of more than 64 bits.
+    # below. The loop still handles values that MessagePack cannot encode, such as integers of more than 64 bits.
     with suppress(OverflowError, TypeError):
         if not _find_non_finite(_as_msgpack(value)):
             return

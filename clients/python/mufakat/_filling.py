@@ -8,9 +8,9 @@ The cluster chooses that caller by granting it the fill lease, the right to stor
      │                      └──failed or rejected──> the next caller gets the lease
      └──cache unavailable──> compute for this caller only
 
-An invalidation of the key also ends the lease. A value is stored only with a valid lease, so a value that was
-computed from old data is rejected. A caller that stores no value must release its lease, and retries until that
-succeeds. Other callers are waiting for the lease, and a lease does not expire while the cache has no leader.
+A value is stored only with a valid lease, and invalidating the key ends the lease. So a value that was computed
+from old data is rejected. A caller that stores no value must release its lease, because other callers wait for it.
+It retries the release until it succeeds, since a lease does not expire while the cache has no leader.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class Filling(Generic[Value]):
         required: bool,
     ) -> None:
         self._client = client
-        # Read `calls` first. In a new event loop, that property resets the client, which replaces `cache_breaker`.
+        # Read `calls` before `cache_breaker`. In a new event loop, reading `calls` creates a new circuit breaker.
         self._calls = client.calls
         self._breaker = client.cache_breaker
         self._name = name
@@ -96,7 +96,7 @@ class Filling(Generic[Value]):
             if isinstance(found, Hit):
                 with suppress(msgspec.ValidationError):
                     return cast(Value, as_type(found.value, self._kind))
-                # Delete the value and compute it again. Its type is wrong, probably from another program version.
+                # The value has the wrong type; another version of the program probably stored it. Compute it again.
                 await self._remove(found.version)
                 continue
             value, is_final = await self._fill(found)
@@ -126,7 +126,7 @@ class Filling(Generic[Value]):
                 lease = int(answer["lease"])
                 if self._is_required or refused.may_try(self._name):
                     return lease
-                # While this call waited, the cache rejected another caller's value for this key. Do not try again.
+                # The cache has just rejected another caller's value for this key. Compute without storing.
                 self._start(self._release_lease(lease))
                 return None
             wait = WAIT_SECONDS
@@ -146,7 +146,7 @@ class Filling(Generic[Value]):
             raise
         except asyncio.CancelledError:
             if not self._breaker.is_confirmed:
-                # An earlier attempt may have got the lease from a node that then failed. `undo` would not see that.
+                # A node may have granted the lease and then failed before replying. `undo` would miss that lease.
                 self._undo(key, None)
             raise
 
@@ -157,13 +157,13 @@ class Filling(Generic[Value]):
 
     @property
     def _ask(self) -> Callable[..., Awaitable[dict[str, Any]]]:
-        """The function that sends requests. Unless the cache is required, it fails within a second in an outage."""
+        """The function that sends requests. If the cache is optional, a circuit breaker ends them within a second."""
         return self._calls.ask if self._is_required else self._breaker.ask
 
     # Computing
 
     async def _fill(self, lease: int) -> tuple[Value, bool]:
-        """Computes and stores the value. Returns the value, and False if the key was changed in the meantime."""
+        """Computes and stores the value. Returns (value, is_final). It is not final if the key changed meanwhile."""
         begun_s = now_s()
         try:
             made, value = self._in_json(await self._load())
@@ -236,7 +236,7 @@ class Filling(Generic[Value]):
 
     async def _retry(self, operation: str, body: Mapping[str, Any], key: str | None = None) -> Mapping[str, Any]:
         """Retries a request until the cluster responds. Returns an empty dict if the request is rejected."""
-        # Ignore a rejection: the lease may have expired, or a put may have used it just as the caller gave up.
+        # A rejection is harmless: the lease may have expired, or a put may have used it just before the release.
         with suppress(Refused, VersionMismatch):
             return await self._calls.ask_until_answered(operation, body, key=key, ready=self._breaker.wait_available)
         return {}

@@ -1,8 +1,8 @@
 """Kills the nodes of a test cluster when the test process exits. `testing` runs this file as a separate process.
 
-This process and the nodes form one process group, so one signal kills them all and no node can join afterwards. To
-detect the exit, this process polls the id of its parent. Waiting for a pipe to close would not work, because a
-process forked from the tests would keep the pipe open.
+This process and the nodes form one process group. One signal kills them all, and no new node can join the group
+afterwards. To detect the exit of the tests, this process polls its parent's process id. Waiting for a pipe to close
+would not work, because a process forked from the tests would keep the pipe open.
 """
 
 from __future__ import annotations

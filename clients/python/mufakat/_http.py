@@ -41,8 +41,8 @@ CONNECT_SECONDS = 2.0
 WAIT_SECONDS = 20.0
 #: Read timeout of a watch. A node sends an event or a keep-alive comment at least twice in this time.
 SILENT_SECONDS = 20.0
-#: After the caller is cancelled, the client waits this long for the response, so that it can undo the request. Then
-#: it closes the connection, and the node undoes the request because it cannot deliver the response.
+#: If a caller is cancelled, the client still waits this long for the response, to undo its effect (for example, to
+#: release a granted lock). Without a response, it closes the connection, and the node undoes the request itself.
 UNDO_WAIT_SECONDS = 0.5
 #: Maximum number of messages per long poll.
 TAKEN_MAX = 100
@@ -122,7 +122,7 @@ class HttpLink:
 
     def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> HttpEvents:
         """See `WebSocketLink.subscribe`."""
-        # An HTTP link has no persistent connection to lose. Only closing the client closes it.
+        # Unlike a WebSocket, this link cannot break. `is_open` is False only after the client was closed.
         if not self.is_open:
             raise NodeLost(f"{self.address}: the client was closed")
         source = self._messages if operation == "queue.consume" else self._watched
@@ -163,7 +163,7 @@ class HttpLink:
 
 
 class HttpEvents(Events):
-    """The events of one subscription. A task fetches them, up to the number that the reader allows (the credit)."""
+    """The events of one subscription. A task fetches them while it has *credit*: room for more events."""
 
     def __init__(self, credit: int, on_late: OnLate) -> None:
         super().__init__(on_late)

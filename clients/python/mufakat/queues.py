@@ -1,8 +1,8 @@
 """The queue API: sending, consuming, dead letters and workers. `messages` handles delivered messages.
 
 A message stays in its queue until it is acknowledged, and no other consumer gets it while a worker function handles
-it. At shutdown, a coroutine is cancelled and its message is requeued immediately. A thread cannot be cancelled, so
-the worker keeps the message and waits for the thread. To stop sooner, exit the process.
+it. At shutdown, an async worker function is cancelled and its message is requeued immediately. A plain function
+runs in a thread and cannot be cancelled, so shutdown waits until it returns. To stop sooner, exit the process.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from mufakat.moves import Moving
 from mufakat.schedules import Scheduling
 
 Arguments = ParamSpec("Arguments")
-#: Selects how long a `dedup_id` blocks duplicates.
+#: How long a `dedup_id` blocks duplicates: until the message is done, or for the queue's `dedup_window`.
 Dedup = Literal["until_done", "window"]
 
 #: Maximum page size of `queue.peek`.
@@ -82,7 +82,7 @@ class DeadLetters:
 
         Args:
             after: return only dead letters after the one with this id.
-            contains: return only dead letters with this text in their payload as sent (case-sensitive).
+            contains: return only dead letters whose JSON payload contains this text (case-sensitive).
         """
         found: list[DeadLetter] = []
         body: dict[str, Any] = {"queue": self._queue, "state": "dead"}
@@ -205,7 +205,7 @@ class Queue(Scheduling, Moving):
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
     ) -> Draft:
-        """Prepares a message for `Message.ack(then=...)`, which enqueues it atomically; see `send`."""
+        """Prepares a message that `Message.ack(then=...)` enqueues atomically with the ack; see `send`."""
         common = _option_fields(delay, at, priority, ttl, group, headers, dedup_id, dedup)
         return Draft({"queue": self.name, "payload": payload, **common})
 
@@ -213,8 +213,8 @@ class Queue(Scheduling, Moving):
         """Cancels the messages with these ids, so that they are no longer delivered.
 
         Returns:
-            The result for each id: `cancelled`, `in_flight` (a consumer has the message, and its handler is stopped
-                as for a lost message) or `not_found` (the message is already done or is a dead letter).
+            The result for each id: `cancelled`, `in_flight` (a consumer has the message; its handler is stopped
+                and `Message.lost` becomes true) or `not_found` (the message is already done or is a dead letter).
         """
         states: dict[str, str] = {}
         asked = [*dict.fromkeys(text(each, "ids") for each in ids)]
@@ -239,8 +239,8 @@ class Queue(Scheduling, Moving):
 
         Args:
             type: the payload type, such as a dataclass. A message that does not match it becomes a dead letter.
-            concurrency: the maximum number of unsettled messages. To process them concurrently, start a task for
-                each message or use `worker`.
+            concurrency: the maximum number of messages that are received but not yet acked, nacked or rejected. To
+                process them concurrently, start a task for each message or use `worker`.
         """
         return self._consume(type, concurrency_of(concurrency))
 
@@ -261,8 +261,8 @@ class Queue(Scheduling, Moving):
     async def take(self, *, type: Any = Any, wait: float = 0.0) -> Message[Any] | None:
         """Receives one message. Use this to fetch work on demand, or for work that cannot be interrupted.
 
-        This process keeps the message even if nodes fail or restart. However, if this process dies, the message is
-        redelivered only after its visibility timeout.
+        The message is not requeued if a node fails or the connection breaks. The drawback: if this process dies,
+        the message is redelivered only after its visibility timeout.
 
         Args:
             type: the payload type, such as a dataclass. A message that does not match it becomes a dead letter.
@@ -405,14 +405,14 @@ class Worker(Generic[Arguments]):
         Raises:
             MufakatError: access to the queue was denied, or no node was reachable at the start.
         """
-        # Do not use the loop's default executor: it has few threads, and DNS lookups of the nodes need them.
+        # Do not use the loop's default executor. Workers could occupy its few threads and block DNS lookups.
         threads = Threads(self._concurrency, self.__name__)
         try:
             async with asyncio.TaskGroup() as group:
                 async for message in self.queue.consume(type=self._type, concurrency=self._concurrency):
                     group.create_task(self._work(message, threads), name=f"{self.__name__} {message.id}")
         except ExceptionGroup as errors:
-            # `_work` handles the errors of the function, so the consumer raised this error.
+            # `_work` catches the errors of the worker function, so this error comes from `consume`.
             raise errors.exceptions[0] from None
         finally:
             threads.close()
@@ -435,8 +435,8 @@ class Worker(Generic[Arguments]):
     async def _call_in_thread(self, payload: Any, threads: Threads) -> Any:
         """Runs the function in a thread and returns its result.
 
-        The first cancellation is ignored while the thread runs. That is safe because this task handles only one
-        message and ends right afterwards. A second cancellation stops the wait.
+        If the task is cancelled once, it keeps waiting for the thread. Ignoring the cancellation is safe, because
+        the task ends after this one message anyway. A second cancellation ends the waiting.
         """
         submitted = threads.submit(partial(copy_context().run, _call, self._function, payload))
         ending = asyncio.wrap_future(submitted)

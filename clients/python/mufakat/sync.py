@@ -4,8 +4,8 @@
         with mk.lock("invoice:42") as held: ...
 
 Each class wraps the class of the same name in `mufakat`, which documents the arguments. A background thread renews
-locks and extends messages, even while the program is busy. A lost lock cannot interrupt a thread, so call
-`Held.ensure_held` before a side effect.
+locks and visibility timeouts, even while the program is busy. Your thread is not interrupted when it loses a lock,
+so call `Held.ensure_held` before a side effect.
 """
 
 from __future__ import annotations
@@ -80,14 +80,13 @@ class Held:
         return self._portal.run(self._held.sleep_or_lost(seconds))
 
     def release(self, *, done: bool = False) -> bool:
-        """Releases the lock. Returns False if it was already lost. A forked child leaves the release to its parent.
-        """
+        """Releases the lock. Returns False if it was already lost. In a forked child, it releases nothing."""
         if self._process != os.getpid():
             return not self.lost
         try:
             return self._portal.run(self._held.release(done=done))
         except BaseException:
-            # Start the release again, in case an interruption cancelled it. Otherwise the lock is renewed forever.
+            # Ctrl-C may have cancelled the release. Repeat it in the background, or the lock is renewed forever.
             with suppress(Unavailable):
                 self._portal.begin(self._held.release())
             raise
@@ -100,7 +99,7 @@ class Lock:
         self.key: str = lock.key
         self._portal = portal
         self._lock = lock
-        #: One `Held` per thread, because a thread that lost the lock may still be in its block when another enters.
+        #: One `Held` per thread: a thread that lost the lock may still be inside its `with` when another enters.
         self._entered: dict[Thread, Held] = {}
 
     def acquire(self) -> Held:
@@ -121,7 +120,7 @@ class Lock:
             self._portal.run(take())
             return Held(self._portal, taken[0])
         except BaseException:
-            # The lock may have been granted just before the interruption. Release it, or it is renewed forever.
+            # The lock may have been granted just before a Ctrl-C. Release it, or it is renewed forever.
             is_wanted = False
             with suppress(Unavailable):
                 self._portal.begin(give_back())
@@ -145,14 +144,14 @@ class Lock:
             raise lost_error(self.key)
 
     def _exiting_caller(self) -> Thread:
-        """Returns the thread that entered the block: the current thread, or else preferably a finished one."""
+        """Returns the thread whose `with` is ending. If the current thread entered none, prefers a finished one."""
         if current_thread() in self._entered:
             return current_thread()
         return min(tuple(self._entered), key=Thread.is_alive)
 
 
 class Leadership:
-    """A context manager that waits until this process is the leader. `Held.safe` shows if it still leads."""
+    """A context manager that waits until this process is the leader. `Held.safe` tells whether it still is."""
 
     def __init__(self, portal: Portal, lock: mufakat.Lock) -> None:
         self._lock = Lock(portal, lock)
@@ -191,7 +190,7 @@ class Message(Generic[Payload]):
 
     @property
     def lost(self) -> bool:
-        """True if the message was cancelled, or was requeued so that another consumer may have it."""
+        """True if the message was cancelled or requeued. After a requeue, another consumer may have it."""
         return self._message.lost
 
     def ack(self, *, then: Iterable[Draft] = ()) -> bool:
@@ -234,7 +233,7 @@ class DeadLetters:
         self._dead = dead
 
     def list(self, limit: int = 100, *, after: str = "", contains: str = "") -> list[DeadLetter]:
-        """Returns the oldest dead letters after the id `after` that have the text `contains` in their payload."""
+        """Returns dead letters, oldest first. `after` is an id to start after; `contains` filters by payload text."""
         return self._portal.run(self._dead.list(limit, after=after, contains=contains))
 
     def redrive(self, ids: Iterable[str] | None = None) -> int:
@@ -312,14 +311,14 @@ class Queue(Scheduling, Moving):
         dedup: Dedup = "until_done",
         headers: Mapping[str, Any] | None = None,
     ) -> Draft:
-        """Prepares a message for `Message.ack(then=...)`, which enqueues it atomically."""
+        """Prepares a message for `Message.ack(then=...)`, which enqueues it atomically with the ack."""
         return self._queue.draft(
             payload, delay=delay, at=at, priority=priority, ttl=ttl, group=group, dedup_id=dedup_id, dedup=dedup,
             headers=headers,
         )  # fmt: skip
 
     def cancel(self, *ids: str) -> dict[str, str]:
-        """Cancels the messages with these ids, and returns the result for each id."""
+        """Cancels these messages. Maps each id to `cancelled`, `in_flight` or `not_found`."""
         return self._portal.run(self._queue.cancel(*ids))
 
     @overload
@@ -340,7 +339,7 @@ class Queue(Scheduling, Moving):
     def take(self, *, type: type[Payload], wait: float = 0.0) -> Message[Payload] | None: ...
 
     def take(self, *, type: Any = Any, wait: float = 0.0) -> Message[Any] | None:
-        """Returns one message, or None if no message arrives in time. This process keeps it even if nodes fail."""
+        """Returns one message, or None after `wait` seconds. A node failure does not requeue the message."""
         message = self._portal.run(self._queue.take(type=type, wait=wait))
         return None if message is None else Message(self._portal, message)
 
@@ -396,7 +395,7 @@ class Client:
 
     @property
     def name(self) -> str:
-        """Identifies this client as a consumer, and is the prefix of its lock owner names."""
+        """The consumer name of this client. The owner names of its locks also start with it."""
         return self._client.name
 
     def lock(

@@ -1,16 +1,16 @@
-"""Finds the nodes whose release is too old for their data, and describes them for all commands."""
+"""Finds the nodes that cannot read their data because a newer release wrote it, and builds the CLI's advice."""
 
 import re
 from collections.abc import Iterable, Mapping
 
-#: The releases up to `34a1b20` have no field `too_new`. They list such data as damaged, and their reason for not
-#: being ready ends with this advice.
+#: Releases up to commit `34a1b20` have no field `too_new` in `/status`. They report data from a newer release as
+#: damaged, with a reason in `not_ready` that ends with this text.
 _EARLIER_ADVICE = "; start the version that wrote it, or a newer one"
 _EARLIER_VERSION = re.compile(r"version (\d+) of the group's log")
 
 
 def too_new_groups(too_new: Mapping[str, str], not_ready: Mapping[str, str]) -> dict[str, str]:
-    """Returns the release to install, by group. The arguments are the fields of a node's `/status`."""
+    """Maps each Raft group with too new data to the release it needs. The arguments are fields of `/status`."""
     found = dict(too_new)
     for group, why in not_ready.items():
         if why.endswith(_EARLIER_ADVICE):
@@ -28,7 +28,7 @@ def describe_too_new(nodes: Mapping[str, Mapping[str, str]], working: Iterable[s
 
     Args:
         nodes: the result of `too_new_groups` for each affected node.
-        working: the releases of the nodes that serve the same groups.
+        working: the releases of the unaffected nodes that host the same Raft groups.
     """
     groups = ", ".join(dict.fromkeys(f"`{group}`" for each in nodes.values() for group in each))
     needs = "; ".join(dict.fromkeys(needed for each in nodes.values() for needed in each.values()))

@@ -1,7 +1,7 @@
 """Builds the results that describe a lock: rejections, status, list rows and token checks.
 
-The functions are read-only. A hold is one grant of a key to an owner. Expiry times and deadlines are cluster time
-(`expires_ms`, `deadline_ms`), which the operations convert to seconds from now.
+The functions are read-only. A `Hold` is one grant of a key to an owner, and has a fencing token. `expires_ms` and
+`deadline_ms` are in cluster time, the replicated clock. The API layer converts them to seconds from now.
 """
 
 from itertools import islice
@@ -9,8 +9,8 @@ from typing import Any
 
 from mufakat_server.services.lock.replicated.records import MODES, Hold, Lock, Waiter
 
-#: Maximum number of holders in a rejection or a list row; `holder_count` has the total. Rejections are stored with
-#: their idempotency keys, so they must stay small.
+#: Maximum number of holders in a rejection or a list row; `holder_count` has the total. A rejection must stay
+#: small, because it is stored to answer retries with the same idempotency key.
 HOLDERS_SHOWN_MAX = 16
 #: Maximum number of holders, and of waiters, in a status.
 STATUS_SHOWN_MAX = 1000
@@ -45,7 +45,7 @@ def _shown(first: Hold, more: dict[str, Hold] | None, count: int, time_ms: int =
 
 def refusal(reason: str, lock: Lock | None, time_ms: int, detail: str = "") -> Answer:
     """Returns the result of an acquire that was not granted. `current` is the holder with the lowest token, or
-    None. `holders` omits further holds that have expired by `time_ms`, but `holder_count` may still count them."""
+    None. Other holders are left out of `holders` if they expired by `time_ms`, but may count in `holder_count`."""
     if lock is None or (first := lock.first) is None:
         return {
             "ok": False,
@@ -69,7 +69,7 @@ def refusal(reason: str, lock: Lock | None, time_ms: int, detail: str = "") -> A
 
 
 def slots_advice(lock: Lock | None, slots: int) -> str:
-    """Returns advice if the holders use a different number of slots than the request. Otherwise returns ""."""
+    """Returns advice if the request and the holders disagree on the semaphore's size (`slots`), otherwise ""."""
     held_with = 0 if lock is None or lock.first is None else lock.first.slots
     if not held_with or not slots or held_with == slots:
         return ""
@@ -116,10 +116,9 @@ def summary(key: str, lock: Lock) -> Answer:
 
 
 def verdict(hold: Hold | None, lock: Lock | None, key: str, token: int) -> Answer:
-    """Returns the result of a token check. `hold` is the token's hold, and `lock` is the current lock of `key`.
+    """Returns the result of checking a fencing token. `hold` is the grant with this token, if it still exists.
 
-    `fenced` means that a current holder has a higher token. `not_held` means that the hold has ended or never
-    existed, and that there is no newer holder.
+    For an invalid token, the reason is `fenced` if a current holder of `key` has a higher token, else `not_held`.
     """
     if hold is not None and hold.key == key:
         return {"ok": True, "valid": True, "key": key, **holder(hold)}

@@ -6,8 +6,8 @@ split into copy-on-write segments by message id, so copying a million messages c
 `Message` has `gc=False`, because a million tracked objects would pause the event loop for many milliseconds at each
 full garbage collection. This is safe, because the record is never part of a reference cycle.
 
-All messages of a consumer refer to one `Consumer` object, which exists only while it has messages. So the consumers
-can be derived from the messages, and a replica that loads a snapshot has the same consumers as the others.
+The messages in flight at one consumer share one `Consumer` object, which exists only as long as such messages exist.
+A replica that loads a snapshot can therefore rebuild exactly the same consumers from the messages alone.
 
 Times are in cluster time (the clock that the leader writes into each log entry), unless stated otherwise.
 """
@@ -36,8 +36,8 @@ SEGMENT_IDS = 1 << SEGMENT_BITS
 ENDLESS_MS = 1 << 52
 #: The `expires_ms` of a message that was cancelled in flight. It counts as expired, but can still be acknowledged.
 CANCELLED_MS = -1
-#: For a message with `not_before`, `due_ms` is that date (Unix time in ms) plus this offset. Cluster time never
-#: reaches such a value, so only the leader's wall clock ends the delay (`delays.reach_date`).
+#: A message can be delayed until a date (`not_before`). Its `due_ms` is then this offset plus the date in Unix ms.
+#: Cluster time never gets that high. The leader ends such a delay when its wall clock reaches the date.
 DATED_MS = ENDLESS_MS
 
 
@@ -55,7 +55,7 @@ READY, DELAYED, IN_FLIGHT, DEAD = (int(state) for state in State)
 
 
 class Consumer(msgspec.Struct, gc=False, eq=False):
-    """A consumer, as a peek shows it to operators. Only `in_flight` changes."""
+    """A consumer, as `queue.peek` shows it to operators. Only `in_flight` changes."""
 
     #: The name that the consumer gave, or else its address.
     name: str
@@ -109,7 +109,7 @@ class Details(msgspec.Struct, frozen=True, gc=False):
 
     #: The message group. Its messages are delivered one at a time.
     group: str = ""
-    #: The deduplication id, if it is reserved until the message is done.
+    #: The deduplication id, if it blocks duplicates until the message is done (and not for a time window).
     dedup_id: str = ""
     #: The last failure. It is recorded only if it has a reason or the message becomes a dead letter.
     failure: Failure | None = None
@@ -117,16 +117,16 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     headers: bytes = b""
     #: The queue in which the message became a dead letter.
     source: str = ""
-    #: Wall clock time of the first delivery that had a `Dequeue.wall_ms`, or 0.
+    #: Wall clock time of the first delivery, or 0. Recorded only if the dequeue command carries that time.
     first_ms: int = 0
-    #: The sort key in the message group; 0 means the message id. A message that is redriven (requeued as a dead
-    #: letter) or moved takes the next unused id as its position, so that it sorts last.
+    #: The sort key in the message group; 0 means that the message id is the key. A requeued dead letter, or a message
+    #: moved from another queue, gets the next unused message id as its key, so that it sorts last.
     position: int = 0
     #: If true, the message blocks later messages of its message group even during its initial delay.
     keeps_position: bool = False
     #: Number of consecutive deliveries that ended by a timeout or disconnect, up to `SUSPECT_UNANSWERED`.
     unanswered: int = 0
-    #: The time at which the message came to a `dead_letter_queue`, or 0. The TTL of that queue counts from then.
+    #: When the message was moved to a dead-letter queue, or 0. That queue's `message_ttl` counts from this time.
     arrived_ms: int = 0
 
     @property
@@ -136,23 +136,23 @@ class Details(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def counted_bytes(self) -> int:
-        """The accounted size of the details, in addition to the size of a plain message."""
+        """The bytes that these details add to the message's size, as counted for the byte limits."""
         size = GROUP_OVERHEAD_BYTES + text_bytes(self.group) if self.group else 0
         if self.headers or self.source or self.first_ms:
             size += DETAILS_OVERHEAD_BYTES + len(self.headers) + text_bytes(self.source)
         if self.dedup_id:
             size += DEDUP_ID_OVERHEAD_BYTES + text_bytes(self.dedup_id)
         if self.failure is not None:
-            # Count only the texts. `MESSAGE_OVERHEAD_BYTES` includes memory for a deadline, which a dead letter
-            # does not have. That covers the `Failure` object.
+            # Count only the texts, not the `Failure` object. `MESSAGE_OVERHEAD_BYTES` already includes memory for
+            # a deadline. A dead letter has no deadline, so that amount pays for the object instead.
             size += text_bytes(self.failure.consumer) + text_bytes(self.failure.reason)
         return size
 
 
 NO_DETAILS = Details()
-#: After this many deliveries in a row that end in a timeout or disconnect, a message is *suspect*: it may crash
-#: consumers, so they process it alone. With 1, every failure of a consumer's host would slow down harmless
-#: messages.
+#: After this many deliveries in a row that end in a timeout or disconnect, a message is *suspect*: it may be what
+#: crashes the consumers. A consumer then processes no other message at the same time. With a value of 1, any crash
+#: of a consumer's host would make harmless messages suspect.
 SUSPECT_UNANSWERED = 2
 #: Shared `Details` objects, one per value of `unanswered`. They save memory if a message has no other details.
 _ONLY_UNANSWERED = (None, *(Details(unanswered=count + 1) for count in range(SUSPECT_UNANSWERED)))
@@ -171,11 +171,10 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     expires_ms: int
     #: A value of `State`.
     state: int
-    #: End of the delay or of the visibility timeout. A value above `DATED_MS` is a date.
+    #: End of the delay or of the visibility timeout. A value above `DATED_MS` encodes a wall clock date.
     due_ms: int
-    #: Receipt of the latest delivery. 0 if the message was not delivered since it was enqueued or redriven.
+    #: Identifies the latest delivery. 0 if there was none since the message was enqueued or left the dead letters.
     receipt: int
-    #: The delivery count.
     deliveries: int
     #: The consumer that has the message. None if the message is not in flight or the consumer is unknown.
     consumer: Consumer | None = None
@@ -221,7 +220,7 @@ class Message(msgspec.Struct, frozen=True, gc=False):
         )  # fmt: skip
 
     def first_delivered(self, wall_ms: int) -> "Message":
-        """Sets `Details.first_ms` to `wall_ms`, unless this is a redelivery and the time is already set."""
+        """Returns a copy with `wall_ms` as the time of first delivery. A redelivery keeps an existing time."""
         details = self.details or NO_DETAILS
         if details.first_ms and self.deliveries > 1:
             return self
@@ -312,7 +311,7 @@ class MessageTable:
                     yield message_id, segment[message_id]
 
     def copy(self) -> "MessageTable":
-        """Returns an independent copy. Both tables copy a shared segment before they write to it."""
+        """Returns an independent copy. The two tables share each segment until one of them writes to it."""
         twin = MessageTable()
         twin._segments = dict(self._segments)
         self._owned = set()

@@ -3,9 +3,9 @@
 A due time is *settled* once it was fired or skipped. That progress is in the replicated state, so a new leader
 continues where the old leader stopped.
 
-If the wall clock jumps forward, the skipped due times count as missed. If it jumps back, schedules wait until it
-catches up, so that nothing fires twice. After a jump back of more than `CLOCK_WRONG_MS`, the time before the jump
-is assumed to be wrong, and schedules continue from the new time.
+A due time that is long past, for example after an outage or a forward jump of the wall clock, is *missed*. The
+schedule's `missed` policy decides whether it still fires. If the clock jumps back, schedules wait until it catches
+up, so that nothing fires twice. After a jump back of more than `CLOCK_WRONG_MS`, they restart from the new time.
 """
 
 import asyncio
@@ -30,15 +30,14 @@ MISSED_AFTER_MS = 60_000
 CATCH_UP_MAX = 1_000
 #: Retry delay if a queue is full or this node cannot compute the due times.
 RETRY_MS = 10_000
-#: If `settled_ms` is this far in the future, the clock has jumped back, and the schedule restarts from now. The
-#: limit is lower for schedules with an interval: they are not tied to a time of day, so waiting would only pause
-#: them.
+#: If a schedule is settled up to a time this far in the future, the clock was wrong, and the schedule restarts from
+#: now. The limit is lower for interval schedules ("every 10 s"): they have no time of day that could fire twice.
 CLOCK_WRONG_MS, CLOCK_WRONG_FOR_INTERVALS_MS = 3_600_000, 60_000
-#: The wall clock counts as changed if its offset from `clock_ms` (which cannot be set) shifts by more than this.
+#: The wall clock counts as changed if it gains or loses more than this against the monotonic clock (`clock_ms`).
 CLOCK_SET_MS = 1_000
 #: Interval at which the leader reads its clocks and other nodes check for leadership.
 POLL_S = 0.5
-#: Maximum number of schedules and of messages per entry. Each limit corresponds to a few milliseconds.
+#: Maximum number of schedules and of messages per log entry. A full entry takes a few milliseconds to process.
 FIRED_MAX, MESSAGES_MAX = 250, 500
 #: Maximum number of concurrent proposals.
 PROPOSALS_MAX = 4
@@ -55,15 +54,14 @@ async def run_schedules(context: NodeContext, node: RaftNode) -> None:
 class FiringPeriod:
     """Tracks how long this node has been firing schedules without an interruption or a clock change.
 
-    A due time in that period never counts as missed. If it has not fired yet, the node was only busy.
+    A due time within that period never counts as missed, even if it fires late because the node is busy.
     """
 
     def __init__(self) -> None:
         self._since_ms = self._seen_ms = self._ahead_ms = 0
 
     def since(self, now_ms: int, clock_ms: int) -> int:
-        """Returns the start of the period. Call this regularly, with the wall clock and a clock that cannot be set.
-        """
+        """Returns the start of the period. Call it regularly. `now_ms` is wall time, `clock_ms` monotonic time."""
         ahead_ms = now_ms - clock_ms
         if now_ms - self._seen_ms > MISSED_AFTER_MS or abs(ahead_ms - self._ahead_ms) > CLOCK_SET_MS:
             self._since_ms = now_ms
@@ -91,7 +89,7 @@ async def fire_schedules(context: NodeContext, node: RaftNode) -> None:
 async def _fire_due(node: RaftNode, now_ms: int, since_ms: int, times: SharedTimes) -> bool:
     """Proposes firings for the due schedules, and returns True if at least one proposal succeeded.
 
-    Several entries are proposed concurrently, because each entry waits for the disks.
+    Several entries are proposed concurrently, so that they wait for the disk writes together.
     """
     due = [*islice(store_of(node).schedules.due(now_ms), PROPOSALS_MAX * FIRED_MAX)]
     proposals: list[asyncio.Task[bool]] = []
@@ -114,7 +112,7 @@ async def _try_propose(node: RaftNode, command: Fire) -> bool:
 def due_firings(
     due: Iterable[Scheduled], now_ms: int, since_ms: int, times: SharedTimes
 ) -> Iterator[Firing]:
-    """Yields firings for as many of these schedules as fit into one entry. For `since_ms`, see `FiringPeriod`."""
+    """Yields one `Firing` per schedule until a log entry is full. `since_ms` is the start of the `FiringPeriod`."""
     left = MESSAGES_MAX
     for schedule in islice(due, FIRED_MAX):
         firing = _firing_of(schedule, now_ms, since_ms, times, left)
@@ -130,11 +128,11 @@ def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTim
     try:
         due_times = times.of(spec)
     except BadTimes as error:
-        # The node that accepted the schedule had a newer release or a newer time zone database.
+        # Another node accepted this schedule, so that node had a newer release or time zone database.
         log.warning("schedule postponed: cannot compute its due times", schedule=spec.name, error=str(error))
         return Firing(spec.name, schedule.revision, (), 0, schedule.settled_ms, now_ms + RETRY_MS)
-    # Due times up to `missed_ms` count as missed. Measure from the time at which an idle leader would have checked
-    # the schedule: `next_ms`, but not before `since_ms`. So no due time is missed only because the leader was busy.
+    # Due times up to `missed_ms` count as missed. A busy leader may get here late, so do not count back from now.
+    # Count back from the time at which this check was due: `next_ms`, or `since_ms` if that is later.
     missed_ms = min(now_ms, max(schedule.next_ms, since_ms)) - MISSED_AFTER_MS
     missed = _missed(schedule, due_times, missed_ms)
     due = [*islice(_following(due_times, max(schedule.settled_ms, missed_ms), now_ms), most)]
@@ -151,7 +149,7 @@ def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTim
 
 
 def _missed(schedule: Scheduled, times: DueTimes, until_ms: int) -> list[int]:
-    """Returns the unsettled due times up to `until_ms`, newest first, as many as the `missed` policy can use."""
+    """Returns the missed due times up to `until_ms`, newest first. Only the policy "all" gets more than one."""
     first = times.after(schedule.settled_ms)
     if first is None or first > until_ms:
         return []
