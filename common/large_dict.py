@@ -1,6 +1,6 @@
 """Provides dicts that never pause for long, even with millions of items.
 
-A `dict` moves all its items when it grows. With 700,000 items, this blocks the node for 50 to 100 ms. The classes
+A `dict` rehashes all items when it grows. With 700,000 items, this blocks the node for 50 to 100 ms. The classes
 here are split into many small dicts, called parts, which grow separately.
 
 A Python function call costs more than a dict lookup, so hot paths access the parts directly: `parts[hash(text) &
@@ -15,7 +15,7 @@ Value = TypeVar("Value")
 
 #: Selects a part of a `TextDict` from the hash of a key. There are 256 parts.
 PART_MASK = 0xFF
-#: Keys in the same part of a `NumberDict` differ only in this many low bits.
+#: A `NumberDict` stores a key in the part `key >> PART_BITS`, so each part covers 4,096 consecutive keys.
 PART_BITS = 12
 
 

@@ -3,20 +3,19 @@
 import asyncio
 from collections import deque
 
-#: A request body larger than `SHORT_BODY_BYTES_MAX` waits for a `LoopBudget`, so that the node decodes only about
-#: `BODY_BUDGET_BYTES` per loop iteration. Otherwise a burst of large bodies would delay the node's heartbeats, and
-#: the node would lose leadership.
+#: A node decodes only about `BODY_BUDGET_BYTES` of request bodies per loop iteration. Otherwise a burst of large
+#: bodies would delay its heartbeats, and it would lose leadership. Bodies up to `SHORT_BODY_BYTES_MAX` are exempt.
 SHORT_BODY_BYTES_MAX, BODY_BUDGET_BYTES = 4 << 10, 128 << 10
 #: Maximum number of tasks to wake per loop iteration.
 WAKEUP_BUDGET = 64
 
 
 class LoopBudget:
-    """Admits work in FIFO order, up to a total of about `size_max` per iteration of the event loop."""
+    """Lets jobs start in FIFO order. The sizes of the jobs in one event loop iteration add up to about `size_max`."""
 
     def __init__(self, size_max: int) -> None:
         self._size_max = size_max
-        #: Total size admitted in this iteration. None while idle, when no reset is scheduled.
+        #: Total size of the jobs started in this iteration. None while idle (`_next_iteration` is not scheduled).
         self._used: int | None = None
         self._waiters: deque[tuple[asyncio.Future[None], int]] = deque()
 
@@ -42,7 +41,7 @@ class LoopBudget:
             self._used = None
 
     def _admit(self, used: int) -> int:
-        """Admits waiters while the budget lasts. Returns the new value of `used`, this iteration's total."""
+        """Wakes waiters and adds their sizes to `used`, until it reaches the limit. Returns the new total."""
         while self._waiters and used < self._size_max:
             future, size = self._waiters.popleft()
             if not future.done():

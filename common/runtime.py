@@ -1,7 +1,7 @@
 """Runs a node's process: the event loop, signal handlers, background tasks and the measurement of loop lag.
 
-Every background task has one owner. If an essential task fails, the process exits, because a node that continues
-without its Raft loop or its disk thread does more harm than a stopped node.
+Every background task belongs to a `Background` or `Tasks` object. If an essential task fails, the process exits: a
+node that continues without its Raft loop or its disk thread does more harm than a stopped node.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from mufakat_server.common.logs import SparseLog, get_logger
 LAG_INTERVAL_SECONDS = 0.25
 
 #: How long a thread may hold the GIL while another thread waits. The event loop gives up the GIL at every system
-#: call. With Python's default, it would wait 5 ms each time while another thread loads a snapshot.
+#: call. While another thread is busy (loading a snapshot), getting the GIL back would take 5 ms by default.
 SWITCH_INTERVAL_SECONDS = 0.001
 
 #: Arguments for `gc.set_threshold`. A node creates very few reference cycles, and with Python's default of 700 the
@@ -45,8 +45,8 @@ def run(main: Coroutine[Any, Any, Result]) -> Result:
 
 
 def on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """Handles uncaught errors in the event loop. Running out of descriptors causes an error for every pending
-    connection, so this error is logged as a single rate-limited line."""
+    """Logs uncaught errors of the event loop. If file descriptors run out, every pending connection causes an error.
+    These errors are rate-limited and logged without a traceback."""
     error = context.get("exception")
     if isinstance(error, OSError) and error.errno in DESCRIPTOR_ERRNOS:
         sparse_log.error(
@@ -131,7 +131,7 @@ class Tasks(Background):
 
 
 def settle(future: asyncio.Future[Result], result: Result, error: BaseException | None = None) -> None:
-    """Completes `future` with `error` or else `result`, unless it is already done (for example, cancelled)."""
+    """Completes `future` with `result`, or with `error` if given. Does nothing if it is already done or cancelled."""
     if future.done():
         return
     if error is not None:

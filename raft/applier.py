@@ -1,4 +1,4 @@
-"""Applies committed entries to the state machine in log order, and passes the events to this node's listeners.
+"""Applies committed entries to the state machine in log order, and passes the resulting events to local listeners.
 
 No other module calls the state machine's `apply`. Every entry, even without a command, carries a timestamp from the
 leader (cluster time). The state machine uses only that time, so a timeout fires at the same index on every node.
@@ -12,8 +12,8 @@ from typing import Any
 from mufakat_server.raft.core.types import Entry, EntryKind, Index, SnapshotMeta, Term
 from mufakat_server.raft.state_machine import ApplyContext, StateMachine
 
-#: An entry that takes longer to apply is reported to `on_slow`. Applying blocks the event loop, and a leader steps
-#: down after a block of 0.2 s (half of the default election timeout).
+#: If applying an entry takes longer than this, `on_slow` is called. Applying blocks the event loop, and a leader
+#: steps down if it is blocked for 0.2 s (half of the default election timeout).
 SLOW_SECONDS = 0.05
 
 #: The index, term and result of an applied entry. An entry without a command has the result None.
@@ -27,9 +27,9 @@ class Applier:
         #: Index and cluster time of the last applied entry.
         self.applied_index: Index = start.index
         self.applied_time_ms = start.time_ms
-        #: Estimated CPU cost of the last entry, in *work units*: 1, plus 1 per event, plus `ApplyContext.work`.
+        #: Estimated CPU cost of the last entry: 1, plus 1 per event, plus any extra cost that the machine reports.
         self.last_work = 0
-        #: Work units since the driver last reset `turn_work`, and since the node started.
+        #: Sums of that cost: `turn_work` in the current iteration of the Raft loop, `work` since the node started.
         self.turn_work = self.work = 0
         #: The clock that measures how long an entry takes, in seconds.
         self.stopwatch_s: Callable[[], float] = float

@@ -25,9 +25,9 @@ STREAMS: web.AppKey[Streams] = web.AppKey("streams", Streams)
 
 
 def application(context: NodeContext, table: Table, *, relays_max: int = RELAYS_MAX) -> web.Application:
-    """Returns the application that serves the API operations in `table`, if this node hosts their Raft group.
+    """Returns the application. It serves each API operation in `table` whose Raft group runs on this node.
 
-    `relays_max` limits the number of client streams that this node forwards to other nodes.
+    `relays_max` limits the number of WebSocket connections that this node forwards to other nodes.
     """
     settings = context.settings
     table = restricted(table, settings.auth_tokens)

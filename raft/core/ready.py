@@ -1,4 +1,4 @@
-"""Defines `Ready`, the work that the Raft core hands to the driver, which performs the I/O (as in etcd).
+"""Defines `Ready`. As in etcd, the Raft core does no I/O itself, and returns the pending work in these fields:
 
 1. `messages` may be sent immediately.
 2. `persist` goes to the disk through one queue, which never reorders writes.
@@ -26,9 +26,9 @@ class Persist(Struct, frozen=True):
 
 
 class ReadState(Struct, frozen=True):
-    """The read with the id `context` may be served once `index` is applied. If `index` is 0, retry the read."""
+    """The result of a ReadIndex request. Serve the read once `index` is applied, or retry it if `index` is 0."""
 
-    context: int
+    context: int  # The id of the read.
     index: Index
 
 

@@ -45,7 +45,7 @@ class Entry(Struct, frozen=True, gc=False):
     index: Index
     #: Term of the leader that created the entry.
     term: Term
-    #: The group's replicated clock when the entry was created (`raft.core.cluster_time`). It never decreases.
+    #: Creation time by the group's replicated clock, the "cluster time" (`raft.core.cluster_time`). Never decreases.
     time_ms: int
     kind: EntryKind
     #: Command bytes, or the encoded configuration, or empty.
@@ -71,8 +71,8 @@ class Configuration:
     learners: tuple[NodeId, ...] = ()
     #: Sorted `(id, "host:port")` pairs. The core stores them but does not use them.
     addresses: tuple[tuple[NodeId, str], ...] = ()
-    #: Sorted `(id, incarnation)` pairs. An incarnation is the unique id of the data directory that a member must
-    #: use. A member that is not listed is not bound to a directory yet. The core never creates incarnations.
+    #: Sorted `(id, incarnation)` pairs. An incarnation is the unique id of a data directory, and is created outside
+    #: the core. A listed member must use exactly that directory. Other members are not bound to a directory yet.
     incarnations: tuple[tuple[NodeId, str], ...] = ()
     #: A unique id of the group, or empty if it has none yet. Once it is set, no log entry can change it. A group
     #: gets a new id when it is rebuilt by `mufakat restore` or `mufakat recover` (`raft.group_identity`).
@@ -86,7 +86,7 @@ class Configuration:
 
     @property
     def needs_later_version(self) -> bool:
-        """True if the configuration has a field that version 1 of the disk and network formats cannot represent."""
+        """True if `life` or `lease_ms` is set. Version 1 of the disk and network formats lacks these fields."""
         return bool(self.life or self.lease_ms)
 
     def address_of(self, member: NodeId) -> str:

@@ -1,8 +1,8 @@
 """Reads the write-ahead log at startup, and distinguishes a torn last write from corruption.
 
-This module only reads. `Wal` truncates a torn write. A power loss can damage only the last batch, which was never
-acknowledged, so truncating that batch is safe. Any other unreadable data raises `CorruptLog` and must never be
-truncated: other systems have lost acknowledged data in that way.
+Records are written in batches, with an fsync after each batch. So a power loss can damage (tear) only the last batch.
+A torn batch was never acknowledged, so the class `Wal` can safely truncate it; this module only reads. Any other
+unreadable data raises `CorruptLog`. Never truncate such data: other systems have lost acknowledged writes that way.
 """
 
 import errno
@@ -61,8 +61,8 @@ class Segment:
     path: Path
     #: Offset of the end of the segment's last record.
     size: int
-    #: Highest index of the segment's entries that were not replaced later, or 0. The segment may be deleted once a
-    #: snapshot covers this index.
+    #: Highest entry index in this segment, or 0. Entries that were overwritten later do not count. The segment may be
+    #: deleted once a snapshot covers this index.
     index_max: Index = 0
 
 
@@ -77,13 +77,13 @@ class LogContents:
     base_index: Index = 0
     #: Term of the entry at `base_index`; 0 if it is not known.
     base_term: Term = 0
-    #: Contiguous, from `base_index + 1`; may begin before the snapshot's index.
+    #: The entries from `base_index + 1` on, without gaps. The snapshot may already cover the first of them.
     entries: list[Entry] = field(default_factory=list)
     segments: list[Segment] = field(default_factory=list)
     #: Checksum seed of the last segment.
     seed: int = 0
-    #: Offset and bytes of the last batch in the last segment. `Wal` writes them again at startup, because after a
-    #: failed fsync they can be readable from the page cache although they are not on disk.
+    #: Offset and bytes of the last batch in the last segment. `Wal` writes this batch again at startup: if its fsync
+    #: failed, the batch may exist only in the page cache and not on disk.
     tail_offset: int = 0
     tail: bytes = b""
     #: Size of the torn write after the last intact record, without trailing zeroes.
@@ -177,8 +177,8 @@ def read_log(files: Files, directory: Path) -> LogContents:
 
 @contextmanager
 def gc_paused() -> Iterator[None]:
-    """Disables the garbage collector while many long-lived objects, such as log entries, are created. Its repeated
-    scans of these objects would take a third of the time."""
+    """Disables the garbage collector while many long-lived objects, such as log entries, are created. Otherwise a
+    third of the loading time would be spent on scanning these objects again and again."""
     enabled = gc.isenabled()
     gc.disable()
     try:
@@ -207,7 +207,7 @@ def _read_segment(contents: LogContents, raw: bytes, path: Path, sequence: int, 
     seed = decode_file_header(raw, LOG_MAGIC, str(path))
     first = read_record(raw, FILE_HEADER_BYTES, seed) if seed is not None else None
     if seed is None or first is None or first.type != RecordType.SEGMENT:
-        # Report corruption, because a segment gets its final name only after its first records are durable.
+        # This cannot be a torn write: a segment file gets its final name only after its first records are durable.
         raise CorruptLog(str(path), 0, "the start of the segment is unreadable")
     position, durable, at = first.end, 0, first
     try:
@@ -227,7 +227,7 @@ def _read_segment(contents: LogContents, raw: bytes, path: Path, sequence: int, 
             if not durable <= at.durable <= at.offset:
                 raise MalformedBody(f"durable offset {at.durable} after {durable}")
             if at.type == RecordType.ENTRY:
-                # `read_entries` stopped here, so this entry is out of sequence. It must replace earlier entries.
+                # `read_entries` stopped because this entry lacks the next index. So it overwrites earlier entries.
                 contents.replace_from(decode_entry(at).index)
                 continue
             contents.apply(at)
@@ -244,7 +244,7 @@ def _read_segment(contents: LogContents, raw: bytes, path: Path, sequence: int, 
 
 
 def _check_previous_segment(contents: LogContents, start: SegmentStart) -> None:
-    """Checks that the previous segment is intact up to the size in `start`. Only the last segment may be torn."""
+    """Checks that the previous segment has as many intact bytes as `start` says. Only the last one may be torn."""
     if contents.segments and contents.segments[-1].size != start.previous_bytes:
         previous = contents.segments[-1]
         raise CorruptLog(
@@ -268,9 +268,9 @@ def check_torn(raw: bytes, damaged: int, seed: int, path: str) -> None:
     """Checks that a power loss can explain the unreadable data at offset `damaged` of the last segment. If this
     function returns, the last batch was never completely durable and may be truncated.
 
-    An intact record after the damage proves corruption in either of two cases:
-    - Its `durable` field shows that the damaged offset was already synced when the record was written.
-    - No sector between the damage and the record is all zeroes. A power loss drops whole sectors, not single bits.
+    The damage is corruption if an intact record follows it and one of these is true:
+    - The record was written after the damaged bytes were synced. Its field `durable` is the synced size of the file.
+    - There is no zeroed sector between the damage and the record. A power loss would have left whole sectors empty.
 
     Raises:
         CorruptLog: the data at `damaged` was once intact.

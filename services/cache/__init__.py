@@ -1,4 +1,4 @@
-"""The cache service: a replicated key-value store. Nodes serve local copies, which MESI keeps coherent."""
+"""The cache service: a replicated key-value store. The MESI protocol keeps the nodes' local copies coherent."""
 
 #: The Raft group that hosts this service.
 GROUP = "cache"

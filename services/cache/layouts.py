@@ -1,6 +1,7 @@
-"""Defines the elements of each Redis type, and shows a collection as JSON.
+"""Defines how each Redis type is stored, and converts stored values to JSON.
 
-Logs and snapshots contain these layouts, so they must never change. Sorted kinds are in the order of their keys.
+A hash, set, list, etc. is stored as a `Collection`: a sequence of elements, each with a key and a value. Some kinds
+of collection are sorted by key. Logs and snapshots contain these layouts, so they must never change.
 
     kind        sorted  key of an element         value
     small hash  no      field                     value
@@ -17,9 +18,9 @@ Logs and snapshots contain these layouts, so they must never change. Sorted kind
                         "x", id                   [field, value, ...]
                         "z"                       [last id, highest deleted id, number of added entries]
 
-Brackets mean msgpack. A checksum is the 4 bytes of a CRC-32; it serves as a cursor that stays valid while the
-collection changes. A score has 8 bytes and an id has 16, and both sort like their numbers. A name that is followed by
-another part begins with its length in 4 bytes.
+The parts of a key are concatenated. A group or consumer name has a 4-byte length prefix, unless it is the last part.
+A checksum is the CRC-32 of the field or member (4 bytes). Scans use it as a cursor, which stays valid while the
+collection changes. Scores (8 bytes) and ids (16 bytes) are encoded to sort numerically. Brackets mean msgpack.
 """
 
 import struct
@@ -35,14 +36,14 @@ from mufakat_server.services.cache.replicated.collection import Collection, Page
 SMALL_HASH, HASH, SET, LIST, BITMAP, SORTED_SET, STREAM = (
     "small hash", "hash", "set", "list", "bitmap", "zset", "stream",
 )  # fmt: skip
-#: The Redis type of each kind whose name is different.
+#: Kind -> the type name that Redis reports, where the two names differ.
 _TYPES = {SMALL_HASH: "hash", BITMAP: "string"}
 
 CHECKSUM_BYTES, SCORE_BYTES, ID_BYTES, BITMAP_PAGE_BYTES = 4, 8, 16, 256
 BY_MEMBER, BY_SCORE = b"m", b"s"
 CONSUMER, GROUP, OWNED, PENDING, ENTRY, STREAM_STATE = b"c", b"g", b"o", b"p", b"x", b"z"
 
-#: The JSON of a collection has at most this many elements. It also ends after the page that reaches the byte limit.
+#: Limits for a collection that is shown as JSON: the number of elements, and the approximate size in bytes.
 SHOWN_MAX, SHOWN_BYTES_MAX = 1000, 256 << 10
 
 _DOUBLE = struct.Struct(">d")
@@ -78,7 +79,7 @@ def id_text(number: int) -> bytes:
 
 
 def json_of(value: bytes | Collection, share: int = 1) -> bytes:
-    """Returns a value as JSON. If a response has several values, `share` is their number and divides the limits."""
+    """Returns a value as JSON. `share` is the number of values in the response; they share the limits equally."""
     if isinstance(value, bytes):
         return value
     if value.kind == BITMAP:

@@ -42,11 +42,11 @@ def backup_command(
     """Write a backup of a group's current state to FILE.
 
     An existing FILE must be a regular file, and is replaced only after the backup is complete and verified. If
-    authentication is on, the admin token comes from MUFAKAT_AUTH_TOKENS. With --env-file, the backup is taken from
-    the node that has these settings.
+    authentication is on, the admin token comes from MUFAKAT_AUTH_TOKENS. With --env-file, the command contacts the
+    node that the settings file describes.
 
-    With --data-dir, the backup contains the state of one disk, which may differ from the state of the group. The
-    directory is not changed.
+    With --data-dir, the backup is read from the disk of one stopped node, so it may differ from the current state of
+    the group. The directory is not changed.
     """
     if data_dir is not None:
         if address or env_file:
@@ -122,10 +122,10 @@ def repair_command(node: str) -> None:
 @click.option("--id", "node", default="", help="The node id, if DIR does not record it.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def recover_command(directory: Path, group: str, node: str, *, yes: bool) -> None:
-    """Create a single-node group from DIR after a majority of the group's disks is permanently lost.
+    """Rebuild a group as a single node from DIR. Use this if a majority of its nodes have lost their disks.
 
-    DIR is the data directory of a stopped node, or a group's folder in it. Writes that only the other disks contain
-    are lost. The old folder is kept next to the new one.
+    DIR is the data directory of a stopped node, or a group's folder in it. Any write that is missing in DIR is
+    lost. The group's old folder is kept next to its new folder.
     """
     from mufakat_server.services.launcher.recovering import recover
 

@@ -46,7 +46,7 @@ class Copies:
 
 
 class StateHash(Answer, kw_only=True):
-    """The `hash` is equal on all nodes of the group that have the same `applied_index`."""
+    """The hash of a node's state. Nodes of a group that have the same `applied_index` have the same `hash`."""
 
     node: str
     group: str
@@ -55,7 +55,7 @@ class StateHash(Answer, kw_only=True):
 
 
 class PutAside(Answer, kw_only=True):
-    """`put_aside` has the new path of the damaged data, by group."""
+    """The result of a repair. `put_aside` maps each group to the new path of its damaged data."""
 
     node: str
     put_aside: dict[str, str]
@@ -124,8 +124,8 @@ async def state_hash(call: Call, body: OneGroup) -> StateHash:
 async def repair(call: Call, body: GroupQuery) -> PutAside:
     """Move this node's damaged data aside.
 
-    After a restart, the node has no data for that group. `mufakat repair` runs the complete procedure. Data from a
-    newer release is not damaged, and the request is rejected for it.
+    After a restart, the node has no data for the affected group. This is one step of `mufakat repair`. The request
+    is rejected if the data is unreadable only because a newer release wrote it.
     """
     context, group = call.context, body.group
     damaged = [name for name in context.damaged if group in (None, name)]
@@ -155,7 +155,7 @@ async def hash_of(chunks: Iterator[bytes]) -> str:
 
 
 def _move_aside(environment: Environment, directory: Path) -> Path:
-    """Moves a group's directory aside and returns the new path. A retry returns the path of the earlier move."""
+    """Moves a group's directory aside and returns its new path, also if an earlier call has already moved it."""
     names = environment.files.names(directory.parent)
     if directory.name not in names:
         asides = [name for name in names if name.startswith(directory.name + DAMAGED_SUFFIX)]

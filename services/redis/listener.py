@@ -1,7 +1,7 @@
 """Accepts Redis connections, enforces the connection limits, and disconnects slow clients.
 
 A check once per second finds clients that stall in the middle of a command or reply. Idle clients stay connected,
-because Redis clients keep their connections for hours.
+because Redis clients keep their connections for hours. Each node can act as both a Redis master and a Sentinel.
 """
 
 import asyncio
@@ -29,14 +29,14 @@ from mufakat_server.services.redis.tracking import Tracking
 from mufakat_server.services.redis.waiters import Waiters
 from mufakat_server.services.redis.watches import Watches
 
-#: Maximum times that a stopping node waits: for the pipelines and transactions that have begun, and then for the
-#: running commands. The second time covers an election.
+#: A stopping node first waits for open pipelines and transactions, and then for commands that are still running.
+#: These are the two timeouts. `COMMANDS_SECONDS_MAX` is long enough for a leader election.
 PIPELINES_SECONDS_MAX, COMMANDS_SECONDS_MAX = 0.5, 2.0
 #: Time for the clients to read their last replies. go-redis drops an unread reply when its master changes.
 READ_SECONDS = 0.1
 #: Maximum time that a node waits for its connections to close.
 CLOSE_SECONDS_MAX = 0.5
-#: Time between the two attempts to make go-redis choose another Sentinel.
+#: `_reconnect_go_redis` runs a second time after this delay.
 RECONNECT_AGAIN_SECONDS = 3.0
 
 log = SparseLog(get_logger("services.redis"))
@@ -92,8 +92,7 @@ class RedisListener:
         self.context.metrics.http_refused_total.labels("redis", reason).add()
 
     async def look(self) -> None:
-        """Periodically disconnects stalled clients, refreshes the Sentinel state and retries to replicate
-        subscriptions, until cancelled."""
+        """Periodically drops stalled clients, refreshes the Sentinel state and retries replicating subscriptions."""
         loop = asyncio.get_running_loop()
         while True:
             for _ in range(round(CHECK_SECONDS / TICK_SECONDS)):
@@ -105,8 +104,8 @@ class RedisListener:
                 self._look_at(connection, loop.time())
 
     async def hand_over(self) -> None:
-        """Answers the running commands, and only then directs the clients to another node. A client that switched
-        earlier would miss a reply, and repeat a command that this node has executed."""
+        """Prepares for shutdown: answers the running commands, and then directs the clients to another node. If a
+        client switched before it got its reply, it would repeat a command that this node has already executed."""
         self._is_leaving = True
         had_clients = bool(self._open)
         for may_continue, seconds_max in ((True, PIPELINES_SECONDS_MAX), (False, COMMANDS_SECONDS_MAX)):
@@ -115,8 +114,8 @@ class RedisListener:
         if had_clients:
             await asyncio.sleep(READ_SECONDS)
             await self.sentinel.availability.leave()
-            # Each Sentinel announces the switch, so ioredis may reconnect again, with commands running at the new
-            # master. Let them finish now, because the leadership transfer that follows delays writes for a second.
+            # Every Sentinel announces the new master, and ioredis may reconnect each time, even during a command.
+            # Give its commands time to finish before the Raft leadership transfer, which delays writes for a second.
             await asyncio.sleep(READ_SECONDS)
 
     async def close(self) -> None:
@@ -136,14 +135,14 @@ class RedisListener:
 
     def _on_declining(self) -> None:
         self._reconnect_go_redis()
-        # Repeat it for clients that got this node's address just before, and are still connecting.
+        # Run it again later, for clients that have just received this node's address and are still connecting.
         asyncio.get_running_loop().call_later(RECONNECT_AGAIN_SECONDS, self._reconnect_go_redis)
 
     def _reconnect_go_redis(self) -> None:
-        """Makes go-redis clients choose another Sentinel than this node, which is their master.
+        """Makes go-redis clients choose another Sentinel if they use this node as both Sentinel and master.
 
-        go-redis asks its Sentinel only for a new connection. So this closes its connections between two commands,
-        unless they have state. The library then sends the next command on a new connection.
+        A frozen master could not report its own failure. go-redis queries its Sentinel only when it opens a
+        connection, so this closes its connections. Those with a subscription, `WATCH` or blocked command stay open.
         """
         if self._is_leaving or not self.sentinel.declines(AGREED_NAME):
             return

@@ -1,4 +1,4 @@
-"""Encodes replies in RESP2, or in RESP3 after `HELLO 3`.
+"""Encodes replies in RESP2, or in RESP3 after `HELLO 3`. The Python type of a reply selects its RESP type:
 
     bytes        bulk string
     str          simple string, such as "OK"

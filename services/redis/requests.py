@@ -2,9 +2,8 @@
 
 For example, `*2 $3 GET $1 k`, with CRLF after each word, becomes `[b"GET", b"k"]`.
 
-No memory is allocated for an announced length before the data arrives. (Reply parsers such as hiredis allocate a
-list of the announced length.) An oversized command is read and discarded, so the client gets an error and can keep
-using the connection.
+A client can announce a huge length in a header. So, unlike hiredis, this parser allocates memory only when the data
+arrives. An oversized command is read and discarded. The client gets an error and can keep using the connection.
 """
 
 import shlex
@@ -29,15 +28,15 @@ _ARRAY, _BULK = ord("*"), ord("$")
 #: Lookup tables for the most common array headers and bulk string headers.
 _COUNTS = {b"*%d" % count: count for count in range(1, 16)}
 _LENGTHS = {b"$%d" % length: length for length in range(1024)}
-#: Input with at least this many lines is probably a pipeline, so `_split_uniform` is tried first.
+#: Input with at least this many lines is probably a pipeline, for which there is a faster parser (`_split_uniform`).
 PIPELINE_LINES_MIN = 14
 #: Line prefixes of HTTP requests. They are rejected, because a web page can make a browser send HTTP to any port.
 _HTTP_PREFIXES = (b"POST ", b"GET /", b"HOST:")
 
-#: `key_of_read` gets only input that starts with `GET_PREFIX`, as `GET key` does, and fits in `READ_BYTES_MAX`.
+#: The start and the maximum size of input that may be a single `GET key`. Only such input goes to `key_of_read`.
 GET_PREFIX = b"*2\r\n$3\r\n"
 READ_BYTES_MAX = 512
-#: Cache size of `key_of_read`.
+#: Number of results that `key_of_read` memoizes.
 READS_MAX = 16_384
 
 
@@ -55,14 +54,14 @@ class Requests:
         #: The unparsed input starts at `_at`.
         self._data = b""
         self._at = 0
-        #: The received pieces of an incomplete argument. `_waiting` is their total size. Parsing continues when
-        #: that size reaches `_needed`.
+        #: The received pieces of an incomplete argument. They have `_waiting` bytes in total. Parsing continues when
+        #: `_needed` bytes have arrived.
         self._pieces: list[bytes] = []
         self._waiting = 0
         self._needed = 0
         #: Number of bytes of an oversized argument that have not arrived yet. They are discarded when they arrive.
         self._skipped = 0
-        #: The partly parsed command, its size up to now, and the number of its missing arguments.
+        #: The partly parsed command. It has `_counted` bytes so far, and still lacks `_missing` arguments.
         self._command: list[bytes] | None = None
         self._counted = 0
         self._missing = 0
@@ -123,8 +122,8 @@ class Requests:
     def _split_commands(self, data: bytes) -> list[list[bytes]]:
         """Fast path: parses `data` by splitting it into lines. Returns the commands in reverse order.
 
-        Returns an empty list if a command is incomplete or long, or if an argument contains CRLF. Such an argument
-        is detected because its line is shorter than its announced length.
+        Returns an empty list if the normal parser is needed: a command is incomplete or long, or an argument
+        contains CRLF. (The split cuts such an argument, so it is shorter than its announced length.)
         """
         lines = data.split(b"\r\n")
         if lines.pop() or len(data) + ARGUMENT_OVERHEAD_BYTES * len(lines) > self.bytes_max:
@@ -225,7 +224,7 @@ def _split_uniform(lines: list[bytes]) -> list[list[bytes]]:
 
 @lru_cache(READS_MAX)
 def key_of_read(data: bytes, database: int) -> str:
-    """Returns the cache key if `data` is exactly one `GET`, otherwise "". Cached, because most reads repeat."""
+    """Returns the internal key name if `data` is exactly one `GET`, otherwise "". Memoized: most reads repeat."""
     requests = Requests(2 * READ_BYTES_MAX)
     requests.feed(data)
     command = requests.next()

@@ -1,5 +1,5 @@
-"""Provides the entries, consumer groups and pending entries of a Redis stream. `services.cache.layouts` has the
-format. An id is the integer `milliseconds << 64 | sequence number`."""
+"""Reads and changes a Redis stream. Its entries, consumer groups, pending entries and `State` are all elements of one
+list, sorted by key (see `services.cache.layouts`). An id is the integer `milliseconds << 64 | sequence number`."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple
@@ -26,7 +26,7 @@ PART_MAX = (1 << 64) - 1
 ID_MAX = (1 << 128) - 1
 #: Maximum length of the name of a group or consumer. Each pending entry repeats both names.
 NAME_BYTES_MAX = 256
-#: The cost of an entry, relative to a plain string, without its fields.
+#: For a command's work limit, reading an entry counts as much as this many strings. Its fields count extra.
 ENTRY_WEIGHT = 8
 
 _unpack = known_unpacker(list[Any])
@@ -48,7 +48,7 @@ class Pending(NamedTuple):
 
 
 def id_of(word: bytes, sequence: int = 0, *, is_bound: bool = False) -> int:
-    """Parses an id. `sequence` is the default of its second part. `is_bound` allows `-` and `+`."""
+    """Parses an id such as `5-1`. For a plain `5`, uses `sequence` as the second part. `is_bound` allows - and +."""
     if is_bound and word in (b"-", b"+"):
         return 0 if word == b"-" else ID_MAX
     parts = word.split(b"-", 1)
@@ -58,7 +58,7 @@ def id_of(word: bytes, sequence: int = 0, *, is_bound: bool = False) -> int:
 
 
 def interval_of(first: bytes, last: bytes) -> tuple[int, int]:
-    """Parses the bounds of a range, which are exclusive after `(`. Returns inclusive bounds."""
+    """Parses the bounds of a range, and returns them as inclusive ids. A bound that starts with `(` is exclusive."""
     bounds = []
     for word, sequence, step, name in ((first, 0, 1, "start"), (last, PART_MAX, -1, "end")):
         is_exclusive = len(word) > 1 and word.startswith(b"(")
@@ -69,7 +69,7 @@ def interval_of(first: bytes, last: bytes) -> tuple[int, int]:
 
 
 def _key(prefix: bytes, number: int) -> bytes:
-    """Returns the key of an id. The key of `ID_MAX + 1` follows all keys with this prefix."""
+    """Returns the element key for the id `number`. For `ID_MAX + 1`, the key sorts after the keys of all real ids."""
     return prefix + (number.to_bytes(ID_BYTES) if number <= ID_MAX else b"\xff" * (ID_BYTES + 1))
 
 
@@ -88,7 +88,7 @@ def _named(name: bytes) -> bytes:
 
 
 def count_after(number: int, value: Collection | None) -> int:
-    """Returns the number of entries with a higher id."""
+    """Returns how many entries of the stream `value` have an id above `number`."""
     return 0 if value is None else value.count - 1 - value.find(_key(ENTRY, number + 1))[0]
 
 
@@ -99,7 +99,7 @@ def count_unread(group: bytes, value: Collection | None) -> int | None:
 
 
 class Stream(Container):
-    """The state is the last element, so that `XADD` needs only one splice."""
+    """A stream. Its `State` is stored right after the newest entry, so one splice can add an entry and update it."""
 
     __slots__ = ()
 
@@ -115,7 +115,7 @@ class Stream(Container):
         return State(int.from_bytes(last_id), int.from_bytes(deleted_id), added)
 
     def save(self, state: State, fields: list[bytes] | None = None) -> None:
-        """Stores the state. With `fields`, also adds an entry that has the last id."""
+        """Stores the state. With `fields`, also adds an entry with these fields and the id `state.last_id`."""
         last_id = state.last_id.to_bytes(ID_BYTES)
         keys, values = [STREAM_STATE], [pack_known((last_id, state.deleted_id.to_bytes(ID_BYTES), state.added))]
         if fields is not None:
@@ -123,7 +123,7 @@ class Stream(Container):
         self.splice(max(0, self.count - 1), self.count, keys, values)
 
     def positions(self, first: int = 0, last: int = ID_MAX, prefix: bytes = ENTRY) -> tuple[int, int]:
-        """Returns `(start, stop)` of the elements that have this prefix and an id from `first` to `last`."""
+        """Returns the index range `(start, stop)` of the elements with `prefix` and an id from `first` to `last`."""
         start = self.rank(_key(prefix, first))
         if last == ID_MAX and prefix == ENTRY:
             return start, max(start, self.count - 1)
@@ -143,7 +143,7 @@ class Stream(Container):
         return self.ids(start, start + 1)[0] if start < stop else 0
 
     def entries(self, start: int, stop: int) -> dict[int, list[Any]]:
-        """Returns the replies for the entries at these positions, by id."""
+        """Returns `{id: [id as text, fields]}` for the entries in this index range."""
         found = {}
         for key, packed in zip(*self.read(start, stop, ENTRY_WEIGHT), strict=True):
             number, fields = _id_in(key), unpack_fields(packed)
@@ -178,7 +178,7 @@ class Stream(Container):
         return [group for key in keys if (group := self.group(key[len(GROUP) :]))]
 
     def number_of(self, number: int) -> int | None:
-        """Returns how many entries were added up to this id, or None if deletions make that unknown."""
+        """Returns n if the id `number` belongs to the n-th entry ever added. Returns None if n cannot be computed."""
         state, length, first_id = self.state, self.length, self.first_id
         if not state.added or number == state.last_id or (not length and number < state.last_id):
             return state.added
@@ -193,7 +193,7 @@ class Stream(Container):
 
 
 class Group:
-    """A consumer group. `last_id` is the last delivered id, and `read` is the number of that entry or None."""
+    """A consumer group. `last_id` is the last delivered id. `read` is Redis's `entries-read`, or None if unknown."""
 
     def __init__(self, stream: Stream, name: bytes, last_id: int, read: int | None) -> None:
         self.stream = stream
@@ -265,13 +265,13 @@ class Group:
         return {_id_in(key): Pending(*_unpack(packed)) for key, packed in zip(keys, values, strict=True)}
 
     def find(self, numbers: Iterable[int]) -> dict[int, Pending]:
-        """Returns those of these entries that are pending."""
+        """Returns the `Pending` record of each id in `numbers` that is pending."""
         keys = [_key(PENDING + self._named, number) for number in numbers]
         pairs = zip(keys, self.stream.find_all(keys), strict=True)
         return {_id_in(key): Pending(*_unpack(packed)) for key, (_, packed) in pairs if packed is not None}
 
     def assign(self, changes: Mapping[int, Pending | None], before: Mapping[int, Pending]) -> None:
-        """Sets or removes pending entries. `before` has those of them that are pending now."""
+        """Stores the `Pending` record of each id in `changes`; None removes it. `before` has the current records."""
         self.stream.staged.spend_elements(ENTRY_WEIGHT * len(changes))
         elements: dict[bytes, bytes | None] = {}
         for number, pending in changes.items():

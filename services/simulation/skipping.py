@@ -2,11 +2,11 @@
 
     ...──requests──│╌╌╌╌╌╌╌╌ skipped ╌╌╌╌╌╌╌╌│──a short margin──│ the next event that is due ──...
 
-A skip advances the clocks of applications, the timeouts of waiting requests, and the cluster time of each Raft
-group. Cluster time is the replicated clock by which locks, message delays and cached values expire. A skip does not
-advance the clock for elections and leases (`Environment.clock_ms`) on any node, so no node misses a heartbeat.
+A skip advances the clocks that applications and request timeouts use. It also advances each Raft group's cluster
+time: the replicated clock by which locks, message delays and cached values expire. The clock for elections and
+leases (`Environment.clock_ms`) stands still during a skip, so the nodes do not notice the missing heartbeats.
 
-The timers listed in `TASKS` and `CALLS` are postponed by the skipped time. Any other pending event ends the skip.
+The timers in `TASKS` and `CALLS` are postponed by the skipped time. A skip never goes past any other pending event.
 """
 
 from __future__ import annotations
@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
 #: Interval between the checks for a possible skip.
 CHECK_US = 5_000
-#: A skip ends this long before a lock, message delay or cached value expires, because the leader may notice the
-#: expiry this much later.
+#: A skip ends this long before a lock, message delay or cached value expires. The skip also postpones the leader's
+#: timer, so the leader may need this much time before it checks its deadlines again.
 BEFORE_END_US = 100_000
 #: No time is skipped for this long after a fault or an election, so that groups elect leaders and nodes catch up.
 SETTLE_US = 5_000_000
@@ -47,8 +47,8 @@ TASKS = {
     "review_schedules",
     "watch_data",
 }
-#: The tasks that compare the wall clock with the due times of messages. They run right after each skip, so that a
-#: skip can end exactly at a due time.
+#: These tasks compare the wall clock with the due times of messages. They are not postponed, but run right after
+#: each skip. So a message is not late if a skip ends exactly at its due time.
 CLOCK_READERS = {"fire_schedules", "report_dates"}
 #: Callbacks that may also run late: timers of nodes and of the client library, and retries of a TCP connect.
 CALLS = {
@@ -92,7 +92,7 @@ class Skipping:
         return nodes, [(state.term, state.leader) for state in states], tuple(self._world.cuts)
 
     def _is_settled(self) -> bool:
-        """Returns True if no request is pending, and each replica that knows a leader has applied the whole log."""
+        """Returns True if no request is pending and the replicas are caught up. Ignores replicas without a leader."""
         for group in self._world.groups:
             replicas = self._awake(group)
             if any(replica.proposals.count or replica.reads.count for replica in replicas):
@@ -135,7 +135,7 @@ class Skipping:
     def _skip(self, by_ms: int) -> None:
         for leader in self._leading():
             leader.core.cluster_time.base_ms += by_ms
-            # Advance the cluster time on the followers too, as heartbeats would. A new leader continues from it.
+            # Advance the followers' cluster time too, as heartbeats would, because one of them may become leader.
             for each in self._awake(leader.group):
                 if each.core.cluster_time.received_term == leader.core.state.term:
                     each.core.cluster_time.received_ms += by_ms

@@ -1,8 +1,8 @@
 """Threads of simulated processes. One thread runs at a time, and it runs until it blocks in virtual time.
 
 A thread is a greenlet. When it blocks on a queue, an event or a disk, it switches to the simulation, which resumes
-it later. So the thread code of a node runs unchanged. If a blocking call comes from the event loop of a process,
-that loop is stalled for the duration, as a real loop would be.
+it later. So a node's threaded code runs unchanged in a simulation. If an event loop makes a blocking call, the
+simulation stalls that loop for the duration of the call, as in a real process.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Thread(greenlet):  # type: ignore[misc]  # see the import of greenlet
         self.process = process
         self.name = name
         self.gr_context = process.context.copy()
-        #: Counts how often the thread was resumed. A wake-up carries this number, and is ignored if it is outdated.
+        #: Counts how often the thread was resumed. A scheduled wake-up is ignored if this count has changed since.
         self.waits = 0
 
 
@@ -40,7 +40,7 @@ class SimulatedThreads:
     def __init__(self, loop: WorldLoop) -> None:
         self._loop = loop
         loop.run_on_thread = self._run_call
-        #: Keeps unfinished threads alive. Otherwise the threads of a killed process would run their cleanup code.
+        #: Keeps unfinished threads alive. Garbage collection would run their cleanup code, even in a killed process.
         self._alive: dict[Thread, None] = {}
 
     def of(self, process: Process) -> ProcessThreads:
@@ -49,8 +49,8 @@ class SimulatedThreads:
     def pause(self, seconds: float) -> bool:
         """Blocks the calling thread for `seconds` and returns False.
 
-        If the caller is an event loop, which cannot block inside a call, returns True immediately. The next
-        iteration of that loop is delayed by `seconds` instead.
+        A simulated event loop cannot be suspended in the middle of a call. So if the caller is an event loop, this
+        returns True immediately, and delays the loop's next iteration by `seconds`.
         """
         thread = getcurrent()
         if isinstance(thread, Thread):
@@ -75,8 +75,7 @@ class SimulatedThreads:
         return woken
 
     def wake(self, thread: Thread, waits: int) -> None:
-        """Wakes a thread. Does nothing if the thread was resumed after the caller read `waits` from `Thread.waits`.
-        """
+        """Wakes a thread, unless it was already resumed. `waits` is the value of `thread.waits` when it blocked."""
         self._resume_after(thread, waits, self._loop.random.randint(*SWITCH_US))
 
     def _resume_after(self, thread: Thread, waits: int, delay_us: int, woken: bool = True) -> None:

@@ -15,7 +15,7 @@ from mufakat_server.services.sqs.errors import SHOWN_MAX, SqsError
 REGION = "us-east-1"
 ACCOUNT = "000000000000"
 
-#: Maximum length of a queue URL. The longest queue name has 4 KiB, and escaping triples that.
+#: Maximum length of a queue URL. A queue name has up to 4 KiB, and percent-encoding can triple its length.
 URL_MAX = 16_384
 
 _ARN = re.compile(r"arn:[a-z-]+:sqs:[^:]*:[^:]*:(.+)", re.DOTALL)

@@ -11,8 +11,8 @@ from mufakat_server.services.sqs.shapes import AnyShape, Shape
 
 #: Prefix of the operation name in `X-Amz-Target`.
 TARGET = "AmazonSQS."
-#: Maximum number of names and texts in a request. Decoding many small values would block the node. The largest
-#: valid batch has about 1,000.
+#: Maximum number of JSON strings in a request, because decoding many small values would block the node. The largest
+#: valid request has about 1,000 strings.
 STRINGS_MAX = 5_000
 
 
@@ -25,8 +25,8 @@ class JsonRequest:
 
     def read(self, kind: type[AnyShape]) -> AnyShape:
         """Decodes the body or raises `SqsError`. Ignores unknown members, which newer SDKs may send."""
-        # Count the unescaped quotes. This misses the closing quote of a string that ends with a backslash, so a
-        # request can have at most twice the limit.
+        # Estimate the number of strings cheaply: each has two unescaped quotes. In a string such as "a\\", the
+        # closing quote looks escaped, so a request with such strings can reach twice the limit.
         if self._body.count(b'"') - self._body.count(b'\\"') > 2 * STRINGS_MAX:
             raise SqsError("InvalidParameterValue", f"The request has more than {STRINGS_MAX} names and values.")
         try:

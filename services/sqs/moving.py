@@ -1,4 +1,4 @@
-"""The SQS operations that move messages out of a dead letter queue. An SQS "task" is a `queue.move` in Mufakat."""
+"""The SQS operations that move messages out of a dead letter queue. Mufakat calls an SQS "move task" a "move"."""
 
 from collections.abc import Mapping
 

@@ -38,7 +38,7 @@ _FIFO_NAME = re.compile(r"[A-Za-z0-9_-]{1,75}\.fifo")
 
 
 async def find_queue(call: SqsCall, url: str) -> Queue:
-    """Returns a queue from this node's copy of the state, which may lag. If it is missing, reads linearizably."""
+    """Returns a queue from this node's possibly stale state. Falls back to `read_queue` if the queue is not there."""
     name = queue_of_url(url)
     queue = store_of(call.node()).queues.get(name)
     return await read_queue(call, name) if queue is None else queue
@@ -53,7 +53,7 @@ async def read_queue(call: SqsCall, name: str) -> Queue:
 
 
 def check_queue_result(result: dict[str, Any]) -> None:
-    """Checks the result of a command that needs an existing queue (the command has `begins=False`).
+    """Checks the result of a command that needs an existing queue (`begins=False` forbids creating the queue).
 
     Raises:
         ApiError: the state machine rejected the command.
@@ -97,7 +97,7 @@ def _check_name(name: str, is_fifo: bool) -> None:
 
 
 def _is_same(attribute: str, has: str, wanted: str) -> bool:
-    """Compares two values of an attribute. Ignores leading zeros in numbers and the layout of a policy."""
+    """Compares two values of an attribute. Ignores leading zeros in numbers and the formatting of JSON policies."""
     if has == wanted:
         return True
     if attribute == "RedrivePolicy":
@@ -114,9 +114,9 @@ async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
     check(result)
     if not result["deleted"]:
         raise no_such_queue()
-    # Deleting a large queue takes several log entries, and a message that is sent between them keeps the queue
-    # alive. So repeat the delete, without the idempotency key, until the queue is gone. Do not repeat it if the
-    # result is "replayed": then this request is a retry of a request that has already completed.
+    # Deleting a large queue takes several log entries. If a message arrives between them, the queue survives, so
+    # repeat until it is gone. Drop the idempotency key, which would only replay the first result. But if the first
+    # result was itself "replayed", this request is a retry of a completed request, and must not delete again.
     call.key = None
     while "replayed" not in result and name in store_of(call.node()).queues:
         result = await run_sweep(call, command, "purged")

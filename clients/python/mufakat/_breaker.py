@@ -1,6 +1,7 @@
-"""A circuit breaker for callers that can work without a Raft group, such as `Cache.get_or_set`.
+"""A circuit breaker for callers that have a fallback if a Raft group is down, such as `Cache.get_or_set`.
 
-A slow call may be waiting for another client, or the group may be down. A probe (a small extra request) decides:
+A call can be slow because it waits for another client, or because the group is down. A probe (a small extra request)
+finds out which is the case:
 
     call ──response──> the group is available
       └──no response after `PROBE_AFTER_SECONDS`──> send a probe
@@ -22,8 +23,8 @@ from mufakat._link import Undo
 from mufakat.backoff import Backoff
 from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
 
-#: Timeout for a request that does not wait for other clients. It is under a second, but longer than a restart of
-#: the cache's leader. A new leader delays writes for 0.65 s, until the nodes' cached copies can no longer be read.
+#: Timeout for a request that does not wait for other clients. It is under a second, but survives a restart of the
+#: cache's leader: a new leader delays writes for 0.65 s, until the old read leases have expired.
 ANSWER_SECONDS = 0.85
 #: Timeout per node. If one node hangs, enough time remains to try the next node.
 NODE_TIMEOUT_SECONDS = 0.25
@@ -59,7 +60,7 @@ class Breaker:
         self._probe_request = operation, body
         self._available = asyncio.Event()
         self._available.set()
-        #: One timeout per call that has waited longer than `PROBE_AFTER_SECONDS`. An outage makes them expire.
+        #: The timeouts of the calls that have waited over `PROBE_AFTER_SECONDS`. An outage fires them immediately.
         self._slow_calls: set[asyncio.Timeout] = set()
         self._probe_task: asyncio.Task[None] | None = None
         #: True while a probe is in flight.
@@ -176,7 +177,7 @@ class Breaker:
         except Refused as error:
             if "prefixes" not in error.facts:
                 raise
-            # A node refuses a foreign name even if its group is down, so use a name that the token allows.
+            # The access token forbids the probe's key, so the group was not tested. Retry with an allowed key prefix.
             key = error.facts["prefixes"][0] + body["key"]
             self._probe_request = operation, {**body, "key": key}
             await self._calls.ask(*self._probe_request, each=NODE_TIMEOUT_SECONDS)
@@ -204,14 +205,14 @@ def _is_outage(error: MufakatError) -> bool:
 
 
 def _is_client_wide(error: MufakatError) -> bool:
-    """A name outside the token's prefixes affects only the requests with that name."""
+    """Returns True if all requests of this client would get this error. A forbidden key prefix does not count."""
     return error.reason in CLIENT_WIDE_REASONS and "prefixes" not in error.facts
 
 
 class RejectedKeys:
     """Remembers the keys of values that the cache has rejected, for example as too large.
 
-    Such a value will not be cached, so each caller computes it and does not wait for another caller.
+    Normally, one caller computes a missing value while the others wait. For a rejected key, each caller computes it.
     """
 
     def __init__(self) -> None:

@@ -3,8 +3,8 @@
     published to a fanout exchange ──> every current listener
     published to a reply queue ──> the program that reads it ──acknowledged──> deleted
 
-Only programs that are running now need these messages, so they are stored in the cache, where unread entries
-expire. A real queue per program would be left behind when the program exits.
+These messages are useless once their receiver has exited. So they are stored in Mufakat's cache, where unread entries
+expire. If each receiver had a real queue, that queue would stay forever.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ RESULT_SECONDS = 86_400.0
 #: Page size for listing stored replies.
 PAGE_MAX = 1_000
 
-#: Names of reply queues. Celery and kombu generate them for each program (`kombu.common.oid_from`,
-#: `queue_declare`), so queues that a user has named do not match.
+#: These patterns match the random names that Celery and kombu generate for reply queues (`kombu.common.oid_from`,
+#: `queue_declare`). They do not match names that a user chose.
 _RESULT_QUEUE = re.compile(r"[0-9a-f]{8}-[0-9a-f]{4}-[35][0-9a-f]{3}-[0-9a-f]{4}-[0-9a-f]{12}")
 _REPLY_QUEUE = re.compile(rf"(amq\.gen-.*|{_RESULT_QUEUE.pattern})(\.reply\..*\.pidbox)?")
 #: A sender appends this suffix to a task's `reply_to`, so that the worker returns the result through the cache.
@@ -48,7 +48,7 @@ def is_reply_queue(queue: str) -> bool:
 
 
 def publish(site: sync.Client, prefix: str, name: str, message: Mapping[str, Any], ttl: float | None = None) -> None:
-    """Publishes a transient message to the exchange or reply queue `name`. `prefix` is the option `name_prefix`."""
+    """Publishes a transient message to the exchange or reply queue `name`. `prefix` starts its cache key."""
     is_result = is_reply_queue(name) and not name.endswith(".pidbox")
     ttl = ttl or (RESULT_SECONDS if is_result else BROADCAST_SECONDS)
     # Keys begin with a timestamp, so that messages are read in the order of publication.
@@ -94,7 +94,7 @@ class Mailbox:
         self._is_reply_queue = exchange is None
         self._prefix = _key_prefix(prefix, exchange or queue)
         self._cache = client.cache(prefix=self._prefix)
-        #: `_found` has the keys of unread replies, oldest first. `_taken` has those of unacknowledged replies.
+        #: Keys of replies. `_found`: not read yet, oldest first. `_taken`: read, but not acknowledged yet.
         self._found: deque[str] = deque()
         self._taken: set[str] = set()
         self._on_message: Callable[[TransientMessage], None] | None = None
@@ -137,7 +137,7 @@ class Mailbox:
             self._on_message(transient)
 
     async def _keys_in(self, change: Change) -> list[str]:
-        # A `gap` means that changes may have been missed, so list all stored replies. Every watch starts with one.
+        # The cache reports a `gap` when a watch starts or may have missed changes. Then list all stored replies.
         if change.cause == "gap":
             return await self._keys()
         return [change.key] if change.cause == "write" else []
@@ -158,7 +158,7 @@ class Mailbox:
     async def _read(self, key: str) -> TransientMessage | None:
         if key in self._taken:
             return None
-        # Try a cheap stale read first. It may miss the key, but a key is written once, so a value is never old.
+        # Try a cheap stale read first. Each key is written only once, so any value that it finds is current.
         body = {"key": self._prefix + key, "stale_ok": True}
         payload = (await self._client.ask("cache.get", body, changes=False))["val"] or await self._cache.get(key)
         if payload is None:

@@ -25,7 +25,7 @@ from mufakat.errors import Refused
 #: A connection to one node.
 Link = WebSocketLink | HttpLink
 
-#: A failed node is tried last for this time.
+#: For this long after a node has failed, all other nodes are tried first.
 AVOIDED_SECONDS = 5.0
 #: If a connection attempt takes longer than this, the next node is tried concurrently.
 HEAD_START_SECONDS = 0.25
@@ -115,8 +115,8 @@ class Nodes:
         node.avoided_until_s = asyncio.get_running_loop().time() + AVOIDED_SECONDS
 
     def learn(self, link: Link, site: Mapping[str, Iterable[str]]) -> bool:
-        """Stores `site`, a map from group to node addresses. Returns True if each of its groups has a node to try."""
-        # Use the scheme of the reporting node, so that a token is never sent without TLS by accident.
+        """Adds the nodes in `site` (group -> addresses). Returns True if each listed group has a node to try."""
+        # If `link` uses https, use it for the new addresses too, so that the access token is never sent unencrypted.
         scheme = urlsplit(link.address).scheme
         for group, addresses in site.items():
             for address in (f"{scheme}://{each}" for each in addresses):
@@ -178,7 +178,7 @@ class Nodes:
         return sorted(nodes, key=rank)
 
     def _connect(self, node: Node) -> asyncio.Task[Node]:
-        """Returns the task that connects to the node. Concurrent attempts for several groups share one connection."""
+        """Returns the task that connects to the node. Concurrent callers share one task, even across groups."""
         if node.connecting is None:
 
             def on_done(_: object) -> None:
@@ -216,7 +216,7 @@ class Nodes:
 
 
 def _retrieve_exception(task: asyncio.Task[Any]) -> None:
-    """Retrieves the task's exception. Otherwise asyncio would log it if all waiting callers were cancelled."""
+    """Prevents asyncio's "exception was never retrieved" message if all callers of the task were cancelled."""
     if not task.cancelled():
         task.exception()
 

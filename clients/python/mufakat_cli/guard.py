@@ -2,14 +2,14 @@
 
     lock run ──socket──> guard ──> command ──> its child processes
 
-`lock run` cannot stop the command if `lock run` itself is killed or suspended. The guard can, because it has its own
-process group, which signals to the group of `lock run` do not reach. The guard reacts to these events:
+`lock run` cannot stop the command if `lock run` itself is killed or suspended. The guard has its own process group,
+so it keeps running even if the whole group of `lock run` gets a signal. The guard reacts to these events:
 
 | event | the command and all its descendants get |
 |---|---|
 | the socket closes, because `lock run` was killed | SIGKILL |
 | the lock expires | SIGTERM, and SIGKILL after the grace time |
-| a signal ends the command | SIGTERM if they missed that signal; the guard waits for them until the lock ends |
+| a signal ends the command | SIGTERM, unless they also got that signal; they may then run until the lock ends |
 
 Each line on the socket is a word and a number. The guard receives `held SECONDS` (the time left on the lock),
 `signal NUMBER` (send this signal to the command) and `remaining NUMBER` (send it to processes that outlive the
@@ -28,7 +28,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 from typing import NoReturn
 
-#: Signals that `lock run` forwards to the command. Except for SIGTERM, a terminal also sends them to the command.
+#: Signals that `lock run` forwards to the command. SIGINT, SIGHUP and SIGQUIT can also come from a terminal.
 FORWARDED_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 #: Exit codes for a command that cannot be started, as in shells.
 NOT_EXECUTABLE, NOT_FOUND = 126, 127
@@ -36,7 +36,7 @@ NOT_EXECUTABLE, NOT_FOUND = 126, 127
 POLL_SECONDS = 0.02
 #: Polling interval while waiting for processes that outlive the command. On Linux, SIGCHLD wakes the guard sooner.
 SLOW_POLL_SECONDS = 0.5
-#: Id of the init process. It and the kernel (0) are ancestors of all processes, and never belong to a command.
+#: Id of the init process. The guard never signals init or the kernel (id 0), which are ancestors of all processes.
 INIT_PID = 1
 
 #: Options of prctl(2).
@@ -46,7 +46,7 @@ _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
 def _prctl(option: int, value: int) -> None:
     """Sets an option of this process on Linux. Other systems have no such options."""
     if sys.platform == "linux":
-        # Python can be built without ctypes. The guard then finds fewer processes, as on macOS.
+        # Python can be built without ctypes. The guard then cannot adopt orphaned processes, as on macOS.
         with suppress(ImportError):
             import ctypes
 
@@ -54,17 +54,17 @@ def _prctl(option: int, value: int) -> None:
 
 
 def adopt_orphans() -> None:
-    """Makes this process the parent of each descendant whose own parent exits, so that it can still be found."""
+    """Makes this process, not init, the new parent of orphaned descendants, so that `descendants` finds them."""
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def _processes_by_proc() -> list[tuple[int, int, int]]:
-    """Returns id, parent and group of each process, except zombies."""
+    """Returns `(pid, parent pid, process group)` for each process, except zombies."""
     rows = []
     for name in filter(str.isdecimal, os.listdir("/proc")):
         with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
             state, parent, group, *more = file.read().rpartition(b")")[2].split()
-            # Skip zombies, unless they have more than one thread. In that case only the main thread has ended.
+            # Skip zombies. But a "zombie" with several threads is still running: only its main thread has ended.
             if state != b"Z" or more[14] != b"1":
                 rows.append((int(name), int(parent), int(group)))
     return rows
@@ -106,7 +106,7 @@ def descendants(known: Collection[int] = (), *, group: int = 0, spared: Collecti
 def _signal_all(pids: Collection[int], number: int) -> set[int]:
     """Sends a signal and returns the processes that received it. Processes of other users do not receive it."""
     reached = set()
-    # Signal parents first (usually lower ids). A shell would start its next command if its child died first.
+    # Signal parents (usually lower ids) first. If a shell's child died first, the shell would start its next command.
     for pid in sorted(pid for pid in pids if pid > INIT_PID):
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
@@ -129,10 +129,10 @@ def _is_in_group(pid: int, group: int) -> bool:
 
 
 def _execute(words: Sequence[str], permission: int) -> NoReturn:
-    """Replaces a child of the guard with the command, when a byte arrives on the pipe `permission`."""
+    """Runs in the forked child: waits for a byte on the pipe `permission`, and then executes the command."""
     code = NOT_EXECUTABLE
     try:
-        # If the guard is killed together with `lock run`, the kernel kills at least the command itself.
+        # Ask the kernel to kill the command if the guard dies. `lock run` may have been killed at the same time.
         _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
         # Restore the default actions. Python ignores these signals, and the command would inherit that.
         for number in (signal.SIGPIPE, signal.SIGXFSZ):
@@ -141,7 +141,7 @@ def _execute(words: Sequence[str], permission: int) -> NoReturn:
             os.execvp(words[0], list(words))
     except (OSError, ValueError) as error:
         code = NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
-        # Ignore SIGTTOU, with which a terminal stops a background process that prints.
+        # Ignore SIGTTOU. Otherwise, printing from a background process group could suspend this process.
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)
         print(f"{words[0]}: {getattr(error, 'strerror', error)}", file=sys.stderr, flush=True)
     finally:
@@ -183,7 +183,7 @@ class Guard:
             self._wait(self._held_until_s - time.monotonic())
         if self._code is None or self._is_parent_gone:
             self._end_all()
-        # Clean up only after a signal. A command that exits normally may have started a daemon on purpose.
+        # Stop leftover processes only after a signal. After a normal exit, they may be intended daemons.
         elif self._code < 0 or (self._code and self._was_signalled):
             self._wait_for_remaining(-self._code)
         while self._code is None:
@@ -209,20 +209,20 @@ class Guard:
             with suppress(ProcessLookupError):
                 os.setpgid(self._pid, self._pid)
         else:
-            # Leave the process group of `lock run`, by starting a new session. With only a new group, the kernel
-            # would take the guard for a shell: Ctrl-Z would suspend the command even if no real shell can resume
-            # it.
+            # Leave the process group of `lock run`, and also its session. The kernel treats a parent in another
+            # group of the same session as a shell that can resume the command. Ctrl-Z would then suspend the
+            # command even if there is no real shell.
             os.setsid()
         os.set_blocking(self._wakeup_writer, False)
         signal.set_wakeup_fd(self._wakeup_writer, warn_on_full_buffer=False)
-        # Make the first wait check the child. It may have been killed before the wakeup pipe was set up.
+        # Make the first `_wait` return at once: the child may have died before the wakeup pipe was set up.
         signal.raise_signal(signal.SIGCHLD)
         for number in FORWARDED_SIGNALS:
             if signal.getsignal(number) is not signal.SIG_IGN:
                 signal.signal(number, self._signal_parent)
         self._report("started", self._pid)
-        # Let the command start only now. Before the guard and `lock run` were in different groups, one SIGKILL
-        # could have killed both and left the command running.
+        # Start the command only now, so that one SIGKILL to a process group cannot kill both the guard and
+        # `lock run` while the command keeps running.
         os.write(writer, b"!")
         os.close(writer)
         os.close(permission)
@@ -235,7 +235,7 @@ class Guard:
         return not self._is_parent_gone
 
     def _wait_for_remaining(self, ended_by: int) -> None:
-        """Waits for the processes that outlive the command. Ends them if the lock ends first."""
+        """Asks the processes that outlive the command to stop, and waits. Kills them if the lock ends first."""
         # Do not signal a process twice, because many programs then abort their graceful shutdown. A signal from a
         # terminal has already reached the whole process group.
         is_from_terminal = ended_by in FORWARDED_SIGNALS and ended_by != signal.SIGTERM
@@ -266,7 +266,7 @@ class Guard:
         kill_descendants(left, group=group)
 
     def _wait(self, seconds: float) -> None:
-        """Waits for a line or a signal, and handles it."""
+        """Waits up to `seconds` for a line from `lock run` or for a signal, and handles it."""
         watched = [self._wakeup] if self._is_parent_gone else [self._wakeup, self._channel]
         ready = select.select(watched, [], [], max(seconds, 0.0))[0]
         if self._wakeup in ready:
@@ -301,7 +301,7 @@ class Guard:
             os.write(self._channel, f"{word} {number}\n".encode())
 
     def _signal_parent(self, number: int, _frame: object) -> None:
-        """Forwards a signal to `lock run`. A command that signals its parent expects that parent to be `lock run`."""
+        """Forwards a signal to `lock run`. A command that signals its parent process means to reach `lock run`."""
         if os.getppid() == self._parent:
             with suppress(ProcessLookupError):
                 os.kill(self._parent, number)

@@ -26,13 +26,13 @@ STATES = ("ready", "in_flight", "delayed", "dead")
 PEEK_MAX = 100
 #: Maximum number of messages in one `queue.deq` request.
 TAKEN_MAX = 1_000
-#: The longest wait that the cluster allows.
+#: Maximum time that the cluster lets a consumer wait for a message.
 WAIT_SECONDS_MAX = 3600.0
 #: Maximum delay and maximum TTL of a message.
 DELAY_SECONDS_MAX = 366 * 86_400.0
 #: Maximum visibility timeout.
 VISIBILITY_SECONDS_MAX = 12 * 3600.0
-#: Explanations for a failed cancellation, by the state that the cluster reports.
+#: Message state -> why a message in that state could not be cancelled.
 NOT_CANCELLED = {
     "in_flight": "a consumer is working on it and is asked to stop",
     "not_found": "it is already done, cancelled or a dead letter",
@@ -40,7 +40,7 @@ NOT_CANCELLED = {
 
 
 class Moment(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.5
-    """A date with a time, or the next occurrence of a time of day. The default time zone is that of this host."""
+    """Parses a date with a time, or a time such as 08:00 (the next 08:00). Uses the local time zone by default."""
 
     name = "moment"
 
@@ -132,8 +132,8 @@ def receive_command(
 ) -> None:
     """Receive a message from QUEUE. It is redelivered unless it is acknowledged in time.
 
-    Prints ID:RECEIPT, which `ack` and `nack` need, followed by the value. Exit code 5 means that no message is
-    ready, and 3 that the queue is paused.
+    Prints ID:RECEIPT, which `ack` and `nack` need, followed by the value. The exit code is 5 if no message is
+    ready, and 3 if the queue is paused.
     """
     if is_done and sys.stdout is None:
         raise click.UsageError("Standard output is closed, so --ack would lose the messages.")
@@ -176,7 +176,7 @@ def run_command(
 ) -> None:
     """Run COMMAND for each message of QUEUE.
 
-    COMMAND receives the value as a line on standard input. If it exits with 0, the message is acknowledged. If it
+    COMMAND receives the value as a line on standard input. Exit code 0 acknowledges the message. If COMMAND
     fails or this host dies, the message is redelivered after a delay, possibly to another host.
     """
     words = command_of(words)
@@ -228,8 +228,8 @@ def nack_command(cluster: Cluster, message: str, delay: float | None, reason: st
 def cancel_command(cluster: Cluster, ids: tuple[str, ...]) -> None:
     """Cancel messages, so that they are not delivered.
 
-    ID is the id that `send` printed. Exit code 3 means that a consumer is working on a message, and 5 that a
-    message is already done.
+    ID is the id that `send` printed. The exit code is 3 if a consumer is working on one of the messages, and 5 if
+    one of them is already done.
     """
     response = cluster.ask("queue.cancel", msg_ids=ids)
     states = [each["state"] for each in response["results"]]
@@ -352,7 +352,7 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...]) -> None
 def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...]) -> None:
     """Requeue the dead letters of QUEUE as new messages.
 
-    Requeues the given ids, or all dead letters, and prints their number. If authentication is on, this requires the
+    Without IDs, requeues all dead letters. Prints how many were requeued. If authentication is on, this requires the
     role `admin`.
     """
     _stats_of(cluster, queue)
@@ -368,7 +368,7 @@ def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...]) -> None:
 def purge_command(cluster: Cluster, queue: str, state: str | None, *, is_agreed: bool) -> None:
     """Delete the messages of QUEUE permanently.
 
-    Prints their number. If authentication is on, this requires the role `admin`.
+    Prints the number of deleted messages. If authentication is on, this requires the role `admin`.
     """
     stats = _stats_of(cluster, queue)
     if not is_agreed:

@@ -33,7 +33,7 @@ def command(cluster: Cluster) -> None:
     show(cluster, partial(TopView, cluster), POLL_SECONDS)
 
 
-#: The time of a poll, and the total numbers of enqueued and of delivered messages.
+#: The counters of one queue: `(time of the poll, total enqueued, total delivered)`.
 Count = tuple[float, int, int]
 
 
@@ -42,8 +42,8 @@ class Sample(NamedTuple):
 
     Attributes:
         groups: the metrics of each group, aggregated over its nodes.
-        queues: name, messages in and out per second (None at the first poll), ready, in flight. Busiest first.
-        locks: name and number of waiters. Most waiters first.
+        queues: `(name, in per second, out per second, ready, in flight)`, busiest first. The first poll has no rates.
+        locks: `(name, number of waiters)`, most waiters first.
     """
 
     groups: dict[str, dict[str, float | None]]
@@ -125,8 +125,8 @@ def _rates(before: Count | None, now: Count) -> tuple[float | None, float | None
 def figures_of(history: "NodeResponses") -> dict[str, dict[str, float | None]]:
     """Aggregates the latest metrics of the nodes by group.
 
-    Rates are summed. Other metrics use the maximum: a count, such as the held locks, is the same on all nodes, and
-    for a latency the slowest node matters.
+    Rates are summed. For other metrics, the maximum is taken. It gives the latency of the slowest node, and it avoids
+    adding up replicated counts, such as the number of held locks.
     """
     found: dict[str, dict[str, float | None]] = {}
     for response in history.values():

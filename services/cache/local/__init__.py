@@ -1,1 +1,1 @@
-"""Cache state that one node keeps without replication: cached lines, reads that wait for a value, and watchers."""
+"""Cache state that one node keeps without replication: cached values, blocked reads, and watchers of keys."""

@@ -1,16 +1,15 @@
 """Decides whether a node may serve a read from its own memory (a local hit). See docs/coherence.md.
 
-A *line* is a key with its value. A *holder* is a node that may cache the line. A *fill* is a read through the log.
-A local hit needs no message and is linearizable. It has three conditions:
+A *line* is a key with its value. A *holder* is a node that may cache the line. A *fill* is a read that goes through
+the Raft log. A local hit is linearizable, although it contacts no other node. It has three conditions:
 
 1. The local state machine lists this node as a holder of the line.
-2. This node wrote or filled exactly this version, and has received the response. The leader delays that response
-   until no node can serve an older version. `grant` records the version.
+2. This node has received the leader's response to its own write or fill of exactly this version (see `grant`). The
+   leader delays that response until no node can serve an older version.
 3. This node's read lease is valid by its own clock. The lease is checked after the value is read.
 
-Only this module makes that decision; operations must not inspect the holders for it. They call `may_serve` and
-respond with exactly the returned line, with no `await` in between. `services.cache.local.lines` limits the number
-of lines that a node may serve.
+Request handlers must not check these conditions themselves. They call `may_serve` and respond with the returned line,
+with no `await` in between. `services.cache.local.lines` limits the number of lines that a node may serve.
 """
 
 from collections import OrderedDict
@@ -31,10 +30,10 @@ from mufakat_server.services.cache.replicated.line import Line, Transition
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 
-#: Maximum size of `_removed` (recently removed keys). When it is full, the oldest record is dropped. Its key is
-#: then unknown, so every key that is not in the cache counts as removed at the time of that record.
+#: Maximum number of recently removed keys that a node remembers. When it must forget a removal, it assumes, to be
+#: safe, that any missing key may have been removed at that time.
 REMOVED_MAX = 100_000
-#: Maximum number of old removals that one call discards.
+#: Maximum number of outdated removals that one call of `is_surely_absent` forgets.
 FORGOTTEN_PER_CALL_MAX = 100
 
 
@@ -50,14 +49,13 @@ class Coherence:
         self._removed: OrderedDict[str, int] = OrderedDict()
         #: Every missing key that is not in `_removed` counts as removed at this time.
         self._all_removed_ms = node.now_ms()
-        #: Number of removals that this node has applied. Starting the node and installing a snapshot each add 1,
-        #: because any key may have been removed before.
+        #: Number of removals that this node has applied. A node start or a snapshot install also counts as one
+        #: removal, because the node does not know which keys were removed just before.
         self.removals = 1
-        #: The value of `removals` when the last completed `Barrier` command was proposed. That command completes
-        #: only when no node can serve a key that was removed before it.
+        #: How many of these `removals` are known to have taken effect on all nodes. See `settle_removals`.
         self._settled_removals = 0
         count = metrics.cache_transitions_total
-        #: `(from state, to state)` -> counter, with the labels bound in advance.
+        #: `(old MESI state, new MESI state)` -> the metric that counts this transition.
         self._counters = {(a, b): count.labels(a, b) for a in STATES for b in STATES if a != b}
         metrics.cache_lines.watch(self._lines_by_state)
         node.subscribe(TRANSITION_TOPIC, self.on_transitions)
@@ -74,13 +72,13 @@ class Coherence:
         return None if granted is None else granted.line
 
     def hit(self, key: str) -> LocalLine | None:
-        """Works like `may_serve`, but returns the line together with its cached responses."""
+        """Works like `may_serve`, but returns the line together with its pre-encoded responses."""
         granted = self._held.find(key)
         if granted is None:
             return None
         line = self._node.machine.inner.line(key)
         if line is not granted.line or line is None:
-            # Check the version and the holders again. Lines are immutable, so an unchanged object needs no check.
+            # Lines are immutable, so conditions 1 and 2 need a new check only if the line object was replaced.
             if line is None or line.version != granted.version or line.directory.state_of(self.node_id) == I:
                 return None
             granted.line = line
@@ -94,22 +92,21 @@ class Coherence:
         return granted
 
     def grant(self, key: str, version: int) -> None:
-        """Lets this node serve `version` of `key`. Call this when the result of its own write or fill arrives."""
+        """Lets this node serve `version` of `key`. Call this when the leader responds to the node's write or fill."""
         line = self._node.machine.inner.line(key)
         if line is None or line.version != version:
             return
         size = line.counted_bytes + CACHED_RESPONSES * min(len(line.value), CACHED_RESPONSE_BYTES_MAX)
         if not isinstance(line.value, bytes):
-            # A collection is shared with the replica, and may be larger than the whole table.
+            # Do not count a collection (such as a list). It is not copied, and it may exceed the whole size limit.
             size -= len(line.value)
         self._held.put(key, LocalLine(version, size))
 
     def is_surely_absent(self, key: str) -> bool:
         """Returns whether a miss on `key` may be reported without a log entry. Call this after a ReadIndex round.
 
-        After a removal, another node may still serve the key for up to `removal_unknown_ms()` milliseconds. During
-        that time the read must go through the log, so that the leader delays the response until that node has
-        stopped.
+        After a removal, another node may still serve the old value for up to `removal_unknown_ms()`. During that
+        time, a read must go through the log. The leader then delays the response until no node serves the old value.
         """
         if self.machine.has(key):
             return False
@@ -129,8 +126,8 @@ class Coherence:
         return latest_ms > self._node.now_ms() - self._node.removal_unknown_ms()
 
     def settle_removals(self, removals: int) -> None:
-        """Records that a `Barrier` command has completed, so no node can serve a key that was removed before it.
-        `removals` is the value of `self.removals` when the barrier was proposed.
+        """Records that a `Barrier` has completed: a no-op command that completes only when all earlier removals have
+        taken effect on all nodes. Pass the value that `self.removals` had when the barrier was proposed.
         """
         self._settled_removals = max(self._settled_removals, removals)
 

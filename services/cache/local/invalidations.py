@@ -2,23 +2,23 @@
 
 A line is a key with its value, and its holders are the nodes that may serve it from their own memory. When a log
 entry writes or removes a line, every previous holder becomes "pending": the holder may still serve the old value.
-It stays pending until it has applied that entry or its read lease has expired. Each write of a key adds its own
-pending holders. The leader is never pending, because it has already applied the entry.
+It stays pending until it has applied that entry or its read lease has expired. This is tracked separately for each
+write. The leader is never pending, because it has already applied the entry.
 
-The response to entry i is withheld while a node is pending for one of its keys because of an entry <= i. The
-response to a write does not wait for the writer's own node, which responds only after it has applied the entry. The
-writer's node must still be recorded as pending. Otherwise a read at another node could return the new value while
-the writer's node still serves the old one.
+For example, entry 7 writes the key k, which node B holds. The response to entry 7 is withheld while B is pending, and
+so are the responses to later entries that use k. There is one exception: if B itself received the write, the response
+to entry 7 is not withheld for B, because B applies the entry before it responds. Later entries must still wait for B.
+Otherwise a read at node C could return the new value while B still serves the old value.
 
-A tag invalidation is tracked under a special key (`tag_key`). Its response waits for all holders of lines with the
-tag, and for all nodes that are already pending. A node that has applied that entry serves no line with the tag,
-even if the line is still in memory. A later entry for such a line need not wait on the special key: the first such
-entry removes the line, and the removal makes the holders pending for the line's own key.
+Lines can have tags, and one entry can invalidate all lines with a tag. The tag is tracked like a key (`tag_key`). The
+response waits for the holders of these lines, and for all nodes that are already pending. The lines stay in memory,
+but a node stops serving them when it applies the entry. The next entry that uses such a line removes it, which makes
+its holders pending as usual. So later entries never need to wait for the tag.
 
-Each withheld response is filed under one blocker: a pending `(key, node)` pair. The response is checked again only
-when that pair is no longer pending. (With a stopped node under load, thousands of responses wait on one key, and
-checking all of them at each step took seconds.) A pair never blocks the same response twice, because later
-invalidations block only later responses.
+A blocker is a pending `(key, node)` pair. Each withheld response is filed under one of its blockers, and is checked
+again only when that blocker is gone. Checking all responses every time would take seconds, because thousands can be
+waiting for a stopped node. A blocker that is gone cannot block the response again: a new write blocks only later
+responses.
 
 The leader tracks invalidations from the first entry of its term. Earlier invalidations are unknown, so a new leader
 sends no response while an old read lease may be valid (`raft.core.leases.is_open`).
@@ -36,9 +36,9 @@ from mufakat_server.services.cache.replicated.line import Invalidated, ResultKey
 from mufakat_server.services.cache.replicated.machine import BARRIER_KEY, BARRIER_TOPIC, RESULT_TOPIC, tag_key
 from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC, TRANSITION_TOPIC
 
-#: Transition causes that invalidate the copies at the holders of a line.
+#: The kinds of change to a line (`Transition.cause`) that make the holders' copies invalid.
 INVALIDATING = frozenset({"write", "delete", "move", "expire", "evict", "invalidate"})
-#: Maximum number of pending invalidations that one call of `waiting` completes.
+#: Maximum number of finished invalidations that one call of `Invalidations.waiting` processes.
 SETTLED_PER_TURN_MAX = 10_000
 
 #: `(key, node)`: the node may still serve an old value of the key.
@@ -56,7 +56,7 @@ class Invalidations:
         self._unsubscribe: list[Callable[[], None]] = []
         #: node -> `(index that the node must apply, key)`, oldest first.
         self._unapplied: dict[str, deque[tuple[int, str]]] = {}
-        #: key -> node -> the same indexes as in `_unapplied`, oldest first.
+        #: The same data by key: key -> node -> indexes that the node must apply, oldest first.
         self._pending: dict[str, dict[str, deque[int]]] = {}
         #: Index of a withheld response -> (its remaining blockers, start of the wait), oldest first.
         self._withheld: dict[int, tuple[Iterator[Blocker], int]] = {}
@@ -83,7 +83,7 @@ class Invalidations:
         return tuple(sorted(self._pending.get(key, ())))
 
     def answer(self, query: bytes) -> bytes:
-        """Replies to a query from `pending_of`. The reply is empty unless this node is the leader."""
+        """Returns the encoded pending nodes of each key in `query`. Returns b"" unless this node is the leader."""
         if not self._unsubscribe:
             return b""
         try:
@@ -172,8 +172,8 @@ class Invalidations:
         return next(self._blockers(answer), None) is not None
 
     def _blockers(self, answer: ResultKeys) -> Iterator[Blocker]:
-        """Yields each `(key, node)` that is pending because of this entry or an earlier entry. The check is lazy: a
-        pair is checked only when the caller requests the next item.
+        """Yields the blockers of a response: each `(key, node)` that is pending because of the response's entry or an
+        earlier entry. A pair is checked only when the caller requests the next item.
 
         Invalidations by later entries are ignored. Otherwise repeated writes of one key by several nodes could
         withhold the first response forever.

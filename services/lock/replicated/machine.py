@@ -5,25 +5,25 @@ owner's entry in the wait list of a key. A lock with slots is a semaphore. A per
 work that must run only once; a release can mark it as done. Each of these rules has its own test:
 
 - A request waits behind every earlier request that it conflicts with. While a key has waiters, even a shared
-  request cannot skip the wait list. A request overtakes others only to avoid a deadlock (`reordering`).
+  request cannot skip the wait list. The order changes only to avoid a deadlock (see the module `reordering`).
 - An owner has at most one waiter per key. Its further requests join that waiter, and all are granted together.
-- A request is cancelled when its client disconnects. If all requests that got a hold are cancelled, the hold ends.
-  But once the owner has confirmed the hold, for example by renewing it, a cancellation no longer ends it.
-- If a holder requests the lock again, it gets the same token, and the request's ttl (if any) starts from now. But
-  an exclusive request conflicts with the owner's own shared hold. The result is then `locked`, or `deadlock` if the
+- A request is cancelled when its client disconnects. A hold ends if all requests that received it are cancelled,
+  unless the owner has shown that it knows about the hold, for example by renewing it.
+- If a holder requests the lock again, it gets the same fencing token, and the request's ttl (if any) starts now.
+- A shared hold cannot be upgraded. The owner's exclusive request fails with `locked`, or with `deadlock` if the
   request would wait.
 - An owner also conflicts with its own hold or waiter if it requests a different period or different slots.
-- A request for slots conflicts with all requests that have no slots or a different total. So clients that disagree
-  about the total never exceed either total, and neither client starves the other.
-- After a period is done, the lock is not granted for that period, and its waiters get the result `done`. This lasts
-  until another period is done. Current shared holders keep the lock.
+- A semaphore request states the total number of slots, and conflicts with any request that states another total or
+  none. So if one client says 3 and another says 5, they take turns: neither limit is exceeded, and neither starves.
+- After a period is done, waiting and new requests for that period get the result `done` instead of the lock. A key
+  remembers only its last done period. Current shared holders keep the lock.
 - Every grant, even a shared one, gets a unique fencing token that is higher than all earlier tokens. The log index
   cannot serve as the token, because one entry may grant a key, remove the hold and grant the key again.
-- All times are cluster time (the clock in the log entries). A hold ends at `expires_ms`. A request is never granted
-  at or after its `deadline_ms`, even if the blocking hold expired earlier and no entry has removed it yet.
+- All times are cluster time (the clock in the log entries). A hold ends at `expires_ms`. A request times out at its
+  `deadline_ms`. It is never granted later, even if it was blocked only by a hold that had already expired.
 - A ttl starts at the grant, not at the request.
 - One log entry removes only a bounded number of expired holds and requests, and later entries remove the rest.
-  Expired items never affect a result, because each command first removes them from its own key (`_lock`).
+  Expired items never affect a result, because each command first removes the expired items of its key.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -63,10 +63,10 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 #: Maximum number of requests that one `DropWaiters` removes.
 DROPPED_PER_ENTRY_MAX = 1_000
-#: From this log version on, cancelling a request by one of its keys ends its holds on all keys.
+#: A request can lock several keys. From this log version on, cancelling it for one key ends its holds on all keys.
 CANCELLED_TOGETHER_SINCE = 8
-#: A command is batched with others in one log entry only if its key has at most this many waiters. An entry has up
-#: to eight commands, and granting locks to 800 waiters blocks the node only briefly.
+#: A command may share a log entry with others only if its key has at most this many waiters. With up to 8 commands
+#: per entry, an entry then grants locks to at most 800 waiters, which blocks the node only briefly.
 SHORT_WAIT_LIST = 100
 DONE_WITHOUT_PERIOD = "The field `done` needs a lock that was acquired with a `period`; release this one without it."
 
@@ -105,33 +105,33 @@ class LockMachine(MultiLock):
         """Applies one command and returns its result.
 
         Expiry times in results are cluster time (`expires_ms`). An acquire that must wait returns the result
-        `{"waiting": True}`, and an event reports its outcome later. If a request joins the waiter or the grant of
-        an earlier request, the field `waiter` of the result has the id of that earlier request.
+        `{"waiting": True}`, and an event reports its outcome later. If a request joins an earlier request of the
+        same owner, the result has the id of the earlier request in its field `waiter`.
         """
         if not context.part:
             self.advance(context, command)
         return self._handlers[type(command)](context, command)
 
     def can_batch(self, command: Any) -> bool:
-        """Returns True if the command may share a log entry. A command on a long wait list may be too slow for
-        that. A request that may wait needs its own entry, because its log index is its sort key in the wait list."""
+        """Returns True if the command may share a log entry with other commands. An `Acquire` that can wait needs its
+        own entry, because the wait list is ordered by log index. See also `SHORT_WAIT_LIST`."""
         if type(command) not in (Acquire, Release, Renew) or (type(command) is Acquire and command.wait_ms):
             return False
         lock = self._tables.locks.get(command.key)
         return lock is None or lock.queue is None or len(lock.queue) <= SHORT_WAIT_LIST
 
     def to_store(self, answer: Answer) -> Answer:
-        """Returns the result to store for an idempotency key, which omits the field `waiter`."""
+        """Returns `answer` without the field `waiter`. This copy is stored for retries with the idempotency key."""
         return {name: value for name, value in answer.items() if name != "waiter"}
 
     def repeat(self, context: ApplyContext, command: Any, stored: Answer) -> Answer | None:
-        """Returns the updated result for a retry with the same idempotency key, or None to apply it as new."""
+        """Updates the `stored` result of a command for its retry. Returns None if the command must run again."""
         if isinstance(command, AcquireMany):
             return self._repeat_many(context, command, stored)
         if stored.get("waiting"):
             waiter = self._live_waiter(context, command.key, command.owner)
-            # Apply the retry as a new command if the waiter is gone, or if the retry is exclusive and the waiter is
-            # shared. Joining would make the waiter exclusive, which could cause a deadlock that no check detects.
+            # Run the command again if the waiter is gone. Also do so if an exclusive retry finds a shared waiter:
+            # `_join` would make the waiter exclusive without checking whether that causes a deadlock.
             if waiter is None or (command.exclusive and not waiter.exclusive):
                 return None
             return self._join(context, command, waiter)
@@ -143,7 +143,7 @@ class LockMachine(MultiLock):
         if hold is None or self._tables.has_expired(hold):
             return {**_not_held(), "token": stored.get("token", 0)}
         if isinstance(command, Acquire) and command.exclusive and not hold.exclusive:
-            # Apply the retry as a new command: it is exclusive, but only the owner's shared requests were granted.
+            # Run the command again. It asks for an exclusive hold, but the owner got only a shared hold.
             return None
         if isinstance(command, Acquire) and hold.unheard and command.waiter not in hold.unheard:
             unheard = self._unheard_with(hold, command.waiter)
@@ -160,8 +160,7 @@ class LockMachine(MultiLock):
         self._tables.restore(records)
 
     def take_over(self, tables: LockTables) -> LockTables:
-        """Takes over the lock state of the old state machine (log version 0) in an upgrade. Returns the new tables.
-        """
+        """Adopts the state of an old release's state machine during an upgrade. Returns the new tables."""
         self._tables = LockTables.of(tables)
         return self._tables
 
@@ -207,7 +206,7 @@ class LockMachine(MultiLock):
         hold = lock.hold_of(command.owner)
         is_other = waiter is not None and (waiter.also or _period_and_slots(waiter) != _period_and_slots(command))
         if is_other or (hold and _differs_from_hold(hold, command)):
-            # The owner would wait for itself. Reject here, because the cycle search does not compare periods.
+            # The owner would wait for itself. The deadlock detection ignores periods and would miss this.
             return refuse_deadlock(context, [new_waiter(context, command)])
         if waiter is not None and (waiter.exclusive or not command.exclusive):
             return self._join(context, command, waiter)
@@ -300,8 +299,9 @@ class LockMachine(MultiLock):
         return "granted"
 
     def _granted_with(self, hold: Hold, waiter: str) -> list[Hold]:
-        """Returns the holds that were granted together with `hold` and that the request `waiter` can still undo.
-        One grant issues at most `LOCKS_MAX` consecutive tokens, so only the tokens near `hold.token` are checked."""
+        """Returns `hold` and the holds granted with it, as far as cancelling the request `waiter` still affects them.
+        Holds that are granted together have consecutive tokens, at most `LOCKS_MAX`, so this checks only nearby ones.
+        """
         tables = self._tables
         held = tables.held_by(hold.owner)
         near = range(hold.token - LOCKS_MAX + 1, hold.token + LOCKS_MAX)
@@ -309,8 +309,8 @@ class LockMachine(MultiLock):
         return [each for each in holds if each.waiter == hold.waiter and waiter in each.unheard]
 
     def _undo(self, hold: Hold, waiter: str) -> bool:
-        """Removes a cancelled request from `hold.unheard`, the granted requests whose responses may be undelivered.
-        If it was the last request, ends the hold and returns True. The caller must then call `_serve` for the lock.
+        """Removes the request `waiter` from `hold.unheard`: the requests whose clients may not know of the grant.
+        If no request remains, ends the hold and returns True. The caller must then advance the wait list (`_serve`).
         """
         unheard = tuple(id for id in hold.unheard if id != waiter)
         if unheard:
@@ -341,7 +341,7 @@ class LockMachine(MultiLock):
         for waiter, removed in dropped:
             self._leave(waiter, removed)
         for key in dict.fromkeys(waiter.key for waiter, _ in dropped):
-            # The lock may be gone: serving an earlier key can remove a waiter that needed both locks.
+            # The lock may be gone: an earlier iteration may have removed its last waiter, which wanted several keys.
             if (lock := self._tables.locks.get(key)) is not None:
                 self._serve(context, key, lock)
         for waiter, removed in dropped:
@@ -406,7 +406,7 @@ class LockMachine(MultiLock):
 
 
 def with_later_fields(stored: Answer) -> Answer:
-    """Adds the fields that are missing in a result that the old release `fc3f489` has stored."""
+    """Adds the fields that a stored result lacks if it was written by the old release `fc3f489`."""
     if "cycle" in stored:
         stored.setdefault("cycle_length", len(stored["cycle"]))
     if "dropped" in stored:
@@ -424,8 +424,8 @@ def _period_and_slots(asked: Acquire | Waiter) -> tuple[str, int, int]:
 
 
 def _differs_from_hold(hold: Hold, command: Acquire) -> bool:
-    """Returns True if the command names a period that the hold does not have. For a shared hold, also returns True
-    if the command has a different `slots` or a higher `take`."""
+    """Returns True if the command names another period than the hold. For a shared hold, also returns True if the
+    command has another total of slots (`slots`), or asks for more slots (`take`) than the hold has."""
     if command.period not in ("", hold.period):
         return True
     return not hold.exclusive and (command.slots != hold.slots or command.take > hold.take)

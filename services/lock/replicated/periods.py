@@ -1,8 +1,8 @@
-"""Records the last done period of each lock.
+"""Records, for each lock, the period whose work was completed most recently.
 
-A period is a label such as "2026-01-31" for work that must run only once. A release with `done` marks it as done. A
-record older than `KEPT_MS` is ignored, even if it is not removed yet. Each log entry removes a few old records, so
-unused keys disappear and the work per entry stays small.
+A period is a label such as "2026-01-31" for work that must run only once. A client marks it as done by releasing the
+lock with the flag `done`. A record older than `KEPT_MS` is ignored, even if it is not removed yet. Each log entry
+removes a few old records, so unused keys disappear and the work per entry stays small.
 """
 
 from collections.abc import Iterator
@@ -13,7 +13,7 @@ from mufakat_server.services.replicated.limits import text_bytes
 
 #: How long a done period is remembered unless a newer one replaces it. Over a year, to support yearly jobs.
 KEPT_MS = 400 * 24 * 3600 * 1000
-#: Maximum number of expired records that one log entry removes. An entry cannot add more than this.
+#: Maximum number of expired records that one log entry removes. An entry never adds more, so the cleanup keeps up.
 FORGOTTEN_PER_ENTRY_MAX = 8
 #: Measured memory use of one record, without its strings.
 OVERHEAD_BYTES = 320
@@ -23,7 +23,7 @@ class Done(NamedTuple):
     """The last done period of one lock. Snapshots store the fields in this order."""
 
     period: str
-    #: The cluster time at which the period was marked as done.
+    #: When the period was marked as done, by the clock in the log entries.
     since_ms: int
 
 
@@ -33,9 +33,9 @@ class DonePeriods:
     __slots__ = ("_by_key", "_keys", "_last", "bytes")
 
     def __init__(self) -> None:
-        #: Maps a key to its sequence number in `_keys` and its record.
+        #: Key -> (sequence number, record).
         self._by_key: TextDict[tuple[int, Done]] = TextDict()
-        #: The keys by increasing sequence number.
+        #: Sequence number -> key, oldest record first.
         self._keys: NumberDict[str] = NumberDict()
         self._last = 0
         #: The size of all records, which counts against the limit `bytes_max`.

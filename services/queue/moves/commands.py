@@ -1,4 +1,4 @@
-"""Log commands that move messages between queues. The rules of `services.queue.replicated.commands` apply."""
+"""Log commands that move messages between queues. For their format, see `services.queue.replicated.commands`."""
 
 from typing import ClassVar, NamedTuple
 
@@ -6,7 +6,7 @@ from msgspec import Struct
 
 
 class Move(Struct, frozen=True):
-    """Starts moving the messages that are ready now. The leader does the work with `MoveOn` commands."""
+    """Starts moving the messages that are ready now. The leader then moves them in batches by proposing `MoveOn`."""
 
     OP: ClassVar[str] = "move"
     SINCE: ClassVar[int] = 7
@@ -23,7 +23,7 @@ class Step(NamedTuple):
     """The next batch of one move."""
 
     move_id: int
-    #: The progress that the proposer saw. The step is ignored if the move has since moved more messages.
+    #: Number of messages already moved when this step was proposed. If that number has changed, the step is ignored.
     moved: int
     #: Maximum number of messages in this step.
     count_max: int
@@ -34,7 +34,6 @@ class MoveOn(Struct, frozen=True):
 
     OP: ClassVar[str] = "move_on"
     SINCE: ClassVar[int] = 7
-    #: Each item has the fields of a `Step`.
     steps: tuple[Step, ...]
 
 

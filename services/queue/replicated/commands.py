@@ -1,8 +1,9 @@
 """Log commands of the queue service. They are pure data; the module `machine` applies them.
 
-A command is stored on disk as its `OP` and its fields in order. So add a field only at the end and with a default,
-and never reuse an `OP`. Also list a new field in `ADDED`, so that a request that is retried across an upgrade still
-matches its `Idempotency-Key`. `SINCE` and `FIELDS_SINCE` give the log version that introduced a command or a field.
+A command is stored on disk as its `OP` and its fields in order. So never reuse an `OP`, and add a field only at the
+end and with a default. Also list the new field in `ADDED`. Otherwise, a request that is retried after an upgrade
+would look like a different request with the same `Idempotency-Key`. `SINCE` and `FIELDS_SINCE` give the version of
+the log format that introduced a command or a field.
 
 Times are in milliseconds. Message ids are integers (decimal strings in the API). Payloads are JSON text and are
 never parsed. A receipt identifies one delivery of a message; None means the current delivery.
@@ -12,10 +13,9 @@ from typing import Any, ClassVar
 
 from msgspec import Struct
 
-#: The optional fields of an `Enqueue`: `(group, dedup_id, until_done, headers)`. With `until_done`, the `dedup_id`
-#: is reserved until the message is done, otherwise for the `dedup_window` of the queue.
+#: The optional fields of an `Enqueue`: `(group, dedup_id, until_done, headers)`. Further messages with the same
+#: `dedup_id` are dropped for the queue's `dedup_window`, or, with `until_done`, until this message is done.
 More = tuple[str, str, bool, bytes]
-
 
 #: The first fields of an `Enqueue`: `(queue, payload, priority, delay_ms, ttl_ms)`.
 NewFields = tuple[str, bytes, int, int, int]
@@ -40,7 +40,7 @@ class Enqueue(Struct, frozen=True):
     dedup_id: str = ""
     until_done: bool = False
     headers: bytes = b""
-    #: Replaces `delay_ms`: the message is delayed until a `ReachDate` reports this Unix time (ms). 0 means no date.
+    #: If not 0, the message is delayed until this Unix time (ms), and not by `delay_ms`. See `ReachDate`.
     date_ms: int = 0
 
 
@@ -62,7 +62,7 @@ class EnqueueBatch(Struct, frozen=True):
 class ReachDate(Struct, frozen=True):
     """Reports the leader's wall clock. Up to `DUE_ALONE_MAX` messages whose `date_ms` has passed become ready.
 
-    The time is not stored, so a clock that was ahead has no effect on later messages.
+    The state machine does not remember this time, so a wrong clock cannot make later messages ready too early.
     """
 
     OP: ClassVar[str] = "reach_date"
@@ -81,14 +81,14 @@ class Dequeue(Struct, frozen=True):
     max: int = 1
     #: 0 means the visibility timeout of the queue.
     visibility_ms: int = 0
-    #: The consumer is long polling. An empty queue then returns `{"waiting": True}`, which is not a final result.
+    #: True for a long poll. If the queue is empty, the result is then the provisional `{"waiting": True}`.
     waits: bool = False
     #: The name of the consumer and the node that it called. Empty if unknown.
     consumer: str = ""
     node: str = ""
-    #: If true, the batch may have several messages of one message group, in order. Otherwise it has at most one.
+    #: If true, the result may have several messages per message group, in order. Otherwise at most one per group.
     several: bool = False
-    #: The node's wall clock, to record the time of the first delivery in `Details.first_ms`. 0 records nothing.
+    #: The node's wall clock. Unless it is 0, a message stores it as the time of its first delivery.
     wall_ms: int = 0
 
 
@@ -140,7 +140,7 @@ class AckThen(Struct, frozen=True):
 
 
 class Nack(Struct, frozen=True):
-    """Requeues a message at the front, after `delay_ms` or else after the retry backoff of its queue."""
+    """Requeues a message at the front after `delay_ms`. If that is 0, the queue's retry backoff sets the delay."""
 
     OP: ClassVar[str] = "nack"
     ADDED: ClassVar[dict[str, Any]] = {"reason": ""}
@@ -150,7 +150,7 @@ class Nack(Struct, frozen=True):
     delay_ms: int = 0
     #: True if the delivery never reached a consumer. It then does not count towards `max_deliveries`.
     unseen: bool = False
-    #: Free text that a peek shows.
+    #: Why the delivery failed, as free text. `queue.peek` shows it.
     reason: str = ""
 
 
@@ -164,8 +164,8 @@ class GiveBack(Struct, frozen=True):
     #: Pairs of `(msg_id, receipt)`.
     deliveries: tuple[tuple[int, str], ...]
     seen: bool = False
-    #: Optional: the expected end of each visibility timeout. A delivery with a different end is skipped, because
-    #: its consumer has extended it through another connection.
+    #: Optional: when each visibility timeout is expected to end. If the actual end differs, the message is not
+    #: requeued, because its consumer has extended the timeout through another connection.
     due_ms: tuple[int, ...] = ()
 
 
@@ -179,7 +179,7 @@ class Extend(Struct, frozen=True):
 
 
 class Reject(Struct, frozen=True):
-    """Makes a message in flight a dead letter immediately."""
+    """Turns an in-flight message into a dead letter immediately."""
 
     OP: ClassVar[str] = "reject"
     ADDED: ClassVar[dict[str, Any]] = {"reason": ""}
@@ -230,7 +230,7 @@ class Configure(Struct, frozen=True):
 
 
 class ChangeDelay(Struct, frozen=True):
-    """Changes the delay of messages from `old_ms` to `new_ms`. Both delays count from the enqueue time.
+    """Changes the delay of a queue's messages from `old_ms` to `new_ms`, measured from when each was enqueued.
 
     One log entry checks at most `DUE_ALONE_MAX` messages.
     """
@@ -264,16 +264,16 @@ class Purge(Struct, frozen=True):
     OP: ClassVar[str] = "purge"
     SINCE: ClassVar[int] = 1
     queue: str
-    #: Values of `State`.
+    #: Message states, such as ready or delayed, as values of the enum `State`.
     states: tuple[int, ...]
     #: Only messages with a lower id are affected. 0 means all current messages.
     before_id: int = 0
-    #: Earlier entries have already scanned the messages up to this id.
+    #: A large purge takes several log entries. The earlier entries have scanned the messages up to this id.
     after_id: int = 0
 
 
 class Delete(Struct, frozen=True):
-    """Purges all messages of a queue. The last step also deletes the queue with its settings and counters."""
+    """Removes messages like `Purge`. The entry that empties the queue also deletes it, with settings and counters."""
 
     OP: ClassVar[str] = "delete"
     SINCE: ClassVar[int] = 1

@@ -1,22 +1,22 @@
 """Converts the queue state to snapshot records and back.
 
-Equal states produce identical records, regardless of their history. So data that exists only for speed (stale ids,
-chunk boundaries, heaps, the calendar) is not written. `records_of` takes a copy before it returns, and produces the
-records lazily while the state machine keeps running.
+Equal states must produce identical records. So the records omit internal details that depend on how the state was
+reached, such as ids of removed messages and the layout of heaps and timer tables. `records_of` copies the state, and
+then produces the records lazily while the state machine keeps running.
 
 | record | content |
 |---|---|
 | `["group", next_id, next_receipt, time_ms, has_more_idle]` | first record; the last field is written only if true |
 | `["queue", name, [settings...], [counters...], empty_since_ms]` | every queue, in order of creation |
-| `["dedup", queue, [[id, fields of Recent...]...]]` | each `dedup_id` that is reserved for a window, oldest first |
+| `["dedup", queue, [[id, fields of Recent...]...]]` | the ids in the queue's deduplication window, oldest first |
 | `["messages", [[id, fields of Message...]...]]` | every message, in id order |
 | `["order", queue, priority, [id...]]` | ready messages that were never delivered, in delivery order |
 | `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
 | `["moves", ...]`, `["move", ...]` | see `Moves.records` |
 
-The `consumer` of a message is `[name, node]`, and its `details` are a list of fields. Add new fields only at the
-end of a list. Trailing fields with default values are omitted, so that older releases can read the record. A
-restore derives the rest from the messages: the order of requeued messages, message groups, deadlines and counts.
+In a message, `consumer` is written as `[name, node]`, and `details` as a list of its fields. Add new fields only at
+the end of a list. Trailing fields with default values are omitted, so that older releases can read the record.
+Message groups, deadlines, counts and the order of requeued messages are not written; a restore recomputes them.
 """
 
 from collections.abc import Iterable, Iterator, Sequence
@@ -132,8 +132,8 @@ def _without_end(fields: list[Any], always: int, plain: Sequence[Any]) -> list[A
 def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
     """Fills an empty `store` from snapshot records. Raises ValueError for an unknown record."""
     restorer = Restorer(store)
-    #: Maps a queue to its `message_ttl` if an old release wrote the snapshot. That release copied the TTL into each
-    #: message, and the restorer removes the copy.
+    #: Queue name -> `message_ttl`, only for snapshots of an old release. That release copied the queue's TTL into
+    #: each message. The restorer needs the TTL to remove these copies.
     stamped: dict[str, int] = {}
     for record in records:
         match record:

@@ -20,7 +20,7 @@ Every = Annotated[float, Meta(ge=EVERY_S_MIN, le=DELAY_MS_MAX / 1000)]
 
 
 class ScheduleBody(Struct, forbid_unknown_fields=True):
-    """A message, as in a push, and the times at which it is enqueued."""
+    """A message and the times at which to enqueue it. The message fields are the same as in `queue.push`."""
 
     ONE_OF: ClassVar = (("cron", "every"),)
 
@@ -68,7 +68,7 @@ def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_b
 
 def _first_of(spec: Schedule) -> int:
     try:
-        # Validate the zone even for an interval, because responses show the due times in that zone.
+        # Validate the time zone even without `cron`, because responses show the due times in that zone.
         moment_of(spec.since_ms, spec.zone)
         first_ms = due_times_of(spec).after(spec.since_ms)
     except BadCron as error:

@@ -1,4 +1,4 @@
-"""Implements Redis's publish/subscribe commands. Numbers of subscribers count the clients of all nodes."""
+"""Implements Redis's publish/subscribe commands. Subscriber counts include the clients of all nodes."""
 
 from typing import Any
 
@@ -42,12 +42,12 @@ async def subscribe(session: Session, arguments: Arguments) -> Any:
     word, names, parts = arguments[0].lower(), arguments[1:], session.call.context.parts
     kind = _KINDS[word]
     for name in names:
-        # A pattern or a key event can concern any name, so `Channels` checks each of its messages instead.
+        # Check that the client may access the name. For patterns and key events, each message is checked instead.
         if kind != PATTERN and not is_local(kind, name) and not name.startswith(KEY_EVENTS_PREFIX):
             session.call.check_key(name)
     is_counted = not _is_local(kind, names) and await parts[Channels].catch_up()
     if not (is_counted or _is_local(kind, names) or names == [ALL]):
-        # Close the connection. Libraries subscribe again after they reconnect, but not after an error.
+        # There is no leader. Disconnect, because libraries subscribe again after a reconnect, but not after an error.
         session.is_ending = True
         return Replies()
     count, known, replies = _count(session, kind), set(names) & session.subscriptions.get(kind, {}).keys(), Replies()
@@ -58,7 +58,8 @@ async def subscribe(session: Session, arguments: Arguments) -> Any:
         replies.append(Push([word, name, count]))
     if not is_counted:
         return replies
-    # Confirm when `PUBLISH` counts the client at every node. Messages must not overtake the confirmation.
+    # Confirm only after the subscription is replicated, so that `PUBLISH` counts this client at every node. Until
+    # then, buffer the client's messages in `held`, because they must not arrive before the confirmation.
     held = session.held = bytearray()
     try:
         await parts[Registry].flush()
