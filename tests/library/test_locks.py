@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import time
 from itertools import count
 from typing import Any
 
@@ -31,6 +32,16 @@ async def test_lock_excludes_other_clients_and_other_tasks(mk, other, key):
         assert held.safe()
 
     assert await enter(other) > held.token
+
+
+async def test_a_wait_that_needs_several_requests_lasts_its_full_time(mk, other, key, monkeypatch):
+    monkeypatch.setattr("mufakat.locks.WAIT_SECONDS_MAX", 0.3)
+    async with mk.lock(key):
+        began = time.monotonic()
+        with pytest.raises(mufakat.LockTimeout):
+            await other.lock(key, wait=0.55).acquire()
+
+    assert time.monotonic() - began > 0.5
 
 
 async def test_lost_lock_cancels_its_block(mk, other, key):

@@ -410,7 +410,7 @@ class Lock:
             if answer["reason"] == "done":
                 self._client.owners.on_free(asker(), self.key, owner)
                 raise AlreadyDone(f"`{self.key}` is already done for {self.period}.", reason="done")
-            if until_s is not None and now_s() + wait >= until_s:
+            if until_s is not None and left_s <= WAIT_SECONDS_MAX:
                 for key in self.keys:
                     self._client.owners.on_free(asker(), key, owner)
                 holders = [str(holder["owner"]) for holder in answer.get("holders", ())]
