@@ -6,7 +6,7 @@ incarnation, so that a wiped disk is recognized. A node with an empty directory 
     empty ──all peers that reply are empty, and form a majority with this node──> founder of a new group
       ├──it is not a member, but may add itself──> learner whose node id is not bound yet
       ├──the leader finds its node id not bound yet, or bound to this directory──> admitted
-      └──it is not a member, or its node id is bound to another directory──> rejected until an operator adds it
+      └──not a member, or its id is bound to another directory──> rejected until an operator adds or replaces it
 
 A node with any data participates at once. An empty node may have forgotten votes that it granted and entries that
 it acknowledged, so it takes no part in Raft until it is admitted. The leader first commits an entry that binds the

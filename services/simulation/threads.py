@@ -65,12 +65,12 @@ class SimulatedThreads:
         self._alive[thread] = None
         self._resume_after(thread, thread.waits, self._loop.random.randint(*SWITCH_US))
 
-    def block(self, until_us: int | None) -> bool:
-        """Blocks this thread until it is woken, for at most `until_us` microseconds. Returns True if it was woken."""
+    def block(self, limit_us: int | None) -> bool:
+        """Blocks this thread until it is woken, for at most `limit_us` microseconds. Returns True if it was woken."""
         thread = getcurrent()
         assert isinstance(thread, Thread), "an event loop would block here forever"
-        if until_us is not None:
-            self._resume_after(thread, thread.waits, until_us, False)
+        if limit_us is not None:
+            self._resume_after(thread, thread.waits, limit_us, False)
         woken: bool = thread.parent.switch()
         return woken
 

@@ -33,7 +33,7 @@ class ScheduleBody(Struct, forbid_unknown_fields=True):
     ] = None
     every: Annotated[Every | None, Meta(description="Seconds from one due time to the next")] = None
     zone: Annotated[str, Meta(max_length=256, description="The time zone of `cron`, such as `Europe/Berlin`")] = "UTC"
-    missed: Annotated[Missed, Meta(description="The due times missed without a leader that still fire")] = "last"
+    missed: Annotated[Missed, Meta(description="Which due times missed in an outage still send a message")] = "last"
     delay: Delay = 0
     priority: Annotated[Priority, Meta(description="0 to 9, higher first")] = 0
     ttl: Annotated[Ttl | None, Meta(description="must be longer than `delay`")] = None
