@@ -60,7 +60,7 @@ class Histogram:
 
 
 class Family:
-    """A metric. It takes its name from the class attribute that it is assigned to."""
+    """A metric. Declared as a class attribute, such as `hits_total = CounterFamily(...)`, it gets that name."""
 
     def __init__(self, doc: str, *label_names: str) -> None:
         self.name = ""

@@ -1,9 +1,9 @@
-"""Defines the size limits of peer messages. Each row of this table must fit into the row above.
+"""Defines the size limits of peer messages. Each item in this table must fit into the item above it.
 
     packed value  `MESSAGE_BYTES_MAX` (`common.wire`), the most that a receiver accepts
     frame         one message, or several messages with a total of `FRAME_BYTES_MAX`
     message       one entry or command of any legal size, or several with a total of `append_bytes_max`
-                  (AppendEntries) or `FORWARD_BYTES_MAX` (Forward)
+                  (AppendEntries) or `FORWARD_BYTES_MAX` (commands that a follower forwards to the leader)
     command       `COMMAND_BYTES_MAX`, so that a single command and its overhead fit into a message
     request body  the setting `body_bytes_max`. A command is only slightly larger than its request body, and
                   `propose` rejects a command that is still too large.
@@ -21,20 +21,20 @@ MESSAGE_OVERHEAD_BYTES = 512
 #: Maximum overhead of an entry or command in a message, and maximum size of a packed number.
 ENTRY_OVERHEAD_BYTES = 32
 NUMBER_BYTES = 9
-#: Maximum size of the list of log indexes in a message, which names the writes that wait for cache invalidation.
-#: The list has at most 1024 indexes (`raft.core.lease_records.HELD_MAX`).
+#: A message may list the log indexes of writes whose responses are held back until caches are invalidated. This is
+#: the maximum size of that list, which has at most 1024 indexes (`raft.core.lease_records.HELD_MAX`).
 HELD_BYTES_MAX = 1024 * NUMBER_BYTES
 
 #: Maximum size of a packed command. An AppendEntries with only this command still fits into a frame.
 COMMAND_BYTES_MAX = MESSAGE_BYTES_MAX - (64 << 10)
-#: Maximum total size and number of the messages in a frame that has several. A receiver processes only complete
+#: Limits for a frame with several messages: their total size and their number. A receiver processes only complete
 #: frames, so on a slow link a large frame delays all its messages and their replies.
 FRAME_BYTES_MAX = 256 << 10
 FRAME_MESSAGES_MAX = 256
 
 
 def check_limits(config: CoreConfig) -> None:
-    """Raises ValueError if a core with this configuration could send a message that does not fit into a frame."""
+    """Raises ValueError if this Raft configuration allows a message that does not fit into a frame."""
     around = MESSAGE_OVERHEAD_BYTES + HELD_BYTES_MAX
     largest = {
         "a command alone": COMMAND_BYTES_MAX + ENTRY_OVERHEAD_BYTES + around,

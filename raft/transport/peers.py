@@ -3,8 +3,9 @@
 This node has a link to a peer while any of these conditions holds:
 
 - The peer is a member of one of this node's groups.
-- The settings list the peer, and a group has no addresses in its configuration yet.
-- The peer has a stream open to this node. A node whose log is behind may not have its leader in its configuration.
+- This node's settings list the peer, and the Raft configuration of some group has no addresses yet.
+- The peer has a stream (a long-lived connection) open to this node. This lets a node whose log is behind reply to a
+  leader that is not in its configuration yet.
 
 An address from the settings has priority over the configuration, because an operator can change the settings.
 """
@@ -79,10 +80,10 @@ class Peers:
         self._known = known
         self._observers = observers
         self._on_failure = on_failure
-        #: For each peer, the identity that it sent on each of its open streams, and the address that it reported.
+        #: By peer: the identity that it sent on each open stream (`_streams`), and its reported address (`_named`).
         self._streams: dict[NodeId, list[PeerClaims]] = {}
         self._named: dict[NodeId, str] = {}
-        #: The peers whose release is new enough to send group identities (`lives`), the ids of the groups' logs.
+        #: The peers that are new enough to send `lives`. A *life*, or group identity, is the id of a group's log.
         self._sends_lives: set[NodeId] = set()
         self._closing: set[asyncio.Task[None]] = set()
         self._started = False
@@ -142,8 +143,8 @@ class Peers:
         return peer in self._streams and peer in self._sends_lives
 
     def known_by(self, group: str, peer: NodeId) -> int | None:
-        """Returns the highest log version that `peer` supports, or None if it is disconnected or has a new disk.
-        With several streams, returns the minimum, because the stream of a dead process can still look open.
+        """Returns the newest log format that `peer` supports, or None if it is disconnected or has a new disk.
+        After the peer restarts, its old stream may still look open. The lowest version of all streams then counts.
         """
         node = self.nodes[group]
         streams = self._streams.get(peer, ())

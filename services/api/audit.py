@@ -38,7 +38,7 @@ class AuditEntry:
 
     @contextmanager
     def recording(self) -> Iterator["AuditEntry"]:
-        """Writes the entry when the block ends. An exception determines the result."""
+        """Writes the entry when the block ends. If the block raises, the error becomes the `result`."""
         try:
             yield self
         except BaseException as error:
@@ -54,8 +54,8 @@ class AuditEntry:
             _logger.info("audit", **self._fields())
 
     def write_sparsely(self, target: str = "") -> None:
-        """Writes the entry unless an equal token, operation, result and `target` were written in the last seconds.
-        Otherwise a client without the role `admin` could push the other lines out of the rotated file."""
+        """Writes the entry, but skips recent repeats with the same token, operation, result and `target`. Otherwise
+        a client without the role `admin` could flood the log, until log rotation deletes the important lines."""
         fields = self._fields()
         _sparse.info("audit", f"{fields['token']} {self.operation} {self.result} {target}", **fields)
 

@@ -1,13 +1,13 @@
 """Implements cache reads. A line is a key with its value. A read takes one of four paths:
 
-- A line that this node has cached is served from memory, with no message (a local hit, `source: local`).
+- A line that this node has cached is served without asking another node (a *local hit*, `source: local`).
 - Otherwise, a read with `stale_ok` is served from this node's replica, which may be outdated (`source: replica`).
-- A missing key costs a ReadIndex round and no log entry (`hit: false`), unless the key was removed recently.
-- Any other read is a fill: a `Fill` command in the log, after which this node may cache the line. With `wait` or
+- A missing key is confirmed by a ReadIndex round (`hit: false`). A recently removed key needs a fill instead.
+- Any other read is a *fill*: a `Fill` command in the log, after which this node may cache the line. With `wait` or
   `lease_ttl`, a missing key always needs a fill, which may grant the fill lease (the right to compute the value).
 
-Only `services.cache.local.coherence` decides whether a read is a local hit. The result of a fill comes from
-`apply`, never from a later read of the state machine.
+Only `services.cache.local.coherence` decides whether a read is a local hit. A fill returns the value that the key
+had when the `Fill` was applied, even if this node's replica has a newer value by the time of the response.
 """
 
 from collections.abc import Iterable
@@ -43,7 +43,7 @@ FILL_RETRIES_MAX = 3
 RETRY_S_MAX = 1.0
 
 _ABSENT = {"hit": False, "val": None, "state": "I"}
-#: The result that `_count_reads` gets for a local hit.
+#: Represents a local hit in the list of results for `_count_reads`.
 _HELD = {"hit": True}
 
 
@@ -98,8 +98,8 @@ async def read_many(call: Call, asked: KeysBody) -> list[Item]:
 
 
 class SupersededLine(Struct, frozen=True):
-    """The value that a fill returned, if the line was changed or removed before the result arrived here. A fill
-    does not return the expiry time, so this object has no `expires_at`."""
+    """The value that a fill returned. It stands in for a `Line` that was changed or removed before the fill's result
+    arrived. It has no `expires_at`, because a fill does not return the expiry time."""
 
     value: bytes | Collection
     version: int
@@ -135,10 +135,10 @@ async def _read_through_log(call: Call, coherence: Coherence, keys: list[str]) -
 
 
 async def existing_keys(call: Call, keys: list[str]) -> list[str]:
-    """Returns the `keys` that exist, for a listing. Omits a key only if no other node can still serve it.
+    """Returns the `keys` that exist, for a listing. A key that the listing omits must not be readable on any node.
 
-    Another node may not know yet that a key was removed or has expired. If that is possible, this function
-    replicates a `Barrier`. Its result arrives only after all nodes have stopped serving such keys.
+    Another node may still serve a removed or expired key from its cache. If that is possible, this function writes
+    a `Barrier` command to the log. Its result arrives only after all nodes have stopped serving such keys.
     """
     node = call.node()
     coherence: Coherence = call.context.parts[Coherence]

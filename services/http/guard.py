@@ -32,7 +32,7 @@ from mufakat_server.services.api.table import Table
 #: Maximum number of valid `Host` values to cache.
 _HOSTS_KEPT_MAX = 256
 
-#: Names for the local host, also from inside a container. They are safe, because `.internal` is not public DNS.
+#: Names of the local host, also as seen from a container. No attacker can register a name under `.internal`.
 _LOOPBACK_NAMES = frozenset({"localhost", "host.docker.internal", "host.containers.internal"})
 
 #: Safe values of `Sec-Fetch-Site`. None: not a browser. "none": the user opened the URL, for example by typing it.
@@ -151,7 +151,7 @@ class Guard:
 
 
 def _default_role(request: web.Request) -> Right:
-    """Returns the lowest role that may send a request that is not an operation."""
+    """Returns the role that a request needs if it matches no API operation."""
     if request.method == hdrs.METH_OPTIONS and request.path in WHOLE_SERVER_PATHS:
         return "public"
     return "reader" if request.match_info.route.resource is None else default_role(request.method)
@@ -176,7 +176,7 @@ def _secret_of(headers: CIMultiDictProxy[str]) -> str:
     scheme, _, token = headers.get(_AUTHORIZATION, "").partition(" ")
     if scheme.lower() == "bearer":
         return token.strip()
-    # Look for the token in the subprotocols. Ignore another `Authorization` scheme, which is meant for a proxy.
+    # Look for the token in the subprotocols. Any other `Authorization` scheme is meant for a proxy.
     for offered in ",".join(headers.getall(_SUBPROTOCOLS, ())).split(","):
         name = offered.strip()
         if name.startswith(TOKEN_SUBPROTOCOL):

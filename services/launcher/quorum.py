@@ -1,7 +1,7 @@
-"""Warns before a command ends so many nodes that a group loses its majority.
+"""Warns before a command stops so many nodes that a Raft group loses its majority.
 
-A person at a terminal must confirm. Without a terminal the command warns and continues, because scripts for
-earlier releases stop nodes without `--force`.
+A person at a terminal must confirm. Without a terminal the command warns and continues, so that existing scripts,
+which stop nodes without `--force`, keep working.
 """
 
 import os
@@ -15,7 +15,7 @@ from mufakat_server.services.launcher.errors import ClusterError
 
 
 def confirm_outage(view: ClusterView, node_ids: Collection[str]) -> None:
-    """Returns if the nodes may be ended. Raises ClusterError if the user declines."""
+    """Warns and asks for confirmation if stopping the nodes causes an outage. Raises ClusterError on a "no"."""
     warnings = outages(view, node_ids)
     if not warnings:
         return
@@ -34,14 +34,14 @@ def confirm_outage(view: ClusterView, node_ids: Collection[str]) -> None:
 
 
 def outages(view: ClusterView, node_ids: Collection[str]) -> list[str]:
-    """Describes the groups that have a majority now, and have none without these nodes."""
+    """Returns warnings for the groups that have a majority now, but would lose it without these nodes."""
     found: dict[str, list[str]] = {}
     for group in dict.fromkeys(group for member in view.nodes for group in member.memberships):
         voters = view.voters(group)
         needed = len(voters) // 2 + 1
         reports = {each.node.id: each.report for each in voters if each.report}
         running = {node_id: report.groups[group] for node_id, report in reports.items() if group in report.groups}
-        # During an election no voter is ready, so all that run the group count.
+        # During an election no voter is ready. In that case, count every running voter as working.
         working = [node_id for node_id, state in running.items() if state.ready] or list(running)
         ending = [node_id for node_id in running if node_id in node_ids]
         left = len({*working} - {*ending})
@@ -64,8 +64,8 @@ def can_ask() -> bool:
     if not (sys.stdin and sys.stdin.isatty() and sys.stderr and sys.stderr.isatty()):
         return False
     try:
-        # A background job is suspended when it reads from its terminal.
+        # Ask only in the foreground, because a background job is suspended when it reads from its terminal.
         return sys.platform == "win32" or os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
     except OSError:
-        # This terminal does not control the process, so reading from it suspends nothing.
+        # stdin is not the controlling terminal of this process, so reading from it cannot suspend the process.
         return True

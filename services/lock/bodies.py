@@ -19,7 +19,7 @@ WAIT_S_MAX = 3600
 SLOTS_MAX = 1000
 #: Maximum number of locks in one page of a list.
 LIST_MAX = 1000
-#: Maximum `limit` of edges per page of the wait-for graph. A page never splits a lock, so it can exceed `limit`.
+#: Maximum `limit` for a page of the wait-for graph. All edges of a lock share a page, which may then exceed `limit`.
 EDGES_MAX = 1000
 
 Ttl = Annotated[float, Meta(gt=0, le=TTL_S_MAX)]
@@ -74,7 +74,7 @@ class AcquireManyBody(Struct, forbid_unknown_fields=True, kw_only=True):
 
 
 class HoldBody(OwnedBody, forbid_unknown_fields=True, kw_only=True):
-    """Identifies an owner's hold of a lock. `mode` is accepted and ignored: an owner has only one hold per key."""
+    """Identifies a lock that an owner holds. `mode` is ignored, because an owner holds a key in only one mode."""
 
     token: Annotated[Token | None, Meta(description="only if the hold has this token")] = None
     mode: Raw = field(default_factory=Raw)
@@ -185,7 +185,7 @@ def force_release_of(body: ForceReleaseBody, context: NodeContext) -> ForceRelea
 
 
 def centre_of(body: GraphQuery, context: NodeContext) -> tuple[str, str]:
-    """Returns the `(key, owner)` at the centre of the graph. At most one is set; both are "" for the whole graph."""
+    """Returns the `(key, owner)` at the centre of the graph. An unused part is "". ("", "") means the whole graph."""
     key = owner = ""
     if body.key is not None or body.name is not None:
         key = key_of(body, context)

@@ -6,12 +6,11 @@ Recovery replaces the group's data directory in three steps. For a group whose d
     2. Rename the old directory `lock` to `lock.recovered-TIME`.
     3. Rename `lock.recovering-TIME` to `lock`.
 
-An interruption before step 2 changes nothing. After step 2, `finish_recovery` can do step 3. Until then, a starting
-node does not create an empty `lock` directory (`raft.storage.side_directories`).
+An interruption before step 2 changes nothing. After an interruption between steps 2 and 3, `finish_recovery` does
+step 3. A node that starts in between does not create an empty `lock` directory (`raft.storage.side_directories`).
 
 The group gets a new identity (`life`, see `raft.group_identity`), so it rejects nodes that still have the old data.
-Counters such as fencing tokens jump forward (`services.offline.restore`): the lost nodes may have issued higher
-values.
+Counters such as fencing tokens jump forward, because the lost nodes may have issued values that this disk lacks.
 """
 
 import secrets
@@ -41,7 +40,7 @@ class Recovery:
     """The state of the new single-node group, ready to be written."""
 
     disk: Disk
-    #: The start of the new log. The configuration has the only voter and the new group identity.
+    #: The snapshot that starts the new log. Its configuration has one voter and the new group identity.
     meta: SnapshotMeta
     chunks: tuple[bytes, ...]
 

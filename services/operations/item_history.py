@@ -1,4 +1,4 @@
-"""Implements the operations that return the last 15 minutes of one lock, one queue or one prefix of cache keys.
+"""Implements the operations that return 15 minutes of metrics for one lock, one queue or one cache key prefix.
 
 They use POST, because the first request for an item starts its recording (`common.item_history`). They read only
 this node's samples, so they work without a leader.
@@ -21,7 +21,7 @@ from mufakat_server.services.lock.local.history import LockHistory
 from mufakat_server.services.operations.history import last_sample_at
 from mufakat_server.services.queue.local.history import QueueHistory
 
-#: Maximum length of a prefix. It exceeds the longest key, because a node's settings define that length.
+#: Maximum length of a prefix. It is larger than any key length that a node's settings can allow.
 PREFIX_LENGTH_MAX = 16_384
 #: The errors of a node that is still starting, or whose data is damaged.
 _START = ("no_leader", "no_quorum", "storage_failed", "stopping")
@@ -81,7 +81,7 @@ async def prefix_history(call: Call, body: PrefixHistoryBody) -> ItemSamples:
 
 def _samples(call: Call, kind: type[ItemHistory], name: str) -> ItemSamples:
     context = call.context
-    # This raises if the group's data is damaged. The node then has no history of the group.
+    # Called only as a check: it raises if this node's data of the Raft group is damaged, so no history exists.
     call.node()
     columns = context.parts[kind].request(name)
     ends_at = last_sample_at(context)

@@ -1,6 +1,6 @@
-"""Wraps API operations so that they check the prefixes of a token and write the audit log.
+"""Wraps API operations so that they enforce the restrictions of access tokens and write the audit log.
 
-A node wraps only the operations that need it, so a cluster without prefixes pays nothing for them.
+A token may be restricted to names with certain prefixes. If no token is, only the audited operations are wrapped.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
@@ -17,7 +17,7 @@ from mufakat_server.services.operations.prefix_rules import check_request
 
 
 def restricted(table: Table, tokens: Iterable[Token]) -> Table:
-    """Returns the table that a node with these tokens serves."""
+    """Returns a copy of the table of operations, with the wrappers that these tokens and the audit log need."""
     has_prefixes = any(token.is_limited for token in tokens)
     return Table(_wrapped(each) if has_prefixes or each.is_audited else each for each in table)
 

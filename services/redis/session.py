@@ -30,7 +30,7 @@ READ_KEYS_MAX = 10_000
 _WHILE_SUBSCRIBED = frozenset(
     {"subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset"}
 )
-#: Number of fields or members in each part of a command that is too much work for one log entry.
+#: A command that is too large for one log entry, such as a huge `HSET`, runs in parts of this many fields or members.
 ITEMS_PER_PART = 500
 ZADD_FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 
@@ -62,7 +62,7 @@ class QueuedBytes:
 @dataclass(eq=False, slots=True)
 class Session:
     call: RedisCall
-    #: Number of this connection at this node.
+    #: The id of this connection, unique on this node.
     id: int
     #: True if clients must authenticate with an access token.
     has_tokens: bool
@@ -81,9 +81,9 @@ class Session:
     is_aborted: bool = False
     queued_bytes: int = 0
     watch: Watch | None = None
-    #: The channels or patterns of each kind that has some (`services.redis.channels`).
+    #: The subscribed names by kind (channel, pattern or shard channel). A kind without subscriptions is absent.
     subscriptions: dict[int, dict[bytes, None]] = field(default_factory=dict)
-    #: While a subscription is not confirmed: the encoded messages that must follow the confirmation.
+    #: Buffers Pub/Sub messages while a `SUBSCRIBE` is in progress, so that they are sent after its reply.
     held: bytearray | None = None
     #: Set while the client is blocked.
     waiter: Waiter | None = None
@@ -98,7 +98,7 @@ class Session:
 
     @property
     def can_read_directly(self) -> bool:
-        """True if reads may skip `answer`: the client is authorized and uses no `MULTI`, tracking or Pub/Sub."""
+        """True if reads may bypass `answer()`: the client is authorized and uses no `MULTI`, tracking or Pub/Sub."""
         return (
             self.queue is None
             and self.tracked is None
@@ -108,7 +108,7 @@ class Session:
 
     @property
     def can_write_directly(self) -> bool:
-        """True if writes may bypass `answer`, too, because the client's role permits them."""
+        """True if `can_read_directly` is true and the client's role also permits writes."""
         token = self.call.token
         return self.can_read_directly and (token is None or token.role != "reader")
 
@@ -147,10 +147,10 @@ class Session:
         return await self.run_command(command, arguments)
 
     async def run_command(self, command: Command, arguments: Arguments) -> Any:
-        """Runs the `on_staged` implementation of a command, and returns its reply or raises its error."""
+        """Runs a command that works on keys, and returns its reply or raises its error."""
         if command.is_read and (len(keys := command.keys_of(arguments)) <= 1 or command.name == "mget"):
-            # A read of one key needs no batch. Neither does `MGET`, which reads each key separately. Other reads of
-            # several keys must be atomic, so they run in a batch.
+            # Commands normally run in a batch, which is atomic. A read of one key does not need that. Neither does
+            # `MGET`, which reads each key separately. Other reads of several keys must be atomic.
             try:
                 return await self._read(command, arguments, keys)
             except RowNotRead:
@@ -168,7 +168,7 @@ class Session:
         return await self._run_in_parts(command, arguments, first, ITEMS_PER_PART * command.item_words)
 
     async def _run_in_parts(self, command: Command, arguments: Arguments, first: int, words: int) -> Any:
-        """Runs the command once for every `words` arguments from `first` on. Returns the sum of the replies."""
+        """Splits `arguments[first:]` into parts of `words` arguments, runs each part, and sums integer replies."""
         parts = [[*arguments[:first], *arguments[at : at + words]] for at in range(first, len(arguments), words)]
         replies = [await self.run_alone(partial(run_one, self, command, part), is_read=False) for part in parts]
         return sum(replies) if isinstance(replies[0], int) else replies[0]
@@ -217,7 +217,7 @@ class Session:
             raise RedisError("NOAUTH Authentication required.")
         self.call.check_role(command.right, arguments)
         if self.call.is_limited:
-            # `StagedChanges` checks each key again. This check rejects a transaction or a long `DEL` as a whole.
+            # Keys are checked again when they are accessed. Checking early rejects a whole `MULTI` or a long `DEL`.
             for key in command.keys_of(arguments):
                 self.call.check_key(key)
 
@@ -226,7 +226,7 @@ class Session:
         self.connection.usage.user = None if token is None else token.name
 
     def uses(self, *libraries: bytes) -> bool:
-        """Returns True if the client has named one of these libraries, given in lower case, in `CLIENT SETINFO`."""
+        """Returns True if the client's library name (`CLIENT SETINFO`) starts with one of these lower-case names."""
         return self.library.get("LIB-NAME", b"").lower().startswith(libraries)
 
     def reset(self) -> None:

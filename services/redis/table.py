@@ -30,15 +30,16 @@ class Command:
     arity: int
     right: Right
     keys: KeyPositions = NO_KEYS
-    #: The implementation. If both are set, `on_staged` runs in transactions and scripts, and `on_session` elsewhere.
+    #: The implementations. `on_staged` works on keys, through a buffer of uncommitted changes. `on_session` gets the
+    #: client's session. If both are set, `on_staged` runs in transactions and scripts, and `on_session` elsewhere.
     on_staged: OnStaged | None = None
     on_session: OnSession | None = None
     is_queued: bool = True
-    #: For a command that may run in parts: the number of arguments of each field or member. Otherwise 0.
+    #: Arguments per item (2 for `HSET`, 1 for `SADD`) if a very large command may be split into parts. Otherwise 0.
     item_words: int = 0
     #: The arity of each subcommand, if the command has some.
     subcommands: Mapping[bytes, int] | None = None
-    #: The last part of the name of the module that defines the command. The docs group the commands by it.
+    #: The name of the module that defines the command, such as `hashes`. The docs group the commands by it.
     family: str = ""
     #: True for `EVAL` and its variants. Their second argument counts the keys, but a script may use other keys too.
     runs_script: bool = field(init=False)
@@ -83,8 +84,8 @@ def data(
     item_words: int = 0,
     subcommands: Mapping[bytes, int] | None = None,
 ) -> Callable[[OnStaged], OnStaged]:
-    """Registers a command on keys. It runs on a `StagedChanges`, so it also works in pipelines, `MULTI` and
-    scripts. With `is_admin`, it affects whole databases, and its `connection` variant must be a coroutine."""
+    """Registers a command that works on keys. Such a command also works in pipelines, `MULTI` and scripts.
+    `is_admin` marks a command like `FLUSHDB`. If `connection` also registers it, that variant must be a coroutine."""
 
     def add(run: OnStaged) -> OnStaged:
         right: Right = "admin" if is_admin else "client" if writes else "reader"
@@ -99,8 +100,8 @@ def data(
 def connection(
     name: str, arity: int, *, right: Right = "reader", is_queued: bool = True
 ) -> Callable[[OnSession], OnSession]:
-    """Registers a command on the connection or on the whole keyspace. It may be a coroutine. If `data` has
-    registered the command, this adds its variant for use outside transactions and scripts."""
+    """Registers a command that works on the connection or on the whole keyspace. The function may be a coroutine.
+    If `data` has registered the same name, the function is used only outside transactions and scripts."""
 
     def add(run: OnSession) -> OnSession:
         command = Command(name, arity, right, is_queued=is_queued, family=_family_of(run))
@@ -130,8 +131,8 @@ def metric_name_of(arguments: Arguments) -> str:
 
 
 def unknown_command_text(arguments: Arguments) -> str:
-    """Returns the error text for an unsupported or unknown command. A hint comes last, because clients recognize
-    the beginning of Redis's text and then use another command."""
+    """Returns the error text for an unsupported or unknown command. The text starts as in Redis and ends with our
+    hint, because clients match the start of the text to fall back to another command."""
     name = text_of(arguments[0])
     if name.upper() in CLUSTER_COMMANDS:
         return NO_CLUSTER

@@ -1,10 +1,10 @@
 """Decides when a blocked Redis client tries its command again, so that clients are served in order of arrival.
 
-A blocked client costs nothing while it sleeps. When an entry writes its key, the node wakes as many clients as the
-key has elements for, oldest first. They run their commands as usual, so a wrong decision here cannot lose an element.
+A client that is blocked, for example in `BLPOP`, costs nothing while it sleeps. When its key is written, the node
+wakes one client per element, oldest first. Waking removes no element: each client just runs its command again.
 
-Each node publishes the arrival time of its oldest client (`services.redis.registry`). A node lets an older client of
-another node go first, but only for `PATIENCE_SECONDS`, because that node may be frozen.
+For each key, a node publishes in a replicated table when its oldest client arrived. If another node has an older
+client, this node lets that client go first. It waits only `PATIENCE_SECONDS`, because the other node may be frozen.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ from mufakat_server.services.redis.registry import Registry
 PATIENCE_SECONDS = 0.1
 #: Maximum number of clients that are woken in one iteration of the event loop.
 WOKEN_PER_TURN_MAX = 100
-#: Only this much of a group's name is published. Groups that share it merely take turns.
+#: Consumer group names are cut to this length when published. Groups with equal cut names only delay each other.
 GROUP_BYTES_MAX = 256
 
 
@@ -36,14 +36,15 @@ class Demand(NamedTuple):
 
     name: str
     kind: str
-    #: Clients of the same group compete for the elements. None if reading takes nothing away from other clients.
+    #: Clients with the same `group` compete for elements. It is b"" for pops, and the consumer group for
+    #: `XREADGROUP`. It is None for `XREAD`, which takes nothing away from other clients.
     group: bytes | None
-    #: Returns how many clients the value can serve, or None if the command would fail. A missing key is None.
+    #: Returns how many clients a value can serve, or None if the command would fail. For a missing key, pass None.
     supply: Callable[[Collection | None], int | None]
 
     @property
     def row(self) -> bytes:
-        """The name of the client's queue in the table of subscriptions."""
+        """The name under which the arrival time is published for this key, kind and group."""
         group = b"" if self.group is None else b":" + self.group[:GROUP_BYTES_MAX]
         return b"%b\0%b%b" % (self.name.encode(), self.kind.encode(), group)
 
@@ -62,7 +63,7 @@ class Waiter:
     def __init__(self, demands: Sequence[Demand], arrived_ms: int) -> None:
         self.demands = demands
         self.arrived_ms = arrived_ms
-        #: Done while the client tries its command.
+        #: Pending while the client sleeps. Done once the client is woken to try its command.
         self.woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         #: The reason why the client must stop waiting.
         self.error: Exception | None = None
@@ -77,7 +78,7 @@ class _Queue:
 
     def __init__(self) -> None:
         self.waiters: dict[Waiter, Demand] = {}
-        #: Runs while elements are left for another node. `is_impatient` is set when it has fired.
+        #: Runs while this node lets an older client of another node go first. It sets `is_impatient` when it fires.
         self.timer: asyncio.TimerHandle | None = None
         self.is_impatient = False
 
@@ -103,7 +104,7 @@ class Waiters:
         return len(self._all)
 
     def has_spare(self, demands: Iterable[Demand]) -> bool:
-        """Returns whether a new client may try at once, because one key has more elements than blocked clients."""
+        """Returns True if one of the keys has more elements than blocked clients, so a new client need not queue."""
         for demand in demands:
             supply, older = self._supply(demand), 0
             if supply and demand.group is not None:
@@ -162,13 +163,13 @@ class Waiters:
                 del queues[demand.kind, demand.group]
             if not queues:
                 del self._queues[demand.name]
-        # The client may have been woken for an element that it has not taken.
+        # The client may leave without taking the element that it was woken for. Offer it to the next client.
         self._examine(demand.name for demand in waiter.demands if demand.group is not None)
         while self._unsubscribe and not self._all:
             self._unsubscribe.pop()()
 
     def _supply(self, demand: Demand) -> float:
-        """Returns how many clients the key can serve. If their commands would fail, all of them must learn that."""
+        """Returns how many clients the key can serve. Infinite if the command would fail: all get the error."""
         line = self._node.machine.inner.line(demand.name)
         value = line.value if line is not None and line.is_live(self._node.cluster_time_ms()) else None
         if value is not None and (isinstance(value, bytes) or value.kind != demand.kind):
@@ -177,7 +178,7 @@ class Waiters:
         return inf if supply is None else supply
 
     def _arrivals_elsewhere(self, demand: Demand) -> list[tuple[int, str]]:
-        """Returns the arrival time of the oldest client of each other node, with that node."""
+        """Returns `(arrival time of its oldest client, node id)` for each other node that has competing clients."""
         row, own = demand.row, self._node.id
         return [(rows[row], node) for node, rows in self._registry.rows(BLOCKED) if node != own and row in rows]
 

@@ -6,10 +6,9 @@
 
     ["shared", [bytes, ...], nil, nil]
 
-A group's *log version* determines which commands and fields all its members support. Trailing fields that a later
-version added (`FIELDS_SINCE`) are omitted while they have their default value. `propose` rejects a command that
-needs a higher version than this node has applied. Checking only this node is enough: it has applied the entry that
-raised the version, so that entry is committed and precedes the command in the log of every future leader.
+A group's *log version* tells which commands and fields all its members support. A log entry raises the version.
+`propose` rejects a command that needs a higher version than this node has applied. This local check is enough: an
+applied entry is committed, so every node applies the version change before the new command.
 """
 
 from collections.abc import Callable, Coroutine, Sequence
@@ -68,7 +67,7 @@ def propose(
 def encode_command(
     command: Command, *, idempotency_key: str | None = None, fingerprint: bytes | None = None
 ) -> bytes:
-    """Encodes a command as a log entry. Omits new trailing fields with default values, so older nodes can read it."""
+    """Encodes a command as a log entry. For older nodes, omits newer trailing fields that have their default."""
     struct: Any = command
     values = astuple(struct)
     later_fields = getattr(struct, "FIELDS_SINCE", None)
@@ -92,8 +91,8 @@ unpack_command = known_unpacker(tuple[str, list[Any], str | None, bytes | None])
 def fingerprint(command: Any) -> bytes:
     """Returns a 16-byte hash that detects the reuse of an idempotency key for a different request.
 
-    The hash omits fields that differ between retries. It also omits newer fields (`ADDED`) that have their default
-    value, so a response that was stored before an upgrade still matches afterwards.
+    The hash omits fields that differ between retries. It also omits fields that a later release added (`ADDED`), if
+    they have their default value. So a request has the same hash before and after an upgrade.
     """
     added: dict[str, Any] = getattr(command, "ADDED", {})
     asked = {

@@ -1,8 +1,8 @@
 """Stores the response for each `Idempotency-Key` in the replicated state, one *row* per key.
 
 A request that must wait, such as for a lock, is a *waiter*. Its row first holds `{"waiting": True}` and later the
-final result. If the request is cancelled, even after it got the lock, the row is removed and the key counts as
-unused. The general rule is that undoing an effect also removes its stored response.
+final result. If the request is cancelled, its effect is undone, even if it already got the lock. Its row is then
+removed too, so that a retry with the same key runs as a new request.
 
 A response is stored for ten minutes of cluster time (the group's replicated clock) from the first use of its key.
 If the table exceeds its limits, the oldest rows are evicted early; `forgotten_early` counts them.
@@ -33,8 +33,8 @@ LIMITS = (
 ANSWER_BYTES_MAX = 5 << 20
 #: Maximum number of expired rows that are removed when one command is applied.
 FORGOTTEN_PER_ENTRY_MAX = 64
-#: Maximum number of rows evicted for one new row. This makes enough space for the largest response. After a limit
-#: was lowered, the table may still be too large, and later entries continue the eviction.
+#: Maximum number of rows evicted for one new row. That many rows always free enough space for the largest response.
+#: If an operator lowers a limit, the table may need more evictions, which later entries do.
 EVICTED_PER_ENTRY_MAX = 20_000
 #: The `reason` codes of temporary rejections. These results are not stored, so a retry can succeed.
 NOT_DONE = frozenset({"quota", "overloaded"})
@@ -139,7 +139,7 @@ class IdempotencyTable:
 
     def snapshot(self) -> tuple[int, Iterator[list[Any]]]:
         """Returns the number of rows and an iterator over them."""
-        # Rows are never reordered, so the plain dict methods give the right order. They are ten times faster.
+        # `dict` methods are ten times faster than `OrderedDict`'s. The order is the same, as rows are never moved.
         keys, rows = list(dict.keys(self._rows)), list(dict.values(self._rows))
         return len(rows), ([key, *row] for key, row in zip(keys, rows, strict=True))
 
@@ -148,8 +148,8 @@ class IdempotencyTable:
             self._put(key, Row(*fields))
 
     def take_over(self, table: "IdempotencyTable") -> None:
-        """Adopts the rows of `table`, which must not be used afterwards. This takes constant time, because it runs
-        while an entry is applied and clients wait."""
+        """Adopts the rows of `table`, which must not be used afterwards. The rows are not copied, because that
+        would delay the log entry that is being applied."""
         self._rows, self._waiters, self.bytes = table._rows, table._waiters, table.bytes
 
     def _put(self, key: str, row: Row) -> None:

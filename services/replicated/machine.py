@@ -2,8 +2,8 @@
 
 `ReplicatedMachine` decodes commands (`services.replicated.envelope`), encodes snapshots, and returns the stored
 response for a repeated `Idempotency-Key`, marked with `"replayed": true`. Stored responses are replicated state, so
-they survive failovers, restarts and snapshots. It also tracks the *log version*, which determines the commands that
-all members support. Version 0 means the rules of the old release `fc3f489`.
+they survive failovers, restarts and snapshots. It also tracks the *log version*, a number that tells which commands
+all members support. Log version 0 means that commands are applied exactly as the old release `fc3f489` did.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 Row = list[Any]
 #: A snapshot chunk ends when it reaches this size.
 CHUNK_BYTES = 32 << 10
-#: The first chunk of a backup of a group with log version 0. Only backups have it: an ordinary snapshot of version
-#: 0 must stay readable for release `fc3f489`.
+#: Marks a backup as log version 0, and is its first chunk. Ordinary snapshots of version 0 omit this marker,
+#: because release `fc3f489` must be able to read them.
 VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
 #: Topic of the event that reports a new log version.
 RAISED_TOPIC = "version.raised"
@@ -37,14 +37,14 @@ class ServiceMachine(Protocol):
 
     @property
     def COMMANDS(self) -> tuple[type[Command], ...]: ...
-    #: Read `limits.in_force` at each use. `ReplicatedMachine` updates the values and saves them in snapshots.
+    #: `ReplicatedMachine` changes these limits and saves them in snapshots. Do not cache their values.
     limits: Limits
 
     def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]: ...
 
     def can_batch(self, command: Any) -> bool:
-        """Returns True if the command may share an entry with other commands. The proposing node calls this. Such a
-        command must be cheap, because an entry is applied without interruption."""
+        """Returns True if the command may be batched with others in one log entry. The proposing node calls this.
+        Only cheap commands qualify, because the whole entry is applied without a pause."""
 
     def to_store(self, answer: dict[str, Any]) -> dict[str, Any]:
         """Returns the part of a result that must be stored so that `repeat` can rebuild it."""
@@ -59,7 +59,7 @@ class ServiceMachine(Protocol):
         """
 
     def advance(self, context: ApplyContext, command: Any = None) -> None:
-        """Runs the timers due at the entry's time. If a `command` follows, do little work, because a client waits."""
+        """Runs the timers due at the entry's time. Before a `command`, runs only a few, to keep its latency low."""
 
     def next_due_ms(self) -> int | None: ...
 
@@ -73,15 +73,15 @@ class ServiceMachine(Protocol):
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
         """Skips the next `count` ids or tokens, and all below `floor`. `mufakat restore` and `mufakat recover` can
-        lose the end of the log, and clients may still hold numbers that were issued there."""
+        lose the last log entries, and the numbers that those entries issued must not be issued again."""
 
 
 class Version0Machine(ServiceMachine, Protocol):
     """The state machine of a service with the rules of log version 0."""
 
     def hand_over(self, context: ApplyContext, to: Any) -> None:
-        """Moves all state into `to`, an empty state machine with the current rules. Data that version 0 would have
-        kept is not dropped, even if it exceeds a current limit."""
+        """Moves all state into `to`, an empty state machine with the current rules. Data is moved even if it exceeds
+        a limit of the current rules."""
 
 
 class Version0Rules(NamedTuple):
@@ -173,7 +173,8 @@ class ReplicatedMachine:
         self, context: ApplyContext, command: Any, key: str, fingerprint: bytes
     ) -> dict[str, Any] | None:
         """Returns the result for a key that was used before, or None if the command must be applied."""
-        # Run the timers first, because they may complete the waiting request that this command repeats.
+        # The first request with this key may still be waiting, e.g. for a lock. A due timer may end it, so run the
+        # timers first. In a batched entry, only the first command (`part` 0) runs them.
         if not context.part:
             self.inner.advance(context, None if type(command) in _COMMANDS else command)
             self._settle(context)
@@ -214,8 +215,8 @@ class ReplicatedMachine:
         return self._encode(self.version, self.limits.row(), tables)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Builds the restored state separately, and replaces the current state when it is complete. This may run on
-        another thread if no entry is applied in the meantime.
+        """Builds a new state from a snapshot, and then replaces the current state with it. This may run on another
+        thread if no entry is applied in the meantime.
 
         Raises:
             UnknownVersion: the snapshot has a newer log version than this release supports.
@@ -238,8 +239,7 @@ class ReplicatedMachine:
         self.idempotency, self.inner = self._empty_state(VERSION_0)
 
     def leave_version0(self, context: ApplyContext | None = None) -> None:
-        """Moves all state from version 0 to the current rules. `context` belongs to the entry being applied, if
-        any."""
+        """Converts all state from version 0 to the current rules. `context` is None if no entry is being applied."""
         if self.version != VERSION_0:
             return
         before, answers = self.inner, self.idempotency
@@ -296,10 +296,10 @@ class ReplicatedMachine:
     def _encode(
         version: int, limits: Row, tables: tuple[tuple[int, Iterator[Row]], Iterator[Row]]
     ) -> Iterator[bytes]:
-        """Yields chunks of about `CHUNK_BYTES`. Each chunk is a list of packed records. The records are packed one
-        at a time, so the size is exact and each step of the iterator is short.
+        """Yields chunks of about `CHUNK_BYTES`. Each chunk is a list of packed records. Packing one record at a time
+        gives the exact size of a chunk, and keeps the work per chunk small.
 
-        The order is: `{"version": version}` if the version was raised, the list of limits if any were set, the
+        The order is: `{"version": version}` (only above `FIRST_VERSION`), the limits (only if any were set), the
         number of stored responses, the stored responses, and the records of the service.
         """
         (count, saved), inner = tables

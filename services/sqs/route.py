@@ -1,7 +1,7 @@
 """Routes SQS requests, which arrive as `POST /` or `POST /{account}/{queue}` on the ordinary client port.
 
-This module handles only SQS requests and has no code for specific operations. Every error is returned in the
-protocol of the request, with a status or a code that tells an SDK whether to retry.
+SQS has two protocols: JSON, where the header `X-Amz-Target` names the operation, and the older query protocol, which
+sends a form. An error is returned in the protocol of the request. Its status or code tells an SDK whether to retry.
 """
 
 import asyncio
@@ -40,15 +40,15 @@ ANY_OPERATION = "/{account}/{queue}"
 OF_OPERATION = {name: f"/{TARGET}{name}" for name in OPERATIONS}
 ROUTES = (ANY_OPERATION, *OF_OPERATION.values())
 
-#: Size limit of a request that sends messages. It replaces `body_bytes_max`, because JSON can escape one byte of a
-#: text as six, such as `\u003c`. The rest is for ids and names.
+#: Size limit of a request that sends messages, used instead of the setting `body_bytes_max`. JSON can escape one
+#: byte as six (`<` as `\u003c`), hence the factor. The extra 256 KiB are for ids and names.
 SEND_REQUEST_BYTES_MAX = 6 * CONTENT_BYTES_MAX + (256 << 10)
 _SENDS = ("SendMessage", "SendMessageBatch")
 
 _PATH = re.compile(r"/|/\d+/[^/]+")
 _FORM = "application/x-www-form-urlencoded"
 _TARGET = istr("X-Amz-Target")
-#: This header makes nginx discard the response and send the request again, through a location of docs/deployment.md.
+#: Makes nginx discard the response and repeat the request, to continue a long poll (see docs/deployment.md).
 _ASK_AGAIN = {"X-Accel-Redirect": "@mufakat"}
 
 Protocol = type[JsonRequest] | type[QueryRequest]
@@ -87,7 +87,7 @@ class SqsResource(web.DynamicResource):
         except Exception as error:
             route = request.match_info.route.resource or self
             refusal = as_sqs(error) or from_api(unexpected_error(error, route.canonical))
-            # SDKs report the code of the query protocol to applications, even if they use the JSON protocol.
+            # SDKs show applications the query protocol's error code, even over JSON. They read it from this header.
             headers["x-amzn-query-error"] = f"{refusal.query_code};{refusal.fault}"
             return web.Response(
                 body=protocol.refuse(refusal, request_id), status=refusal.kind.status, headers=headers
@@ -132,10 +132,10 @@ class SqsResource(web.DynamicResource):
         return response
 
     async def _carry_out(self, row: Row, call: SqsCall, params: Shape) -> Shape | None:
-        """Runs the operation. If the leader is lost and the request has a key, tries once more within the time limit.
+        """Runs the operation. If the outcome is unknown and the request has an idempotency key, retries once.
 
-        The SDK would retry, too. But a proxy takes the 503 as a failure of this node, and may send the retry to the
-        lost leader.
+        The outcome is unknown when the leader fails. The SDK would also retry after a 503. But a proxy would then
+        consider this node broken, and might send the SDK's retry to the failed leader.
         """
         has_key = call.key is not None
         now = asyncio.get_running_loop().time

@@ -1,8 +1,11 @@
 """Creates, renews, finds and removes bindings for one kombu connection.
 
-The binding of an ordinary queue is permanent. The binding of an exclusive or auto-delete queue has a lease, which
-the connection renews, so that a crashed program leaves nothing behind. Senders cache nothing: each lookup reads the
-cluster.
+A binding routes the messages of an exchange to a queue. The cluster stores the bindings of an exchange as labels
+(metadata) of empty helper queues, called *pages*. Senders do not cache bindings: each lookup reads the cluster.
+
+A *lease* is an expiry time that the connection renews, so that a crashed program leaves nothing behind. Bindings of
+exclusive and auto-delete queues have a lease. So do *plain* bindings, whose exchange, key and queue have the same
+name. Celery creates a plain binding for every queue name. All other bindings are permanent.
 """
 
 from __future__ import annotations
@@ -21,22 +24,20 @@ from mufakat._adapters import logger
 from mufakat._celery_binding_store import Binding, Pages
 from mufakat.errors import MufakatError, Overloaded, Refused, Unavailable
 
-#: Lease of the binding of an exclusive or auto-delete queue. It is long, because programs compare it with their
-#: own clocks, and because it should outlast an outage of the cluster.
+#: Lease for exclusive and auto-delete queues. It is long, to tolerate clock skew and outages of the cluster.
 LEASE_SECONDS = 600.0
-#: Lease of a plain binding. Without it, a program that generates queue names would reach the limit of queues.
+#: Lease of a plain binding. Without it, each generated queue name would leave a page behind, up to the queue limit.
 PLAIN_LEASE_SECONDS = 7 * 86_400.0
 #: A lease is renewed when less than this share of it is left.
 RENEWED_SHARE = 2 / 3
-#: Interval at which a connection checks its leases.
 CHECK_SECONDS = 30.0
-#: Minimum interval between two sweeps of one connection.
+#: Minimum interval between two sweeps by one connection. A sweep removes the expired bindings of all exchanges.
 SWEEP_SECONDS = 3_600.0
 
 
 @dataclass(slots=True)
 class Lease:
-    """The state of a binding that this connection has declared, unless the cluster has stored it permanently."""
+    """The lease of a binding that this connection has declared. A permanent binding has one until it is stored."""
 
     #: The duration of the lease. It is infinite for a permanent binding.
     seconds: float
@@ -63,16 +64,15 @@ class Bindings:
     def __init__(self, prefix: str, consumed: Container[str]) -> None:
         self._prefix = prefix
         self._consumed = consumed
-        #: The leases by exchange and binding. These bindings have no `until_s`.
+        #: Exchange -> binding -> lease. Each `Binding` key has `until_s=None`; the end time is in the `Lease`.
         self._leases: dict[str, dict[Binding, Lease]] = {}
         #: Prevents a renewal from restoring a binding that this connection is removing.
         self._lock = asyncio.Lock()
         self._swept_s = -inf
 
     async def of(self, client: mufakat.Client, exchange: str) -> list[Binding]:
-        """Returns the active bindings of an exchange."""
         entries = store.entries_in(await store.read(client, self._prefix, exchange))
-        # The cluster may not have these bindings, but the program relies on its own declarations.
+        # Add this connection's own bindings that are expired or were never stored. The program still relies on them.
         own = [binding for binding, lease in self._leases.get(exchange, {}).items() if lease.is_over]
         return [*(entry.binding for entry in entries if entry.binding.is_active), *own]
 
@@ -82,10 +82,10 @@ class Bindings:
         return any(entry.binding.queue == queue and entry.binding.is_active for entry in entries)
 
     async def add(self, client: mufakat.Client, exchange: str, binding: Binding, seconds: float) -> None:
-        """Stores a binding with a lease of `seconds`, which may be infinite."""
+        """Stores a binding with a lease of `seconds`. An infinite lease makes the binding permanent."""
         async with self._lock:
             pages = await store.read(client, self._prefix, exchange)
-            # Unused pages can only accumulate if programs create pages, so these programs remove them.
+            # Only a new exchange adds a page, so this is the time to sweep away unused pages.
             is_new = bool(pages) and not any(pages.values())
             try:
                 if is_new and monotonic() - self._swept_s >= SWEEP_SECONDS:
@@ -93,7 +93,7 @@ class Bindings:
                     await store.sweep(client, self._prefix)
                 await self._store(client, exchange, pages, binding, Lease(seconds))
             except Refused as error:
-                # A program with the role `reader` declares a queue to count its messages, or to receive broadcasts.
+                # Ignore `forbidden`: read-only programs also declare queues, to count messages or get broadcasts.
                 if error.reason != "forbidden":
                     raise
 
@@ -146,14 +146,14 @@ class Bindings:
             if lease.is_over or store.copies_in(pages, binding):
                 await self._store(client, exchange, pages, binding, lease)
             else:
-                # The binding has not expired, so another program has removed it on purpose.
+                # The binding is gone although it has not expired, so another program has removed it on purpose.
                 del self._leases[exchange][binding]
 
     async def _store(
         self, client: mufakat.Client, exchange: str, pages: Pages, binding: Binding, lease: Lease
     ) -> None:
         lease.until_s = max((copy.binding.end_s for copy in store.copies_in(pages, binding)), default=0.0)
-        # Without pages, the node belongs to a release without labels. Only this connection knows the binding then.
+        # Empty `pages` means that the node is too old to store labels. Then only this connection knows the binding.
         if pages and not lease.is_fresh(lease.until_s):
             until_s = time() + lease.seconds
             leased = binding.until(until_s if until_s < inf else None)
@@ -161,8 +161,8 @@ class Bindings:
                 await store.write(client, self._prefix, exchange, pages, leased)
                 lease.until_s = until_s
             except (Unavailable, Overloaded) as error:
-                # `not_ready` means that such a node is still a member. A full cluster must not stop the programs
-                # that merely use a plain queue or a broadcast.
+                # Tolerate two errors. `not_ready`: a member of the cluster is too old to store labels. `quota`: the
+                # cluster is full, but plain queues and broadcasts also work without a stored binding.
                 is_optional = binding.is_plain or not binding.queue
                 if error.reason != "not_ready" and not (error.reason == "quota" and is_optional):
                     raise

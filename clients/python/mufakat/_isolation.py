@@ -1,7 +1,7 @@
 """Runs a suspect message alone, so that a crash of the process counts against that message only.
 
-The cluster marks a message as `suspect` if its earlier deliveries ended without an ack or nack. After a crash, this
-applies to all messages that the process held, not only to the message that caused the crash.
+The cluster marks a message as `suspect` if its earlier deliveries ended without an ack or nack. A crash makes every
+message in the process a suspect. Running each suspect alone shows which one causes the crash.
 
     a suspect arrives ──> all consumers of the client pause and requeue their buffered messages
                       ──> running messages finish ──> the suspect runs ──> the consumers resume
@@ -25,8 +25,8 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 
 from mufakat.errors import MufakatError
 
-#: Each of the two waits lasts at most this time multiplied by the suspect's delivery count. If a suspect crashes
-#: only after long work, the limit of some later delivery is long enough to keep it alone until the crash.
+#: Each of the two waits lasts at most this time multiplied by the suspect's delivery count. The limit grows, so that
+#: a suspect that crashes the process only after long work is eventually still alone when it crashes.
 LIMIT_SECONDS = 120.0
 #: Polling interval of the waits. Suspects are rare, and polling adds no cost to ordinary messages.
 POLL_SECONDS = 0.02
@@ -65,7 +65,7 @@ _ENTERED: ContextVar[tuple[tuple[Isolation, ref[Work]], ...]] = ContextVar("mufa
 
 
 def _is_running(message: Work | None) -> bool:
-    """Returns True if the program is inside the message's `with` block. Outside it, a message may be idle."""
+    """Returns True if the program is inside the message's `with` block, and the message is not settled or lost."""
     return message is not None and message.is_entered and not message.has_ended and not message.lost
 
 
@@ -76,7 +76,7 @@ class Isolation:
         self.members: WeakKeyDictionary[Member, None] = WeakKeyDictionary()
         #: Tasks that are requeueing messages.
         self.returning: WeakSet[asyncio.Task[Any]] = WeakSet()
-        #: One timeout per consumer that waits for messages. `prepare` makes them expire, to interrupt the waits.
+        #: One timeout for each consumer that is waiting for messages. `prepare` fires them to end the waiting.
         self._waits: dict[asyncio.Timeout, None] = {}
         self._is_preparing = False
         self._suspect: ref[Work] | None = None
@@ -107,7 +107,7 @@ class Isolation:
         return any(isolation is self and _is_running(each()) for isolation, each in _ENTERED.get())
 
     async def receive(self, receiving: Callable[[], Awaitable[Received]]) -> Received | None:
-        """Awaits `receiving()` once no suspect is running. Returns None if a new suspect interrupts the wait."""
+        """Waits until no suspect runs, then awaits `receiving()`. Returns None if a new suspect interrupts that."""
         # Polling is needed: isolation also ends on a timeout, or when the suspect is garbage-collected.
         while self.is_active:  # noqa: ASYNC110
             await asyncio.sleep(POLL_SECONDS)
@@ -127,8 +127,8 @@ class Isolation:
         """Pauses the consumers and waits until the suspect may run.
 
         Args:
-            round_trip: sends a write request and waits for its response. By then, the cluster has stored all
-                earlier acks, so a crash cannot lose them. Messages that were in transit have also arrived.
+            round_trip: sends a write request and waits for its response. The response proves that all earlier
+                acks are stored and will survive a crash, and that messages in transit to this client have arrived.
         """
         logger.warning("%r runs alone, because earlier deliveries of it ended without an ack or nack", suspect)
         self._is_preparing = True

@@ -25,8 +25,8 @@ Undo = Callable[[Mapping[str, Any] | None], None]
 #: Parses a JSON number that has a decimal point or an exponent.
 ParseFloat = Callable[[str], Any]
 
-#: Called when a connection is lost. The node may then requeue the messages that it delivered on this connection, so
-#: the client must quickly extend their visibility timeout through another connection.
+#: Called when a connection is lost. The node will soon requeue the messages that it delivered on this connection. To
+#: keep them, the client must quickly extend their visibility timeout through another connection.
 OnLost = Callable[[], None]
 
 #: Called with an event that arrives after `Events.close`.
@@ -106,7 +106,7 @@ class Events:
 
 
 def call_undo(undo: Undo | None, answer: asyncio.Future[Answer]) -> None:
-    """Passes the response of a cancelled call to `undo`. Always retrieves the exception, or asyncio would log it."""
+    """Passes the response of a cancelled call to `undo`. Reads any exception, so asyncio does not log it."""
     is_known = not answer.cancelled() and answer.exception() is None
     if undo is not None:
         undo(answer.result().body if is_known else None)
@@ -137,9 +137,9 @@ _parts = msgspec.json.Decoder(list[tuple[int, int, msgspec.Raw]]).decode
 class Reader:
     """Decodes JSON that may contain numbers of any size.
 
-    Nodes store numbers unchanged. msgspec rejects very large ones, but the rest of the response must still arrive.
-    Such a response is decoded with the `json` module: `1e999` becomes infinity, and an integer beyond Python's
-    limit of 4,300 digits becomes a `Decimal`.
+    Nodes accept numbers that are too large for msgspec. One such number must not make a whole response unreadable,
+    so the `json` module is the fallback. It turns `1e999` into infinity. An integer beyond Python's limit of 4,300
+    digits becomes a `Decimal`.
 
     Args:
         parse_float: parses numbers that have a decimal point or an exponent. The default is `float`.

@@ -43,10 +43,10 @@ class Client(ClientBase):
             ttl: seconds after which the cluster frees the lock if this process dies. Renewal is automatic.
             wait: seconds to wait for the lock, or None to wait without a limit.
             shared: hold the lock together with other shared holders.
-            period: a label such as `2026-12-20`, for work that must run once per period. After a block has finished
-                without an error, entering with the same label raises `AlreadyDone`.
-            slots: use the lock as a semaphore with this many slots. All holders must pass the same number; a caller
-                with a different number waits until they have released the lock.
+            period: a label such as `2026-12-20`, for work that must run once per period. Once an `async with` block
+                has ended without an error, acquiring the lock with the same label raises `AlreadyDone`.
+            slots: use the lock as a semaphore with this many slots. All holders must pass the same number. A caller
+                with a different number waits until all current holders have released the lock.
             take: the number of slots to acquire atomically.
 
         Raises:
@@ -58,7 +58,7 @@ class Client(ClientBase):
         """Returns several locks that an `async with` acquires atomically.
 
         Two callers that need the same locks cannot deadlock, regardless of the order of the keys. If one lock is
-        lost, all count as lost.
+        lost, for example because it expired, the whole set counts as lost.
 
         Raises:
             ValueError: no key is given, or `ttl` is not positive and finite.

@@ -2,12 +2,12 @@
 
     ready ──delivered──> buffered in the client ──taken by the program──> in progress ──succeeds──> acknowledged
 
-A buffered message is requeued if its consumer closes; that delivery does not count as an attempt. A message in
-progress is requeued if its handler fails (after a delay) or if this process dies. Otherwise the process keeps the
-message until the program settles it (ack, nack or reject), even if the delivering node fails. The consumer extends
-the visibility timeout through any node, so processing has no time limit.
+To *settle* a message is to ack, nack or reject it. A buffered message is requeued if its consumer closes; that
+delivery does not count as an attempt. A message in progress is requeued if its handler fails (after a delay) or if
+this process dies. A failure of the delivering node does not requeue it, because the consumer can extend the
+visibility timeout through any node. The consumer does so until the message is settled, however long that takes.
 
-A *suspect* is a message that may have crashed an earlier consumer. It runs alone; see `_isolation`.
+A *suspect* is a message that may have crashed an earlier consumer. No other message is processed while it runs.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ from mufakat.errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 EXTENDED_SHARE = 1 / 3
 #: Maximum number of concurrent extensions. It is high, so that thousands of messages are extended in time.
 EXTENDED_MAX = 500
-#: A warning is logged if the program waits this long for a message while it holds `concurrency` unsettled ones.
+#: Warn after `Consumer.next` has blocked this long because the program has not settled its earlier messages.
 FORGOTTEN_SECONDS = 10.0
-#: How long the end of a `with` waits for its ack or nack. The request then continues in the background.
+#: Leaving a `with` block waits at most this long for the ack or nack. A slower request continues in the background.
 END_SECONDS = 2.0
 #: Delay before a message is redelivered after its handler failed.
 RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
-#: Nodes of older releases reject these request fields. Without `unseen`, `give_back` counts as an attempt. Without
-#: `consumed`, the messages of a dead process may be redelivered only after their visibility timeout.
+#: Request fields that nodes of older releases reject. If `unseen` is omitted, `give_back` counts as an attempt. If
+#: `consumed` is omitted, the messages of a dead process may be redelivered only after their visibility timeout.
 LATER_FIELDS = frozenset({"unseen", "consumed", "reason"})
 #: Maximum length of a failure reason, in characters.
 REASON_MAX = 1_000
@@ -144,7 +144,7 @@ class Message(Generic[Payload]):
         is_stopped = self._body.end(error)
         if not self._has_ended and not self._lost:
             await self.end_by(error)
-        # Suppress the cancellation that stopped the body of a lost message.
+        # If the message was lost, `on_lost` has cancelled the `with` block. Returning True hides that cancellation.
         return is_stopped
 
     async def end_by(self, error: BaseException | None) -> None:
@@ -165,8 +165,8 @@ class Message(Generic[Payload]):
         self._has_ended = True
         if self._lost:
             return False
-        # If the cluster rejects the follow-up messages (`then`), this message stays unsettled. So in that case,
-        # notify the consumer only after the response.
+        # The message stays unsettled if the cluster rejects its follow-up messages (`then`). So with follow-ups, free
+        # the message's slot in the consumer (`on_ended`) only after the response.
         may_stay = "then" in more
         if not may_stay:
             self._consumer.on_ended()
@@ -182,7 +182,7 @@ class Message(Generic[Payload]):
                 self._consumer.on_ended()
             raise
         except Exception:
-            # The request was rejected or could not be encoded. Only `ack(then=...)` can then be tried again.
+            # The request was rejected or could not be encoded. The program may retry only an `ack(then=...)`.
             self._has_ended = not may_stay
             raise
         if may_stay:
@@ -204,7 +204,7 @@ class Message(Generic[Payload]):
         """Stops the handler, because the message was cancelled or requeued, or because the client was closed."""
         if not self._has_ended and not self._lost:
             self._lost = True
-            # Let the node deliver the next message now. Otherwise a program that keeps this object would block.
+            # Free the message's slot now. Otherwise the slot would stay taken until this object is garbage-collected.
             self._consumer.on_ended()
             # A handler that closes the client itself must not be cancelled during that call.
             if self._body is not None and not (is_closed and self._body.is_current_task):
@@ -216,7 +216,7 @@ class Consumer(Holder):
 
     def __init__(self, client: ClientBase, queue: str, visibility: float, concurrency: int) -> None:
         self.client = client
-        #: Stored here, because the client gets a new `calls` object in a new event loop and after a fork.
+        #: The request sender at creation. `client.calls` is replaced in a new event loop and after a fork.
         self.calls: Calls = client.calls
         self.isolation: Isolation = client.isolation
         self._queue = queue
@@ -230,11 +230,10 @@ class Consumer(Holder):
         self.working: WeakSet[Message[Any]] = WeakSet()
         #: Number of unsettled messages in `_waiting` and `working`.
         self._count = 0
-        #: Maximum number of messages to request at once. `pause` sets it to 1, and each taken message adds 1. Each
-        #: suspect requeues the buffer, so without this limit a series of suspects would fetch a full buffer each
-        #: time.
+        #: Maximum number of messages to request at once. `pause` sets it to 1, and each taken message adds 1.
+        #: Without this slow start, each of several suspects in a row would fetch a full buffer and requeue it.
         self._window = sys.maxsize
-        #: Free capacity, in messages, that is not offered to the node yet because it exceeds `_window`.
+        #: Number of free slots that are not offered to the node yet, because they exceed `_window`.
         self._withheld = 0
         #: True if the latest message was requested from inside the handler of another message.
         self.is_nested: bool = False
@@ -279,7 +278,7 @@ class Consumer(Holder):
                 return message
 
     async def _isolate(self, suspect: Message[Any]) -> bool:
-        """Waits until the suspect can run alone. Returns False if the message was lost during the wait."""
+        """Waits until the suspect can run alone. Returns False if it was cancelled or requeued in the meantime."""
         self.is_nested = False
         try:
             await self.isolation.prepare(suspect, partial(suspect.extend, self._visibility))
@@ -299,7 +298,7 @@ class Consumer(Holder):
         """Returns up to `count` messages. Messages whose payload is not of type `kind` become dead letters."""
         until_s = self._loop.time() + wait
         while True:
-            # Cap the remaining time at `wait`. A rounding error could push it above the limit of the node.
+            # Cap the remaining time at `wait`. A rounding error could make it exceed the node's maximum wait.
             messages = await self._take(count, min(wait, max(until_s - self._loop.time(), 0.0)))
             fitting = []
             for message in messages:
@@ -315,7 +314,7 @@ class Consumer(Holder):
     async def take_to_run(self, count: int, wait: float) -> list[Message[Any]]:
         """Like `take`, for a framework that runs each message separately.
 
-        A suspect message is returned alone. While a suspect is running, this call waits even beyond `wait`.
+        A suspect message is returned alone. While a suspect is running, this call may block longer than `wait`.
         """
         self.isolation.members[self] = None
         messages = await self.isolation.receive(lambda: self.take(Any, min(count, self._window), wait)) or []
@@ -373,8 +372,8 @@ class Consumer(Holder):
 
     def on_lost(self) -> None:
         if not self.calls.nodes.is_closed:
-            # A connection was lost. Extend the messages now, before the node requeues them. `call_soon` lets the
-            # program first take the messages that have just arrived, so that they are extended too.
+            # A connection was lost. Extend the messages now, before the node requeues them. `call_soon` lets
+            # messages that have just arrived reach the program first, so that they are extended too.
             self._loop.call_soon(self._extend_all)
             return
         # The client was closed, so the messages can no longer be extended.
@@ -442,8 +441,7 @@ class Consumer(Holder):
         return self.is_subscribed and not self._is_closed
 
     def _stop_timer_if_finished(self) -> None:
-        """Cancels the timer of a finished consumer. The timer would keep the consumer in memory, perhaps for hours.
-        """
+        """Cancels the timer of a finished consumer. Otherwise the timer could keep it in memory for hours."""
         if not self._count and not self._takes_more:
             self._end_timer()
 

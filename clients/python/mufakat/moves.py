@@ -16,12 +16,12 @@ class Move:
     """The status of a move: a job in the cluster that transfers messages between queues.
 
     Attributes:
-        to: the target queue. None means that each message returns to the queue that dead-lettered it.
+        to: the target queue. None means that each message returns to the queue in which it became a dead letter.
         count: the number of messages at the start of the move.
         moved: the number of messages moved until now.
         state: `running`, `completed`, `cancelled` or `failed`.
-        trouble: the cause of a failure: `queue_full`, `queue_gone`, or `no_source` (a message was never a dead
-            letter of another queue).
+        trouble: the cause of a failure: `queue_full`, `queue_gone`, or `no_source` (`to` is None, but a message has
+            no original queue to return to).
     """
 
     id: str
@@ -49,7 +49,7 @@ class Moving:
         If the cluster uses access tokens, this requires the role `admin`.
 
         Args:
-            to: the target queue. By default, each message returns to the queue that dead-lettered it.
+            to: the target queue. By default, each message returns to the queue in which it became a dead letter.
             per_second: the maximum number of messages per second.
 
         Returns:
@@ -78,7 +78,7 @@ class Moving:
         return [_move(each) for each in answer["moves"]]
 
     async def cancel_move(self, move_id: str) -> bool:
-        """Cancels a move from any queue. Returns False if it is not running. Moved messages stay moved."""
+        """Cancels a move, whichever queue it is from. Returns False if it is not running. Nothing is moved back."""
         return bool((await self.client.calls.ask("queue.cancel_move", {"move_id": text(move_id, "move_id")}))["ok"])
 
 

@@ -9,7 +9,7 @@ from typing import Any, Literal
 from mufakat._arguments import seconds, text
 from mufakat._client_base import ClientBase
 
-#: Selects which occurrences are still sent if they were due while the cluster was down.
+#: Selects which messages are sent late if they became due while the cluster was down.
 Missed = Literal["none", "last", "all"]
 
 
@@ -63,14 +63,14 @@ class Scheduling:
 
             await queue.schedule("report", cron="0 8 * * MON", zone="Europe/Berlin", payload={"of": "week"})
 
-        Repeating the same call has no effect, so a program can make it at every start.
+        Repeating the same call has no effect, so a program can call this at every start.
 
         Args:
             name: a name that is unique across all queues. An existing schedule with this name is replaced.
             cron: a cron expression: minute, hour, day of the month, month, day of the week.
             zone: the time zone of `cron`.
             every: an interval of at least 1 second, instead of `cron`.
-            missed: the occurrences to send afterwards if the cluster was down: `none`, `last` or `all`.
+            missed: which messages to send late if the cluster was down at their due time: `none`, `last` or `all`.
             payload, delay, priority, ttl: as in `send`, for each message.
 
         Returns:

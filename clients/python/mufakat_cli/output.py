@@ -60,7 +60,7 @@ def _as_written(value: Any) -> Any:
 def print_json(document: Mapping[str, Any], *, is_one_of_many: bool = False) -> None:
     """Prints a JSON document on one line. A single document on a terminal is indented instead."""
     indent = 2 if sys.stdout.isatty() and not is_one_of_many else 0
-    # Unprintable characters occur only inside JSON strings, where an escape has the same meaning.
+    # The output stays valid JSON: unprintable characters occur only in strings, where an escape means the same.
     click.echo(visible(encode(document, indent=indent), keep="\n"))
 
 

@@ -5,19 +5,21 @@ value. Only the leases are replicated. The wait lists are local, so a caller tha
 once, and the lists of a crashed node disappear.
 
 The log command `Fill` reads a key, and takes the lease if the key is missing. This node has at most one `Fill` in
-progress per key. All callers that arrived before it was proposed share its result. So any number of callers cost
-each node only one log entry per round trip. A caller's claim is the `Idempotency-Key` of its request.
+progress per key, and all callers that arrived before it was proposed share its result. So any number of callers
+need only one log entry per round trip.
 
-A lease is granted to one boot (process run) of a node. A lease of this boot is always in one of three states:
+A caller's *claim* is the `Idempotency-Key` of its request. A retry with the same claim gets the same lease.
+
+A lease is granted to one *boot* of a node (one run of its process). A lease of this boot is in one of three states:
 - A caller has the lease.
 - A `Fill` is in progress, and may pass the lease to a caller.
-- The lease is queued to be returned (`_return_if_unused`).
-This node looks up its leases in the state machine. So a lease cannot leak if the result of a `Fill` is lost.
+- The lease is queued to be given back to the cluster (`_return_if_unused`).
+This node finds its leases in the state machine, so it also gives back a lease whose `Fill` result was lost.
 
 When a lease ends for any reason, this node proposes a new `Fill` for the waiting callers. Its result is the value,
-a lease for the next caller, or `filling` (another node got the lease). Callers never get the value directly from
-the write event, because another node may still serve an older value. The leader delays a `Fill` result until no
-node can serve such a value.
+a lease for the next caller, or `filling` (another node got the lease). A newly written value also reaches the callers
+only through a `Fill`. The leader delays a `Fill` result until no node serves the old value from its memory any more.
+Without this delay, a caller could see the new value here and then the old value on another node.
 """
 
 import asyncio
@@ -56,7 +58,7 @@ class Caller:
         self.lease_ms = lease_ms
         #: The request's `Idempotency-Key`, or empty. A lease taken with this key belongs only to this request.
         self.claim = claim
-        #: Deadline of the wait for another caller's fill, by the event loop's clock.
+        #: The time until which this caller waits for the value, by the event loop's clock.
         self.until = until
         self.outcome: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
         self.timer: asyncio.TimerHandle | None = None
@@ -103,7 +105,7 @@ class HeldLease(Struct, eq=False):
     """A lease that callers at this node hold."""
 
     token: int
-    #: Number of callers that got the lease, minus the calls of `undo`. A retried request counts once per attempt.
+    #: Number of callers that got the lease and have not called `undo`. Each retry of a request counts as a caller.
     callers: int = 0
 
 
@@ -122,8 +124,8 @@ class FillCoordinator:
         self._wait_lists: dict[str, WaitList] = {}
         #: Leases that callers at this node hold, by key.
         self._held_leases: dict[str, HeldLease] = {}
-        #: Leases to return, because they were granted to this node and no caller has them. Log version 0 (the
-        #: oldest format) has no `ReturnLeases`, so it uses a `Delete` with the lease's token instead.
+        #: Leases of this node that no caller has, queued to be given back. The oldest log format (version 0) has no
+        #: `ReturnLeases` command, so a `Delete` with the lease's token is sent instead.
         self._to_return: Cancellations[Grant] = Cancellations(
             node, ReturnLeases, lambda grant: Delete(grant[0], lease=grant[1]), background
         )
@@ -140,14 +142,14 @@ class FillCoordinator:
 
     @property
     def owed(self) -> int:
-        """The number of leases that still have to be returned."""
+        """The number of leases that still have to be given back."""
         return len(self._to_return)
 
     async def read(self, key: str, *, lease_ms: int, wait_s: float, claim: str = "") -> dict[str, Any]:
         """Reads `key`, and takes its fill lease or waits if the key is missing.
 
-        Returns a hit, a result with `lease`, or a result with `filling` after `wait_s`. Call `undo` if a result
-        with `lease` cannot be delivered to the client.
+        The result is the value, or has the field `lease` (this caller must compute the value), or has `filling`
+        (another caller still has the lease after `wait_s`). Call `undo` if a `lease` does not reach the client.
 
         Raises:
             ApiError: 429 if this node has too many waiting callers, or if there are too many leases.
@@ -203,7 +205,7 @@ class FillCoordinator:
                 self.undo(key, token)
 
     def _return_if_unused(self, key: str) -> None:
-        """Queues this node's lease of `key` for return, unless a caller has it or is about to get it."""
+        """Queues this node's lease of `key` to be given back, unless a caller has it or is about to get it."""
         wait_list = self._wait_lists.get(key)
         lease = self._node.machine.inner.fill_lease(key)
         grant_index = None if lease is None else lease.grant_index_of(self._asker)
@@ -247,7 +249,7 @@ class FillCoordinator:
             self._return_if_unused(key)
 
     def _claimant(self, key: str, callers: tuple[Caller, ...]) -> Caller:
-        """Picks the caller for the next `Fill`: the caller with the current lease's claim, or else the first."""
+        """Returns the caller for the next `Fill`: the one whose claim matches the current lease, or the first."""
         lease = self._node.machine.inner.fill_lease(key)
         if lease is not None and lease.claim:
             for caller in callers:
@@ -256,16 +258,15 @@ class FillCoordinator:
         return callers[0]
 
     async def _fill_command(self, key: str, caller: Caller) -> Fill:
-        """Builds the `Fill` command for `caller`, with the fields that the log version supports. Raises
-        `RaftError`."""
+        """Builds the `Fill` for `caller`, with only the fields that the log version supports. Raises `RaftError`."""
         needed = Fill.FIELDS_SINCE["beside" if caller.claim else "claim"]
         if self._node.machine.version < needed:
-            # Catch up first. After a start, this node may not have applied the entry that raised the log version.
+            # The version may be stale: after a restart, this node may not have applied the entry that raised it.
             await self._node.read_index()
         version = self._node.machine.version
         claim = caller.claim if version >= Fill.FIELDS_SINCE["claim"] else None
-        # An earlier attempt of this request may have got the lease through another node. With `beside`, that node
-        # keeps the lease, and this node gets it, too.
+        # An earlier attempt of this request may have got the lease through another node. With `beside`, both
+        # nodes then share the lease. Without it, the lease moves to this node.
         beside = bool(caller.claim) and version >= Fill.FIELDS_SINCE["beside"]
         return Fill(key, self._node.id, caller.lease_ms, self._asker, claim, beside)
 
@@ -293,7 +294,7 @@ class FillCoordinator:
             else:
                 self._pass_lease(key, token, claim, answer, callers)
         elif self._claimant(key, callers).claim != claim:
-            # A waiting caller took this lease in an earlier attempt, so propose a `Fill` with its claim.
+            # The lease belongs to an earlier attempt of a waiting caller. Propose a `Fill` with that caller's claim.
             wait_list.news = True
         for caller in callers:
             caller.keep_waiting(filling)
@@ -301,8 +302,7 @@ class FillCoordinator:
     def _pass_lease(
         self, key: str, token: int, claim: str, answer: dict[str, Any], callers: tuple[Caller, ...]
     ) -> None:
-        """Passes the lease to all callers with `claim`. If `claim` is empty, only one caller without a claim gets
-        it."""
+        """Passes the lease to every caller that has this claim. If `claim` is empty, only the first one gets it."""
         given = self._held_leases.get(key)
         if given is None or given.token != token:
             given = HeldLease(token)
@@ -328,7 +328,7 @@ class FillCoordinator:
 
     def _on_lease_granted(self, lease: FillLease) -> None:
         if lease.asker == self._asker:
-            # Return the lease if no caller wants it. The caller may have given up before this grant was applied.
+            # Give the lease back if no caller wants it. The caller may have given up before this grant was applied.
             self._to_return.forget(lease.key)
             self._return_if_unused(lease.key)
         elif lease.grant_index_of(self._asker) is None:
@@ -361,7 +361,7 @@ class FillCoordinator:
             _settle(tuple(wait_list.callers), why)
 
     async def _finish_fills(self) -> None:
-        """Waits for the `Fill` commands in progress and returns their unused leases, before this node stops."""
+        """Waits for the `Fill` commands in progress and gives back unused leases, before this node stops."""
         if self._fill_tasks:
             await asyncio.wait(tuple(self._fill_tasks))
         await self._to_return.flush()

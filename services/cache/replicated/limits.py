@@ -11,7 +11,7 @@ LINE_OVERHEAD_BYTES = 350
 #: Overhead per tag on a line, and per distinct tag.
 LINE_TAG_OVERHEAD_BYTES = 64
 TAG_OVERHEAD_BYTES = 640
-#: Overhead per collection, and per element of a collection.
+#: Overhead per Redis collection (such as a hash or a list), and per element of a collection.
 COLLECTION_OVERHEAD_BYTES = 200
 ELEMENT_OVERHEAD_BYTES = 12
 

@@ -44,7 +44,7 @@ _ID_FIELDS = ("key", "client_id", "token", "queue", "msg_id", "receipt")
 
 
 def http_operations(operation: Operation, schemas: Schemas, table: Table) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yields each HTTP path of the operation with its description. A stream-only operation has no paths."""
+    """Yields each HTTP path of the operation with its description. A WebSocket-only operation has none."""
     for path in operation.paths:
         described = _about(operation) | _request(operation, schemas) | _responses(operation, schemas, table)
         if path != operation.at.path:
@@ -55,7 +55,7 @@ def http_operations(operation: Operation, schemas: Schemas, table: Table) -> Ite
 
 
 def stream_operation(operation: Operation) -> dict[str, Any]:
-    """Describes a stream-only operation, with enough detail to render a request form."""
+    """Describes a WebSocket-only operation, with enough detail to render a request form."""
     return {
         "name": operation.name,
         **{name: value for name, value in _about(operation).items() if name not in ("operationId", "security")},
@@ -126,8 +126,8 @@ def _headers(operation: Operation) -> Iterator[dict[str, Any]]:
         text = "A unique string for this request. A retry with the same key is not executed again."
         yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": text, "schema": _IDEMPOTENCY_KEY}
     elif "idempotency_key_reused" in operation.refuses:
-        # This is a cache read, which checks the key only if it takes a fill lease (the right to load a missing
-        # value). Other reads accept any key, so the schema has no pattern.
+        # This is a cache read. It validates the header only if it takes a fill lease (the right to load a missing
+        # value). Otherwise any header value is accepted, so the schema has no pattern.
         text = "Works as for a write, but only if the request takes a fill lease."
         yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": text, "schema": {"type": "string"}}
     if operation.kind is Kind.EVENTS:
@@ -196,7 +196,7 @@ def refusals_of(operation: Operation) -> dict[int, list[str]]:
 
 
 def shared_responses(table: Table) -> dict[str, Any]:
-    """Returns the shared error responses by name. Operations with the same reasons for a status use the same one."""
+    """Returns the shared error responses by name. Each distinct list of error reasons gets one response."""
     shared = {tuple(reasons) for each in table for reasons in refusals_of(each).values()}
     return {_response_name(reasons): _response(reasons) for reasons in sorted(shared)}
 
@@ -231,8 +231,8 @@ def links_of(operation: Operation, table: Table) -> dict[str, Any]:
 
 
 def _link(before: Operation, after: Operation) -> dict[str, Any]:
-    """Builds the link from `before` to `after`. It takes identifiers from the response, or else from the request.
-    Other required fields get their values from the example of `after`.
+    """Builds the link from `before` to `after`. Identifiers come from the response of `before`, or else from its
+    request. Other required fields get their values from the example of `after`.
     """
     response_fields = {field.encode_name for field in msgspec.structs.fields(before.answers[0])}
     request_fields = before.body.__struct_fields__

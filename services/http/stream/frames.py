@@ -24,7 +24,7 @@ SOCKET_ID = 0
 #: The largest request id. Larger integers are not exact in languages that have only floats (JavaScript).
 ID_MAX = 2**53 - 1
 
-#: The status of an event from a streaming operation. More responses with the same id follow.
+#: The status of a pushed event, such as a message for a consumer. More responses with the same id follow.
 EVENT_STATUS = 100
 
 Credit = Annotated[int, Meta(ge=0, le=CREDIT_MAX)]
@@ -34,7 +34,7 @@ class Options(Struct, forbid_unknown_fields=True):
     """Request options, which correspond to headers in HTTP."""
 
     idempotency_key: str | None = None
-    #: The number of events that the node may send before the client grants more with `$credit`.
+    #: Flow control: the number of events that the node may send. The client grants more with the operation `$credit`.
     credit: Credit = 0
 
 

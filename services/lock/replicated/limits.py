@@ -12,7 +12,7 @@ from mufakat_server.services.replicated.limits import Limit, text_bytes
 HOLD_OVERHEAD_BYTES = 512
 #: Measured memory use of one entry in a wait list.
 WAITER_OVERHEAD_BYTES = 640
-#: Measured memory use of one client request that waits for a lock, or that may not have received its grant yet.
+#: Measured memory use of one client request: a waiting one, or a granted one whose response may be undelivered.
 LISTENER_OVERHEAD_BYTES = 240
 
 LIMITS = (
@@ -44,9 +44,8 @@ LIMITS = (
 )  # fmt: skip
 #: Maximum number of locks in one `AcquireMany`.
 LOCKS_MAX = 32
-#: A job can run once per *period*, for example once per day, and a record marks the finished period. These records
-#: may use this fraction of `bytes_max`. Above it, a request with a `period` is rejected, unless its key already has
-#: a record.
+#: A job can run once per *period*, such as a day. A record per key stores the last finished period. When these
+#: records exceed this fraction of `bytes_max`, a request with a `period` is rejected if its key has no record yet.
 PERIODS_QUOTA = 1 / 4
 
 

@@ -3,8 +3,7 @@
 `Hold` and `Waiter` are replicated and immutable; a change replaces the record. This makes snapshots cheap, because
 a shallow copy of their tables is a point-in-time copy. Snapshots store the fields in order, so add new fields at
 the end, with a default. The records use `gc=False`: they are never part of a reference cycle, and a million tracked
-objects would slow down each garbage collection. `Lock` is a mutable index that is rebuilt when a snapshot is
-loaded.
+objects would slow down each garbage collection. `Lock` is a mutable index, rebuilt when a snapshot is loaded.
 """
 
 from collections import OrderedDict
@@ -29,13 +28,13 @@ class Hold(Struct, frozen=True, gc=False):
     exclusive: bool
     #: The node that received the owner's request.
     node: str
-    #: The cluster time at which the hold expires. None: the lock is held until it is released.
+    #: The expiry in cluster time (the group's replicated clock). None: the lock is held until it is released.
     expires_ms: int | None
-    #: The id of the `Waiter` that got this hold, as long as `unheard` is not empty. Otherwise "".
+    #: The id of the `Waiter` that got this hold. It is "" if `unheard` is empty.
     waiter: str = ""
-    #: The ids of the granted requests whose responses may not have reached the client. A node cancels such a
-    #: request if its client disconnects. If all are cancelled, the hold ends. Empty if no cancellation can end the
-    #: hold.
+    #: The ids of the granted requests whose responses may not have reached the client. If a client disconnects, its
+    #: node cancels the request. If all are cancelled, no client knows about the hold, so the lock is released.
+    #: Emptied once the owner is known to have the lock, for example after a renewal.
     unheard: tuple[str, ...] = ()
     #: A label, such as a date, for work that must run only once. "" if the request had no period.
     period: str = ""
@@ -48,7 +47,7 @@ class Hold(Struct, frozen=True, gc=False):
 
 
 class Listener(NamedTuple):
-    """One waiting request. All requests of an owner for the same key are listeners of one `Waiter`."""
+    """One waiting request. All requests of an owner for the same key share one `Waiter`."""
 
     #: The request id, used in the event that reports the outcome.
     id: str
@@ -76,8 +75,8 @@ class Waiter(Struct, frozen=True, gc=False):
     #: The node and boot id of the newest request.
     node: str
     boot: str
-    #: The sort key of all wait lists and of `LockTables.waiters`. It is the log index of the first request, or a
-    #: higher number after waiters were reordered (`reordering`).
+    #: The sort key of all wait lists and of `LockTables.waiters`. It is the log index of the first request. A
+    #: waiter gets a higher number if waiters are reordered to avoid a deadlock.
     arrived_index: int
     #: The requests in order of arrival. Never empty.
     listeners: tuple[Listener, ...] = ()
@@ -99,7 +98,7 @@ class Waiter(Struct, frozen=True, gc=False):
         return tuple(key for key, _ in self.wanted)
 
     def per_key(self) -> "list[Waiter]":
-        """Returns one version of this waiter for each of its locks, with the `key` and mode of that lock."""
+        """Returns one copy of this waiter for each of its locks, with the `key` and mode of that lock."""
         return [self, *(replace(self, key=key, exclusive=exclusive) for key, exclusive in self.also)]
 
     def at(self, time_ms: int) -> "Waiter | None":
@@ -121,8 +120,8 @@ class Waiter(Struct, frozen=True, gc=False):
 
 
 class Lock(Struct, eq=False):
-    """The holders and the wait list of one key. A lock can have waiters but no holder: the key is then reserved for
-    its first waiter, which still waits for other locks."""
+    """The holders and the wait list of one key. A lock can have waiters but no holder. This happens when the first
+    waiter needs several locks at once and another of them is not free yet."""
 
     #: The holder with the lowest token.
     first: Hold | None = None

@@ -1,7 +1,7 @@
 """Stores the state of the lock state machine: the replicated tables and the indexes over them.
 
-A hold is one grant of a key to an owner. A waiter is an owner's entry in the wait list of a key. To advance a wait
-list means to grant the lock to its first waiters. The step limit caps the number of such grants per log entry.
+A *hold* is one grant of a key to an owner. A *waiter* is an owner's place in the wait list of a key. To *advance* a
+wait list is to grant the lock to its first waiters. One log entry may make only a limited number of such grants.
 
 A snapshot is a shallow copy of the attributes that are marked as replicated. All other attributes are rebuilt when
 a snapshot is loaded, and every method keeps them consistent. This module does not decide which owner gets a lock.
@@ -25,14 +25,14 @@ from mufakat_server.services.lock.replicated.records import Hold, Listener, Lock
 #: The format version of the snapshot records. In version 1, a waiter had only one request.
 SNAPSHOT_VERSION = 2
 
-#: The defaults of the fields of `Hold` and `Waiter` that log version 7 added.
+#: The default values of the last fields of `Hold` and `Waiter`. Version 7 of the log format added these fields.
 HOLD_LATER = ("", 0, 1)
 WAITER_LATER = (*HOLD_LATER, ())
 
 #: Maximum number of holds and waiters of one owner that `may_close_a_cycle` examines.
 LOOKED_AT_MAX = 100
 
-#: Later than any cluster time.
+#: Later than any cluster time. Cluster time is the clock that the leader writes into each log entry.
 NEVER_MS = 1 << 62
 
 
@@ -63,13 +63,13 @@ class LockTables:
         #: All holds by token, lowest first. Replicated.
         self.holds: NumberDict[Hold] = NumberDict()
         self.hold_count = 0
-        #: All waiters by id. Every wait list has this same order. Replicated.
+        #: All waiters by id, in the order in which they also appear in the wait lists. Replicated.
         self.waiters: dict[str, Waiter] = {}
-        #: The last done period of each lock. A period is a label for work that runs only once. Replicated.
+        #: The last finished *period* of each lock: a label, such as a date, for work that must run once. Replicated.
         self.periods = DonePeriods()
-        #: The keys whose wait lists a later entry must advance, because of the step limit. Ordered. Replicated.
+        #: Keys whose wait lists a later entry must advance, as an entry has reached its limit. Ordered. Replicated.
         self.unmoved: dict[str, None] = {}
-        #: By key: the periods that are done, but still have waiters that must be rejected. Replicated.
+        #: Key -> finished periods for which requests still wait. Those requests must be rejected. Replicated.
         self.done: dict[str, tuple[str, ...]] = {}
         #: The highest token ever issued. Replicated.
         self._last_token = 0
@@ -83,9 +83,9 @@ class LockTables:
         self._keys: SortedSet[str] = SortedSet()
         #: The waiters by owner and then by key. Owners that do not wait are absent.
         self.waits: dict[str, dict[str, Waiter]] = {}
-        #: The number of waiting requests by `(node id, boot id)`. Zero counts are removed.
+        #: The number of waiting requests by `(node id, boot id)`; a restart changes the boot id. No count is zero.
         self.boots: dict[tuple[str, str], int] = {}
-        #: The keys whose wait lists the current command must still advance, e.g. after a multi-lock waiter left.
+        #: Keys whose wait lists the current command must still advance, e.g. after a waiter for several keys left.
         self.to_advance: list[str] = []
         #: The keys that have waiters, sorted.
         self.contended: SortedSet[str] = SortedSet()
@@ -106,11 +106,11 @@ class LockTables:
         return same
 
     def holds_or_waits(self, owner: str) -> bool:
-        """Returns True if the owner holds or waits for any lock, so that other owners might wait for it."""
+        """Returns True if the owner holds or waits for any lock. Only then can other owners be waiting for it."""
         return owner in self._held or owner in self.waits
 
     def may_close_a_cycle(self, asked: Waiter) -> bool:
-        """Returns True if a new waiter needs a search for cycles. That is the case if any of these is true:
+        """Returns True if the new waiter `asked` might cause a deadlock, which is assumed in any of these cases:
 
         - Another owner waits for a lock that the requester holds, or waits behind the requester.
         - The requester already holds or waits for a requested key.
@@ -134,7 +134,7 @@ class LockTables:
         return None if waiters is None else waiters.get(key)
 
     def add_hold(self, asked: Acquire | Waiter, waiter: str, unheard: tuple[str, ...]) -> Hold:
-        """Records a grant with the next token. `waiter` and `unheard` become the `Hold` fields of the same names."""
+        """Records a grant with the next fencing token. See `Hold` for `waiter` and `unheard`."""
         token = self._last_token = self._last_token + 1
         expires_ms = None if asked.ttl_ms is None else self.time_ms + asked.ttl_ms
         hold = Hold(
@@ -241,7 +241,7 @@ class LockTables:
         self._count_boots(waiter, 1)
 
     def next_arrived_index(self, index: int) -> int:
-        """Returns the `arrived_index` for a waiter that the log entry at `index` appends."""
+        """Returns the sort key (`arrived_index`) for a new waiter that is added by the log entry at `index`."""
         last = next(reversed(self.waiters.values()), None)
         return index if last is None else max(index, last.arrived_index + 1)
 
@@ -258,7 +258,7 @@ class LockTables:
                 queue.move_to_end(each.id)
 
     def change_waiter(self, waiter: Waiter, listeners: tuple[Listener, ...]) -> None:
-        """Replaces the requests of a waiter. The waiter keeps its position."""
+        """Replaces the client requests (`listeners`) that share this waiter. The waiter keeps its position."""
         self._count_boots(waiter, -1)
         self._deadlines.remove((waiter.deadline_ms, waiter.id))
         changed = waiter.with_listeners(listeners)
@@ -267,7 +267,7 @@ class LockTables:
         self._count_boots(changed, 1)
 
     def remove_waiter(self, waiter: Waiter) -> Lock:
-        """Removes a waiter from all its wait lists. Returns the lock of `waiter.key`, for the caller to advance."""
+        """Removes a waiter from all its wait lists. Returns the lock of `waiter.key`; the caller must advance it."""
         by_key = self.waits[waiter.owner]
         for key in waiter.keys if waiter.also else (waiter.key,):
             lock = self.locks[key]
@@ -305,7 +305,7 @@ class LockTables:
             self.quiet_until_ms = waiter.deadline_ms
 
     def name_of(self, waiter: Waiter) -> str:
-        """Returns the dict key of a waiter in `waits[owner]`. The subclass for log version 0 uses the waiter's id."""
+        """Returns the dict key of a waiter in `waits[owner]`. The subclass for old logs returns the waiter's id."""
         return waiter.key
 
     def _count_boots(self, waiter: Waiter, by: int) -> None:
@@ -379,14 +379,13 @@ class LockTables:
     # Snapshots
 
     def skip_numbers(self, count: int, floor: int) -> None:
-        """Skips `count` tokens and all tokens below `floor`, because a restored backup lacks the newest tokens."""
+        """Skips `count` tokens and all below `floor`, so that a restored backup does not issue a token twice."""
         self._last_token = max(self._last_token + count, floor)
 
     def snapshot(self) -> Iterator[list[Any]]:
         """Returns the snapshot records, in this order:
 
-        - `["lock", version, last token]`. If an expired item is not removed yet, the cluster time is a fourth
-          field.
+        - `["lock", version, last token]`, plus the cluster time if an expired item is not removed yet.
         - `["hold", ...]` in token order, then `["waiter", ...]` in wait list order. They have the fields of `Hold`
           and `Waiter`, without trailing defaults (`_without_defaults`).
         - The records of `DonePeriods`.
@@ -451,7 +450,7 @@ def _without_defaults(record: tuple[Any, ...], later: tuple[Any, ...]) -> tuple[
 
 
 def _decode_hold(fields: list[Any]) -> Hold:
-    """Decodes a hold. Snapshot version 1 has no field `unheard`, so the request id in `waiter` is used for it."""
+    """Decodes a hold. Snapshot version 1 lacks the field `unheard`, which is then set to `(hold.waiter,)`."""
     hold = Hold(*fields)
     unheard = tuple(hold.unheard) or ((hold.waiter,) if hold.waiter else ())
     return replace(hold, node=intern(hold.node), unheard=unheard)

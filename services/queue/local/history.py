@@ -1,4 +1,4 @@
-"""Records the recent history of single queues, for the charts of the web page."""
+"""Records the recent history of individual queues, for the charts in the web UI."""
 
 from itertools import islice
 
@@ -6,7 +6,7 @@ from mufakat_server.common.item_history import ItemHistory
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: Number of queues that are recorded without a request. They are the oldest ones, so the selection is stable.
+#: The oldest queues, up to this number, are always recorded. Any other queue is recorded only on request.
 QUEUES_RECORDED_MAX = 200
 
 _GAUGES = ("ready", "in_flight", "delayed", "dead")

@@ -3,10 +3,11 @@
 A message changes only in `add` (or `add_one`), `move` and `drop`. These keep the message table, the queue, the byte
 counts and the deadline calendar consistent. Nothing here reads a clock: time is an argument.
 
-A queue has one *lane* per priority, with the ids of the ready messages in delivery order. Only one message of each
-message group is in a lane: its *active* message. `activate_groups` adds the next one after the command, so that the
-lanes do not change while a command iterates over them. *Details* are the optional fields of a message. A *redrive*
-makes dead letters ready again. An *entry* is a Raft log entry.
+A queue has one *lane* per priority, with the ids of the ready messages in delivery order. A *message group* is
+delivered in order, as in SQS FIFO, so only one of its messages is in a lane: the *active* message. `activate_groups`
+adds the next one only after the command, so that the lanes do not change while a command iterates over them.
+
+*Details* are a message's optional fields. A *redrive* makes dead letters ready again. An *entry* is a Raft log entry.
 """
 
 from collections.abc import Sequence
@@ -37,7 +38,7 @@ from mufakat_server.services.queue.replicated.state import Queue, QueueSettings,
 from mufakat_server.services.queue.schedules.state import Schedules
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: From this log version on, a redriven or moved message keeps its `dedup_id` and is last in its message group.
+#: From this version of the log format on, a redriven or moved message keeps its `dedup_id` and is last in its group.
 REQUEUE_SINCE = 8
 
 
@@ -62,26 +63,25 @@ class QueueContents:
         self.calendar: DeadlineCalendar[int] = DeadlineCalendar()
         #: `(date_ms, id)` of the messages that are delayed until a date. Derived from the messages.
         self.dates: SortedSet[tuple[int, int]] = SortedSet()
-        #: The `due_ms` of each queue, by name; see `aging`.
+        #: The time of each queue's next cleanup (`Queue.due_ms`), in which the module `aging` removes expired items.
         self.queue_calendar: DeadlineCalendar[str] = DeadlineCalendar()
         #: Number of queues in `queue_calendar`.
         self.queues_due = 0
-        #: The queues that this entry changed (a dict as an ordered set). Their `due_ms` is recomputed at its end.
+        #: The queues that this entry changed (a dict as an ordered set). Their `due_ms` must be recomputed.
         self.changed_queues: dict[Queue, None] = {}
-        #: The next full hour of cluster time, at which `aging.forget_idle` runs.
+        #: The next full hour of cluster time, at which idle queues are deleted.
         self.forget_at_ms = 0
         #: True if the last entry did not delete all idle queues. The next entry continues.
         self.has_more_idle = False
-        #: Number of expired messages that this entry may still drop. In older log versions, the limit is per
-        #: command.
+        #: Number of expired messages that this entry may still drop. Older log versions reset it for each command.
         self.expiry_budget = 0
         #: Message groups that may need a new active message (a dict as an ordered set).
         self.changed_groups: dict[tuple[Queue, str], None] = {}
-        #: Sum of `DedupIds.bytes` over all queues.
+        #: Bytes of the deduplication ids of all queues.
         self.dedup_bytes = 0
         #: Discarded containers. Freeing them takes time, so each entry frees only a few.
         self.garbage: list[Any] = []
-        #: Sum of `labels_bytes` over all queues.
+        #: Bytes of the labels of all queues.
         self.label_bytes = 0
 
     def add_one(self, context: ApplyContext, queue: Queue, message: Message, message_id: int = 0) -> int:
@@ -135,8 +135,8 @@ class QueueContents:
     ) -> range:
         """Adds several new messages to a queue and returns their ids.
 
-        `details` is empty or has one item per message, and `details_bytes` is their total accounted size. The
-        caller must have reserved their `dedup_id`s.
+        `details` is empty or has one item per message, and `details_bytes` is their total `counted_bytes`. The
+        caller must have reserved the `dedup_id`s of the messages.
         """
         now_ms, name = context.time_ms, queue.name
         messages = [
@@ -206,7 +206,7 @@ class QueueContents:
             self.calendar.set(message_id, deadline_ms)
 
     def drop(self, queue: Queue, message_id: int, message: Message) -> bool:
-        """Removes a message, but leaves its id in the lane (unlike `remove`). Returns True if the id is in a lane."""
+        """Removes a message, but not its id from the lane (see `remove`). Returns True if the id is in a lane."""
         deadline_ms = message.deadline_ms
         if deadline_ms:
             self.calendar.clear(message_id, deadline_ms)
@@ -247,14 +247,13 @@ class QueueContents:
         self.changed_queues[queue] = None
 
     def forget_recent_ids(self, queue: Queue) -> None:
-        """Releases all `dedup_id`s that the queue has reserved for a window."""
+        """Releases the `dedup_id`s that the queue remembers for its deduplication time window."""
         if queue.dedup is not None:
             self.dedup_bytes -= queue.dedup.bytes
             self.garbage += queue.dedup.forget_recent()
 
     def free(self, queue: Queue, dedup_id: str) -> None:
-        """Frees a `dedup_id` whose message has expired or was cancelled. Also removes that message, unless it is in
-        flight."""
+        """Frees the `dedup_id` of an expired or cancelled message, and removes the message unless it is in flight."""
         message_id = next(iter(queue.ids.holders_of(dedup_id)), None)
         message = None if message_id is None else self.messages.get(message_id)
         if message_id is None or message is None:
@@ -293,7 +292,7 @@ class QueueContents:
         if message.state != DEAD and (dedup_id := message.details.reserved_id):
             queue.ids.reserve_until_done(dedup_id, message_id)
         if message.state == READY:
-            # Skip delayed messages: the order of these calls decides which message group is served first.
+            # Groups are served in the order of these calls. A delayed message must not give its group an early place.
             self._note_group(queue, message)
 
     def _move_details(self, queue: Queue, message_id: int, new: Message) -> None:
@@ -315,8 +314,8 @@ class QueueContents:
     def activate_groups(self, context: ApplyContext) -> None:
         """Activates the next message of each changed message group. Call this at the end of the entry.
 
-        Also drops the expired messages before that message. Otherwise, a large message group would need one entry
-        for each expired message.
+        Expired messages at the head of a group are dropped on the way. Otherwise each of them would be activated
+        and dropped in a log entry of its own.
         """
         old_max = left = DUE_PER_ENTRY_MAX if context.version < BOUNDED_SINCE else max(0, self.expiry_budget)
         #: Number of activated messages by queue.
@@ -351,7 +350,7 @@ class QueueContents:
             context.spend(old_max - left)
 
     def _announce(self, context: ApplyContext, queue: Queue, message: Message) -> None:
-        """Wakes a consumer for a ready message, unless it has a message group: `activate_groups` handles those."""
+        """Wakes a consumer for a ready message. For a message in a group, `activate_groups` does that instead."""
         if not message.group:
             self.announce_ready(context, queue, 1)
 
@@ -361,7 +360,7 @@ class QueueContents:
             context.events.append((queue.topic, count))
 
     def restore(self, queue: Queue, message_id: int, message: Message) -> None:
-        """Restores a message from a snapshot. The caller updates the `bytes` of the queue and of the store."""
+        """Restores a message from a snapshot. The caller must update `queue.bytes` and `self.bytes`."""
         self.messages.put(message_id, message)
         queue.enter(message_id, message)
         if message.consumer is not None:
