@@ -33,7 +33,6 @@ class ApiError(Exception):
 
     @property
     def body(self) -> dict[str, Any]:
-        """The JSON body of the error response."""
         return {"ok": False, "reason": self.reason, "detail": self.detail, **self.facts}
 
 
@@ -43,7 +42,6 @@ def bad_request(detail: str) -> ApiError:
 
 
 def internal_error() -> ApiError:
-    """Returns the 500 error for an unexpected exception."""
     return ApiError(
         500, "internal", "This node had an internal error; see its log for details. The outcome is unknown."
     )

@@ -4,11 +4,11 @@ For each request, aiohttp wakes the connection's request loop and creates a writ
 response. That costs more than most operations of the API. `DirectHandler` skips these steps if its `find` callback
 returns a handler for the request. All other requests take aiohttp's normal path. Both paths use aiohttp's parser.
 
-During a fast-path request, the request loop sleeps, but the connection is marked as busy. So aiohttp's rules still
-apply: later requests wait, the idle timeout starts after the response, and a shutdown waits for the request.
+During a fast-path request, aiohttp's request loop sleeps, and the connection is marked as busy. As on the normal
+path, later requests wait, the idle timeout starts after the response, and a shutdown waits for the request.
 
-Many clients send the *head* (request line and headers) first, and the body later. The fast path waits for the body,
-but only until `common.listener` calls `leave_to_aiohttp`, which it does about once a second.
+Many clients send the *head* (request line and headers) first, and the body later. The fast path waits up to about a
+second for the body. Then a periodic call of `leave_to_aiohttp` hands the request to the normal path.
 
 Clients often repeat the same head, so parsed heads are cached. The cache is used only at a *request boundary*,
 where the parser has consumed only complete requests and the next byte must start a new request.
@@ -52,9 +52,10 @@ class DirectHandler(RequestHandler):
 
     def __init__(self, *arguments: Any, find: Find | None = None, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        # aiohttp's parser and this handler both count the queued requests. The parser pauses at its limit, and
-        # resumes only if the handler has reached its limit, too. If a body arrives after its head, the parser
-        # counts one request too many. So lower the handler's limit by one, or the parser would never resume.
+        # aiohttp's parser and this handler each count the queued requests. The parser pauses when its count reaches
+        # the limit. The handler resumes it later, but only if the handler's count has reached the limit, too.
+        # The parser counts one request too many if a body arrives after its head. With equal limits, it would then
+        # stay paused forever.
         self._max_msg_queue_size -= 1
         self._find = find
         self.usage = Usage("http", self._loop.time())
@@ -65,8 +66,8 @@ class DirectHandler(RequestHandler):
         self._answering: asyncio.Task[None] | None = None
         #: Bytes passed to aiohttp's parser since the last request boundary. None if the boundary is unknown.
         self._parsed_bytes: int | None = 0
-        #: The head of the request at the last boundary. If the head is too long or arrives in pieces, only its
-        #: first bytes are kept. `_mark_boundary` then never succeeds, so this connection stops using the cache.
+        #: The head of the request that starts at the last boundary. It is incomplete if the head is too long or
+        #: arrives in pieces. The next boundary then cannot be found, so this connection stops using the cache.
         self._head = b""
 
     def data_received(self, data: bytes) -> None:
@@ -212,13 +213,13 @@ class DirectHandler(RequestHandler):
 
 
 def usage_of(connection: RequestHandler) -> Usage:
-    """Returns the record of a connection. aiohttp's own server, as in `adev runserver`, keeps no records."""
+    """Returns a connection's usage statistics. They are empty for a plain aiohttp server (`adev runserver`)."""
     return connection.usage if isinstance(connection, DirectHandler) else Usage("http", 0.0)
 
 
 def _length_of(message: RawRequestMessage) -> int:
-    # `int` rejects a text with thousands of digits, even leading zeros. The parser has already checked that the
-    # value fits in 64 bits, so the last 20 digits contain all of it.
+    # The header may have thousands of leading zeros, and `int` rejects such a long text. The last 20 digits are
+    # enough, because the parser has already checked that the value fits in 64 bits.
     return int(message.headers.get(_CONTENT_LENGTH, "0")[-20:])
 
 

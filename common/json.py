@@ -28,6 +28,6 @@ def _levels_of(text: bytes) -> int:
     # Keep only brackets and quotes, and split at the quotes. The parts 0, 2, 4 ... are then outside strings.
     parts = without_escapes.translate(_AS_LISTS, _NO_BRACKETS).replace(b'""', b"").split(b'"')
     begun = b"".join(parts[::2]).split(b"]")
-    # `begun[i]` has the "[" just before "]" number i. The depth there is the length of parts 0 to i, minus i.
+    # The depth before a "]" is the number of earlier "[" minus the number of earlier "]". Take the maximum.
     deepest: int = max(map(sub, accumulate(map(len, begun)), count()))
     return deepest

@@ -1,4 +1,4 @@
-"""Changes the members of a Raft group, one server at a time (thesis 4).
+"""Changes the members of a Raft group, one server at a time (chapter 4 of Ongaro's Raft thesis).
 
 Any node accepts a change, and the leader executes it:
 
@@ -36,14 +36,14 @@ HANDOVER_POLL_SECONDS = 0.005
 
 ADD = "add"
 REMOVE = "remove"
-#: Binds a member's id to its data directory, and records its address.
+#: An action that records a member's address and the id of its data directory. The member must keep that directory.
 BIND = "bind"
 
 logger = get_logger("raft.membership")
 
 
 class _Node(NodeView, Protocol):
-    """The members of `RaftNode` that this module uses."""
+    """The attributes of `RaftNode` that this module uses."""
 
     config: NodeConfig
     versions: Versions
@@ -81,7 +81,7 @@ class Membership:
         """
         if self._node.closed is not None:
             raise self._node.closed
-        #: True if an attempt may have made the change. `before` is the same, but without the current attempt.
+        #: `asked`: any attempt so far may have made the change. `before`: an attempt before the current one may have.
         asked = False
         try:
             async with asyncio.timeout(CHANGE_SECONDS_MAX) as bound:
@@ -111,8 +111,8 @@ class Membership:
         """Executes the change if this node is the leader.
 
         Args:
-            life: the identity to assign to the group with this change, if the group has no identity yet.
-            known: the highest log version that the member supports, if its join request has just reported it.
+            life: a unique id for the group. The change stores it if the group has no id yet.
+            known: the highest log format version that the member supports, if its join request has just stated it.
         """
         node = self._node
         give_up = self._time() + CHANGE_SECONDS_MAX if give_up is None else give_up
@@ -164,7 +164,7 @@ class Membership:
             return MemberChangeReply("unknown")
 
     async def _committed(self, index: Index, term: Term | None, give_up: float) -> bool:
-        """Waits until `index` is committed, in `term` if given. Returns False on a timeout, stop or new term."""
+        """Waits until `index` is committed. Returns False on timeout or shutdown, or if `term` is given and over."""
         core = self._node.core
         while core.log.commit_index < index:
             if self._time() > give_up or self._ended is not None or (term is not None and core.state.term != term):
@@ -234,7 +234,7 @@ async def hand_over(node: _Node, within_seconds: float) -> bool:
         return False
     give_up = loop.time() + within_seconds
     while node.core.state.role is Role.LEADER and loop.time() < give_up:  # noqa: ASYNC110
-        # Poll instead of using an event. Only this function needs it, but every role change would have to set it.
+        # Poll, because every role change would otherwise have to set an event that only this function needs.
         await asyncio.sleep(HANDOVER_POLL_SECONDS)
     return node.core.state.role is not Role.LEADER
 

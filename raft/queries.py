@@ -1,9 +1,10 @@
-"""Lets a service query the same service on another node of the group: on the leader, or on any peer (a probe).
+"""Lets a service, such as the cache, send a query to its counterpart on another node of the Raft group.
 
-A node replies from memory, without a log entry or a quorum check. So safety must never depend on a reply. The only
-guarantee for the leader's reply is that the node believed it was the leader when it replied.
+A normal query goes to the leader. A *probe* is an empty query, and may go to any peer. Older releases send an empty
+reply to a probe.
 
-A probe is an empty query. Older releases send an empty reply to it.
+A node replies from memory, without a log entry or a quorum check. A reply may therefore come from a deposed leader,
+and safety must never depend on it.
 """
 
 from collections.abc import Callable
@@ -44,7 +45,7 @@ class Queries:
             return None
 
     def answer_here(self, question: bytes) -> bytes:
-        """Handles a query at this node. Only the leader replies to a query other than a probe."""
+        """Handles a query at this node. Any node answers a probe. For other queries, only the leader has a reply."""
         if not question:
             return self.answer_probe()
         return self.answer(question) if self._node.core.state.role is Role.LEADER else b""

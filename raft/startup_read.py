@@ -16,12 +16,12 @@ from mufakat_server.raft.versions import Versions
 
 #: Event topic for `RaftNode.subscribe`, sent once: the read has completed, and `RaftNode.is_current` is now true.
 CURRENT_TOPIC = "raft.current"
-#: Maximum time to wait for the leader to raise the log version, which it cannot do if a member is unreachable.
+#: Maximum time to wait for the leader to raise the log version. An unreachable member can prevent that indefinitely.
 RAISE_WAIT_MS_MAX = 1_000
 
 
 class _Node(NodeView, Protocol):
-    """The members of `RaftNode` that this module uses."""
+    """The attributes of `RaftNode` that this module uses."""
 
     reads: ReadIndexClient
     versions: Versions
@@ -42,14 +42,14 @@ class StartupRead:
             self._read = asyncio.get_running_loop().create_future()
             # No task awaits this future. Without the callback, asyncio logs its error when the node stops.
             self._read.add_done_callback(asyncio.Future.exception)
-            # Use no deadline. A retry would get a later index, so a lagging node might never finish a read in time.
+            # Never time out and retry. Each retry gets a higher read index, which a lagging node might never reach.
             node.reads.add(self._read, give_up_ms=maxsize)
             node.wake()
         if self._read is None or not self._read.done() or node.closed is not None:
             return
         if self._completed_ms is None:
             self._completed_ms = now_ms
-        # Wait if the log version is about to rise, as in a new group. Until then, newer commands are rejected.
+        # If the log version is about to rise, as in a new group, wait. The old version would reject newer commands.
         if node.versions.is_about_to_rise() and now_ms < self._completed_ms + RAISE_WAIT_MS_MAX:
             return
         node.is_current = True

@@ -4,8 +4,8 @@
     serve(...)             serves the application until a stop request or a fatal error
     run_node(settings)     runs `serve` as a process until SIGTERM or SIGINT; this is `mufakat serve`
 
-The node gets clocks, randomness, files and its own threads from an `Environment`, which a simulation can replace.
-Some blocking calls, such as opening a log, use the event loop's executor instead of these threads.
+The node gets clocks, randomness, files and worker threads from an `Environment`, which a simulation can replace.
+Some blocking calls, such as opening a Raft log, run in the event loop's executor instead of the worker threads.
 
 A stopping node first transfers leadership and responds to waiting requests, and then closes its listeners.
 """
@@ -111,7 +111,10 @@ def create_app(settings: Settings | None = None, environment: Environment = SYST
 
 
 def run_node(settings: Settings, *, process_lock: str = "") -> int:
-    """Runs a node as this process, and returns its exit code. `process_lock` is the inherited lock, if any."""
+    """Runs a node as this process, and returns its exit code.
+
+    `process_lock` is the file descriptor of the data directory's lock, if the parent process passed it on.
+    """
     return Process(settings, partial(serve, settings, SYSTEM), known=KNOWN, inherited=process_lock).run()
 
 
@@ -166,7 +169,6 @@ async def serve(
 
 
 async def _until(stop: asyncio.Event, failed: asyncio.Future[BaseException]) -> BaseException | None:
-    """Waits for a stop request or a fatal error. Returns the error, or None."""
     stopping = asyncio.create_task(stop.wait(), name="wait for a signal")
     either: set[asyncio.Future[Any]] = {stopping, failed}
     await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
@@ -196,7 +198,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
             context.damaged[group] = damage
             event = f"data is {damage.fault}: this node takes no part in the group"
             logger.critical(event, group=group, problem=damage.problem, advice=damage.advice)
-    # Write the cluster id only now. Opening the groups has locked their directories, so no other node uses them.
+    # Save the cluster id only now that the groups' directories are locked. Earlier, another node might be using them.
     await context.cluster.maybe_keep()
     context.nodes = nodes
     scrape.watch_host(context)
@@ -256,7 +258,7 @@ async def _stop_nodes(app: web.Application) -> None:
 
 
 async def _leave_streams(app: web.Application) -> None:
-    """Closes the streams. Runs after `_stop_nodes`, which responds to the waiting requests."""
+    """Closes the clients' WebSockets. Runs after `_stop_nodes`, so that waiting requests get their responses."""
     await app[STREAMS].leave()
 
 
@@ -387,8 +389,8 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
             election_timeout_max_ms=settings.election_timeout_max_ms,
             lease_ms=settings.cache_lease_ms if SERVICES[group].has_leases else 0,
             lease_drift_percent=settings.cache_lease_drift_percent,
-            # A follower that gets a snapshot also needs the log after it, which may already have `snapshot_bytes`.
-            # The factor 2 leaves as much space again for writes that arrive during the transfer.
+            # The leader retains this much log for a follower that receives a snapshot. The log after the snapshot may
+            # already be `snapshot_bytes` long. Doubling that leaves room for writes during the transfer.
             catch_up_bytes_max=max(settings.catch_up_bytes_max, 2 * settings.snapshot_bytes),
         ),
         voters=() if settings.join else tuple(sorted(settings.cluster)),

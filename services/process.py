@@ -1,7 +1,7 @@
 """Runs a node as a process: its log, the lock of its data directory, its signals and its exit.
 
-Each exit leaves a last log line, an exit code and a record in the data directory (`services.last_run`). A process
-cannot report SIGKILL or a crash of the interpreter, so the next start logs what is known about such an end.
+On exit, the process logs the reason and also saves it in the data directory (`services.last_run`). After SIGKILL or
+a crash of the interpreter, it can do neither. The next process then logs what is known about that failure.
 """
 
 import asyncio
@@ -29,7 +29,7 @@ from mufakat_server.services.version import VERSION
 DIRECTORY_CHECK_SECONDS = 0.5
 
 OnFatal = Callable[[BaseException], None]
-#: `services.app.serve`, with its settings and environment.
+#: The function `services.app.serve`, with its `settings` and `environment` arguments already bound.
 Serve = Callable[..., Awaitable[BaseException | None]]
 
 logger = get_logger("services.app")
@@ -39,8 +39,8 @@ class Process:
     """The process of one node.
 
     Args:
-        known: the highest log version that the node supports.
-        inherited: the descriptor of the data directory's lock file, if inherited (see `services.process_file`).
+        known: the highest version of the Raft log format that the node supports.
+        inherited: the file descriptor of the data directory's lock, if the parent process passed it on. Else empty.
     """
 
     def __init__(self, settings: Settings, serve: Serve, *, known: int, inherited: str) -> None:
@@ -69,7 +69,7 @@ class Process:
         try:
             return run(self._serve_and_report())
         except BaseException as error:
-            # This includes SystemExit, which leaves the event loop from any task and may carry the exit code 0.
+            # Catch SystemExit, too. Any task could raise it, and the process might then exit with the success code 0.
             logger.critical("an unexpected error ended the event loop", exc_info=error)
             return self._report(error)
 
@@ -94,7 +94,7 @@ class Process:
         return code
 
     async def _serve_locked(self) -> BaseException | None:
-        """Locks the data directory and serves. Returns and raises like `services.app.serve`."""
+        """Locks the data directory and runs the node. Returns the fatal error, or None after a stop request."""
         stop = asyncio.Event()
 
         def stop_because(reason: str) -> None:
@@ -142,7 +142,7 @@ class Process:
         logger.critical("ended by a signal", reason=reason, exit_code=code)
 
     def _record(self, code: int, reason: str) -> None:
-        # Without the lock, the record belongs to another process.
+        # Save the exit reason only while holding the lock. Otherwise another process may be using the directory.
         if self._lock is not None and self._lock.is_in_place():
             save_run(self._lock.path.parent, self._run.ended(code, reason))
 

@@ -1,4 +1,4 @@
-"""Pure functions that encode and modify group configurations, and the history of the configurations in the log.
+"""Encodes and modifies the configurations of a Raft group, and tracks which configurations the log contains.
 
 `raft.core.reconfiguration` implements the protocol for membership changes.
 """
@@ -15,7 +15,8 @@ Pairs = tuple[tuple[NodeId, str], ...]
 def encode_configuration(configuration: Configuration) -> bytes:
     """Encodes a configuration in ASCII as `voters;learners[;addresses;incarnations[;life[;lease_ms]]]`.
 
-    See `Configuration` for the fields. Unset trailing parts are omitted, as in `a,b;c` and `a,b;;a=h:1,b=h:2;`.
+    An incarnation is the id of a member's data directory, and `life` is the id of the group. Empty optional parts at
+    the end are omitted. For example, `a,b;c` has the voters a and b and the learner c.
     """
     parts = [",".join(configuration.voters), ",".join(configuration.learners)]
     later = configuration.needs_later_version
@@ -58,7 +59,7 @@ def _decode_pairs(text: str) -> Pairs:
 
 
 def survives_encoding(configuration: Configuration) -> bool:
-    """Returns True if the members are unique and followers would decode exactly the leader's configuration."""
+    """Returns True if encoding and decoding leave the configuration unchanged, and no member is listed twice."""
     try:
         same = decode_configuration(encode_configuration(configuration)) == configuration
     except ValueError:
@@ -95,7 +96,7 @@ class ConfigurationHistory:
         return entries[0].index <= self._history[-1][0]
 
     def append(self, entries: Sequence[Entry]) -> bool:
-        """Records entries that were appended and may have replaced others. Returns True if `latest` changed."""
+        """Records new log entries, which may overwrite the end of the log. Returns True if `latest` changed."""
         before = self.latest
         while len(self._history) > 1 and self._history[-1][0] >= entries[0].index if entries else False:
             self._history.pop()
@@ -120,8 +121,8 @@ class ConfigurationHistory:
         return self._history[0][0]
 
     def since(self, index: Index) -> list[Configuration]:
-        """Returns the configuration at `index` and all later ones. If `index` is the commit index, any of them may
-        end up in effect."""
+        """Returns the configuration in effect at `index`, and all later ones. For the commit index, these are all
+        that may still apply, because uncommitted entries can be committed or overwritten."""
         later = [configuration for since, configuration in self._history if since > index]
         return [self.at(index), *later]
 
@@ -131,7 +132,7 @@ class ConfigurationHistory:
 
 
 def changed(current: Configuration, *, add: NodeId = NO_NODE, remove: NodeId = NO_NODE) -> Configuration:
-    """Returns `current` with one server added as a learner or removed. Adding a learner again promotes it to voter.
+    """Returns `current` with one server added or removed. `add` makes a new server a learner, and a learner a voter.
 
     Raises:
         ConfigurationRefused: the change has no effect or removes the last voter.

@@ -2,8 +2,8 @@
 
     offset  content
     0       file header (magic "MUFAKBAK", version, seed), then one BACKUP record:
-                u64 wall clock in milliseconds, then group, node, software version and cluster id, each as u8 length
-                and UTF-8. The old release `fc3f489` did not write the cluster id.
+                the wall-clock time (u64, milliseconds) and four strings: group, node, software version, cluster id.
+                A string is a u8 length and UTF-8 bytes. The old release `fc3f489` did not write the cluster id.
     n       a complete snapshot file with its own header (`snapshot_file.py`), directly after the BACKUP record
 
 Each record has a checksum that depends on its offset (`record.py`). The snapshot's END record proves that the file
@@ -68,7 +68,7 @@ class Backup:
 
     @property
     def checksum(self) -> int:
-        """CRC-32 of the state and of its index and term in the log."""
+        """A CRC-32 that covers the state machine's data and the snapshot's metadata, such as its index and term."""
         return crc32(encode_meta(self.meta), self.end.checksum)
 
 
@@ -99,7 +99,7 @@ def verify_backup(path: Path) -> Backup:
 
 
 def backup_chunks(path: Path) -> Iterator[bytes]:
-    """Yields the snapshot chunks of a file that passed `verify_backup`. Raises like `verify_backup`."""
+    """Yields the snapshot chunks of a backup. Call `verify_backup` first. Both functions raise the same errors."""
     with closing(REAL_FILES.open_readonly(path)) as file:
         _, start = _read_head(file, path)
         yield from read_chunks(_OffsetView(file, start), path)

@@ -20,7 +20,7 @@ def _target_options(command: Callable[..., None]) -> Callable[..., None]:
 def member_group() -> None:
     """List, add and remove the servers of the cluster.
 
-    If authentication is on, the cluster's admin token is sent. With --node, it is read from MUFAKAT_AUTH_TOKENS.
+    If authentication is on, these commands send the admin token. With --node, they read it from MUFAKAT_AUTH_TOKENS.
     """
 
 

@@ -1,7 +1,7 @@
 """Writes a backup file atomically: the file gets its final name only when it is complete and verified.
 
 The target must be a regular file or must not exist. Otherwise the rename could replace a device, such as /dev/null,
-for all users of the host. A symbolic link is rejected too, because its target is managed elsewhere.
+for all users of the host. A symbolic link is rejected too, because the file behind it is managed elsewhere.
 """
 
 import os
@@ -85,5 +85,5 @@ def describe_backup(backup: Backup) -> str:
 
 
 def _describe_error(error: OSError, file: Path) -> str:
-    """Formats an OS error with the path of the file, or with the path of its folder for a permission error."""
+    """Formats an OS error. The text names the folder for a permission error, and the file for other errors."""
     return f"{file.parent if isinstance(error, PermissionError) else file}: {reason(error)}"

@@ -39,7 +39,7 @@ def show_settings(context: LauncherContext, *, as_json: bool) -> str:
     if as_json:
         return json.dumps([dict(zip(("setting", "value", "from"), row, strict=True)) for row in ours], indent=2)
     tokens: Sequence[Token] = ()
-    # An invalid value, after an edit of the file, must not hide the other settings. `up` reports it.
+    # A manual edit may have made the tokens invalid. Show the other settings anyway; `mufakat up` reports the error.
     with suppress(ValueError):
         tokens = parse_tokens(cluster.settings.get(TOKENS_VARIABLE, "") if cluster else "")
     names = [(each.name, each.role, "* ".join(each.prefixes) + "*" if each.is_limited else "all") for each in tokens]

@@ -93,15 +93,15 @@ class LocalBackend(Backend):
             REDIS_VARIABLE: str(redis_port(self.cluster, node)),
             "MUFAKAT_REDIS_SITE": redis_site(self.cluster, lambda _, port: f"{LOCAL_HOST}:{port}"),
             **({"MUFAKAT_JOIN": "true"} if self._joins(node) else {}),
-            # Omit the default, because older releases do not know this setting.
+            # Pass the offset only if it is not the default, because older releases do not know this setting.
             **({PEER_OFFSET_VARIABLE: str(peer_offset)} if peer_offset != PEER_PORT_OFFSET else {}),
         }
 
     def _joins(self, node: Node) -> bool:
         """Returns True if the node must join its groups instead of bootstrapping them.
 
-        This applies to an added node, and to a node with an empty disk whose peers have data. Otherwise two nodes
-        that lost their disks could form a majority and start without the data of the third.
+        A node joins if it was added later, or if its disk is empty while its peers have data. Without the second
+        rule, two of three nodes could lose their disks and bootstrap an empty group, ignoring the third node's data.
         """
         if node.id in self.topology.added:
             return True
@@ -124,7 +124,7 @@ class LocalBackend(Backend):
         folder = self._folder(node)
         try:
             folder.mkdir(parents=True, exist_ok=True, mode=0o700)
-            # Lock the directory now. The child inherits the lock and keeps it even if this command is killed.
+            # Lock the data directory now. The node inherits the lock, and keeps it even if this command is killed.
             lock = _reserved(self.data_dir(node))
         except DataDirectoryInUse as error:
             raise Conflict(
@@ -171,7 +171,7 @@ class LocalBackend(Backend):
         return f"{LOCAL_HOST}:{node.client_port}"
 
     def is_own(self, node: Node, data_dir: str) -> bool:
-        # Compare data directories, because a node from a copy of this home has the same cluster id and ports.
+        # A node that runs from a copy of the home folder has the same cluster id and ports. Only its path differs.
         is_here = node not in self.topology.nodes or data_dir == os.path.abspath(self.data_dir(node))
         return is_here or not self.reports_cluster_id(node)
 
@@ -215,7 +215,7 @@ class LocalBackend(Backend):
     def _running(self) -> tuple[dict[str, Process], list[str]]:
         """Returns the running processes by node name, and an error text for each unreadable data directory.
 
-        The name of a node from another topology (set of nodes) includes that topology: `combined/node1`.
+        The home may also hold nodes of another topology (cluster layout). They have names like `combined/node1`.
         """
         found, problems = {}, []
         for folder, name in self._data_dirs().items():
@@ -231,7 +231,7 @@ class LocalBackend(Backend):
         return found, problems
 
     def _data_dirs(self) -> dict[Path, str]:
-        """Returns the node name for each data directory of this home or of an added node."""
+        """Maps data directories to node names. Covers all directories in the home, and those of added nodes."""
         others = {
             folder: f"{folder.parent.parent.name}/{folder.parent.name}" for folder in self._home.data_folders()
         }
@@ -253,7 +253,7 @@ class LocalBackend(Backend):
     def _note_stopped(self, node: Node) -> None:
         """Records a clean stop if the node exited without recording one, so that it is not shown as dead."""
         data_dir = self.data_dir(node)
-        # Ignore a failed write, or a node that was restarted in the meantime. `status` then shows its real state.
+        # Do nothing if the write fails or the node was restarted meanwhile. `status` then shows its real state.
         with contextlib.suppress(OSError, DataDirectoryInUse):
             if (seen := probe_any_release(data_dir)).is_left_behind:
                 lock = _reserved(data_dir)
@@ -290,7 +290,7 @@ def _end(processes: Mapping[str, Process]) -> set[str]:
 
 
 def _note_killed(process: Process, reason: str) -> None:
-    """Records the reason in place of the process, which cannot handle SIGKILL."""
+    """Records why the process was killed. A process that gets SIGKILL cannot record the reason itself."""
     if process.data_dir is not None:
         save_run(process.data_dir, Run(started=process.started).ended(SIGNAL_CODE_BASE + signal.SIGKILL, reason))
 

@@ -1,7 +1,7 @@
 """Implements `member list`, `member add`, `member remove` and `scale`.
 
-A node is "managed" if commands such as `down` control it. `member add` makes a node managed in two cases: the
-command starts the node itself (no address is given), or the user has started the node on this host.
+A node is "managed" if commands such as `mufakat down` can stop it. A node from `member add` becomes managed if it
+runs on this host. Either the command starts the node (no address is given), or the user has started it manually.
 """
 
 import itertools
@@ -26,7 +26,7 @@ from mufakat_server.services.launcher.waiting import poll, wait_for_shutdown, wa
 #: Time that a manually started node may take to learn the cluster id from its leader.
 LEARN_SECONDS_MAX = 5.0
 
-#: Maximum group size for `scale`. Every write is sent to all nodes, and nine nodes tolerate four failures.
+#: Maximum group size for `scale`. Each extra node adds work to every write, and nine already tolerate four failures.
 NODES_MAX = 9
 
 HEADINGS = ("GROUP", "MEMBER", "ADDRESS", "ROLE", "LEADER")
@@ -87,7 +87,7 @@ def add_member(context: LauncherContext, target: Target, node_id: str, address: 
 def remove_member(context: LauncherContext, target: Target, node_id: str) -> None:
     """Removes a server, and stops it if `add_member` started it."""
     _check_id(node_id)
-    # An interrupted command may have removed the member without stopping it. In that case, only stop it.
+    # An earlier, interrupted command may have removed the member already. Then only its process must be stopped.
     if not target.address and _stop_added(context, node_id):
         return
     _change(context, target, node_id, "remove")
@@ -116,7 +116,7 @@ def scale(context: LauncherContext, group: str, count: int) -> None:
     target = Target(group=group if is_separated else None)
     groups = [group] if is_separated else backend.topology.groups()
     for member in cluster_view_of(backend, group).nodes:
-        # Remove the added nodes that an interrupted command left in no group, or in only some of `groups`.
+        # Clean up after an interrupted command: remove each added node that is not a member of all `groups`.
         if member.node.id not in backend.topology.added or _stop_added(context, member.node.id):
             continue
         if len({member.memberships.get(each, "none") != "none" for each in groups}) > 1:
@@ -140,7 +140,7 @@ def scale(context: LauncherContext, group: str, count: int) -> None:
 
 
 def _free_id(backend: Backend, group: str) -> str:
-    """Returns the first unused id with the prefix of the group's first node, for example queue4."""
+    """Returns the first unused node id for the group, for example queue4 if it has queue1 to queue3."""
     taken = {node.id for node in backend.topology.nodes}
     prefix = backend.topology.members(group)[0].id.rstrip("0123456789")
     return next(name for number in itertools.count(1) if (name := f"{prefix}{number}") not in taken)
@@ -166,7 +166,7 @@ def _check_hosts_group(context: LauncherContext, target: Target, node_id: str) -
 
 
 def _stop_added(context: LauncherContext, node_id: str) -> bool:
-    """Stops and forgets the node if `add_member` started it and it is in no group. Returns True in that case."""
+    """Stops and unregisters a node that `add_member` started, unless it is still in a group. Returns True if done."""
     home = context.home
     with home.exclusive():
         cluster = home.require_cluster()
@@ -276,8 +276,7 @@ def _all_endpoints(context: LauncherContext, target: Target, node_id: str = "") 
         hosts = [member for member in view.nodes if target.group in member.node.groups]
         yield _endpoints(calls, hosts, target.group, node_id)
         return
-    # Yield one `Endpoints` for each set of nodes with the same groups. If `node_id` is in a set, yield only that
-    # set.
+    # Nodes that host the same groups form one `Endpoints`. If `node_id` is known, yield only the one with that node.
     kinds = dict.fromkeys(node.groups for node in backend.topology.nodes)
     own = [member.node.groups for member in view.nodes if member.node.id == node_id and member.node.groups in kinds]
     for groups in own or kinds:
@@ -289,6 +288,6 @@ def _endpoints(calls: Calls, members: list[ClusterMember], group: str | None, no
     reachable = [member for member in members if member.report is not None]
     if not reachable and errors:
         raise ClusterError(errors[0])
-    # Try `node_id` last, because a node that is being removed may exit. A removed node has an outdated list.
+    # Try current members first. Removed nodes have outdated member lists, and `node_id` may exit when it is removed.
     reachable.sort(key=lambda member: (member.node.id == node_id, member.is_removed))
     return Endpoints(tuple(calls.address(member.node) for member in reachable), group, calls.access)

@@ -1,6 +1,6 @@
 """Prints the output of the commands: messages, tables and progress. `log_view` prints the logs of nodes.
 
-The output is plain text without colours. Progress is a bar on a terminal, and an occasional line otherwise.
+The output is plain text without colours. A terminal gets a progress bar; other outputs get a line now and then.
 """
 
 import os
@@ -22,7 +22,7 @@ def program() -> str:
     """Returns the shell-quoted command that runs this program from the working directory."""
     called = sys.argv[0]
     if os.path.basename(called) != "mufakat" or os.sep != "/":
-        # Return the plain name. This includes Windows, where a shell treats a quoted path as a string.
+        # On Windows, always use the plain name: a shell there treats a quoted path as a string, not as a command.
         return "mufakat"
     return shlex.quote(min(called, os.path.relpath(called), key=len))
 
@@ -35,7 +35,6 @@ def advice(text: str) -> str:
 
 
 def echo(text: str) -> None:
-    """Prints a message for the user and flushes the output."""
     print(advice(text), flush=True)
 
 

@@ -1,6 +1,6 @@
-"""Keeps a shell script in the home folder that stops the nodes of local mode without this package.
+"""Writes a shell script that stops the node processes of a local cluster. It is stored in the cluster's folder.
 
-Nodes keep running if the package is uninstalled or its environment is deleted, and no command is left to stop them.
+Users need it after uninstalling this package or deleting its virtualenv: the nodes still run, but `mufakat` is gone.
 """
 
 import contextlib

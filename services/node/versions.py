@@ -1,8 +1,8 @@
-"""Connects the Raft layer to the log versions of the state machine, and raises the version after an upgrade.
+"""Raises the log version of a Raft group after an upgrade. The log version decides which commands the log may hold.
 
-A group's log version decides which commands its log may contain. The leader raises it automatically once all
-members support a higher one, so an operator only has to restart every node with the new release. See
-`raft.versions` for the protocol and `services.replicated.versions` for the list of versions.
+The leader raises the version automatically once all members support a higher one. So an operator only has to restart
+every node with the new release. Version 0 is the log format of the old release `fc3f489`. See `raft.versions` for
+the protocol and `services.replicated.versions` for the list of versions.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from mufakat_server.services.replicated.versions import AFTER_VERSION_0, RaiseVe
 
 #: Interval at which a leader checks whether all members support a higher version.
 POLL_S = 0.5
-#: The interval while an upgrade is pending. It is short, because starting nodes wait for the new version.
+#: The interval during an upgrade. It is short, because a starting node waits for the new version before it is ready.
 UPGRADE_POLL_S = 0.05
 
 logger = get_logger("services.node.versions")
@@ -53,7 +53,7 @@ async def begin_version0(node: RaftNode, directory: Path, files: Files) -> None:
 
 
 async def raise_versions(node: RaftNode) -> None:
-    """Background task that, on the leader, raises the log version to the highest one that all members support."""
+    """Runs forever. Whenever this node leads, raises the log version to the highest one that all members support."""
     while True:
         maybe_raise(node)
         await asyncio.sleep(POLL_S if node.versions.in_force() == node.versions.known else UPGRADE_POLL_S)
@@ -74,13 +74,13 @@ def maybe_raise(node: RaftNode) -> bool:
 
 
 def _let_agree(node: RaftNode) -> None:
-    """Allows the field `lease_ms` in Raft configurations once the log has left version 0. Until then, a member may
-    run the old release `fc3f489`, which cannot decode that field."""
+    """Allows Raft configuration entries to contain the read lease duration, once the log version is above 0. At
+    version 0, a member may still run the old release, which cannot decode that field."""
     node.core.may_agree = machine_of(node).version > VERSION_0
 
 
 def watch_versions(metrics: Metrics, nodes: Mapping[str, RaftNode]) -> None:
-    """Exports the log version of each group. `nodes` is read at scrape time."""
+    """Registers a metric for the log version of each group. Each scrape reads the versions from `nodes`."""
 
     def rows() -> Iterable[Row]:
         return [((group,), machine_of(node).version) for group, node in nodes.items()]

@@ -1,4 +1,4 @@
-"""Resolves the `group` parameter of a request to groups that this node hosts."""
+"""Validates the `group` parameter of a request, which selects among the Raft groups that this node hosts."""
 
 from typing import Annotated
 
@@ -30,7 +30,7 @@ def requested_groups(call: Call, group: str | None) -> tuple[str, ...]:
 
 
 def single_group(call: Call, group: str | None) -> str:
-    """Returns `group`, or the only hosted group if it is None. Raises ApiError 400 if no hosted group is selected."""
+    """Returns `group`, or the only hosted group if it is None. Raises ApiError 400 for an invalid choice."""
     hosted = call.context.settings.groups
     if group is None and len(hosted) == 1:
         return hosted[0]

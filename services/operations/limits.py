@@ -1,7 +1,7 @@
 """Implements `/admin/limits`, which shows and changes the limits of this node's groups.
 
 A change is one log entry (`services.replicated.limits`), so all nodes apply it at the same index. Null resets a
-limit to its default. Lowering a limit removes no existing data, except cached values and stored responses.
+limit to its default. Lowering a limit removes only cached values and the responses stored for idempotent retries.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -33,7 +33,7 @@ class LimitsBody(Struct, forbid_unknown_fields=True):
 
 
 class ShownLimit(Struct):
-    """One limit. `used` is null if the usage is not a single number."""
+    """One limit. `used` is its current usage, or null if no single number describes the usage."""
 
     value: int
     default: int
@@ -44,8 +44,8 @@ class ShownLimit(Struct):
 
 
 class ShownLimits(Answer, kw_only=True):
-    """The limits of each group. A limit has `value`, `default`, `least`, `most`, `used` (null if the usage is not a
-    single number) and the description `what`."""
+    """The limits of each group. A limit has its `value`, its `default`, its range (`least` to `most`) and a
+    description (`what`). `used` is the current usage, or null if no single number describes the usage."""
 
     groups: dict[str, dict[str, ShownLimit]]
 
@@ -58,7 +58,7 @@ class LimitsSet(Answer, kw_only=True):
 
 
 def watch_limits(metrics: Metrics, nodes: Mapping[str, RaftNode]) -> None:
-    """Exports the limits of each group and their usage. `nodes` is read at scrape time."""
+    """Registers metrics for the limits of each group and their usage. Each scrape reads them from `nodes`."""
 
     def rows(read: Callable[[ReplicatedMachine], Mapping[str, int]]) -> Callable[[], Iterable[Row]]:
         return lambda: [

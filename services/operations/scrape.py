@@ -1,7 +1,7 @@
 """Implements `GET /metrics`, and registers the metrics that are computed at scrape time.
 
-A scrape must not slow down clients. It only reads existing counters and requests each replica's status once.
-Scrapes are encoded one at a time, so a scrape may wait for other scrapes, but for nothing else.
+A scrape must not slow down clients. It only reads existing counters and the status of each local Raft replica.
+Scrapes are encoded one at a time. A scrape waits only for other scrapes.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -44,7 +44,7 @@ _OPENMETRICS = "application/openmetrics-text"
 #: The terminator of OpenMetrics text. The Prometheus format has none.
 _END = b"# EOF\n"
 
-#: The latency histogram of one operation and response status, over HTTP or the stream.
+#: `(operation, response status, latency histogram)`, for requests over HTTP or over a WebSocket.
 RequestSeries = tuple[Operation, int, Histogram]
 
 operations = Operations()
@@ -71,7 +71,7 @@ class Counted(Answer, kw_only=True):
 async def metrics(call: Call, body: MetricsQuery) -> Text | Counted:
     """Get the metrics as Prometheus text, or as OpenMetrics or JSON if `Accept` or `format` requests it.
 
-    If the request names queues, only these queues get their own series, and all others are aggregated.
+    If the request names queues, only these queues get their own time series. All others are aggregated.
     """
     for name in body.queue:
         check_name(name, "queue", call.context.settings.name_bytes_max, is_new=False)
@@ -89,7 +89,7 @@ async def metrics(call: Call, body: MetricsQuery) -> Text | Counted:
 
 
 def watch_nodes(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
-    """Exports the Raft metrics of each replica. `nodes` is read at scrape time."""
+    """Registers the Raft metrics of each replica. Each scrape reads them from `nodes`."""
     columns = _columns(metrics)
 
     def read(_: Collection[str]) -> Iterable[Sample]:
@@ -102,7 +102,7 @@ def watch_nodes(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
                 yield metrics.mufakat_read_lease_valid, (group,), status.read_lease_ms > 0
             for peer, entries in status.replication_lags:
                 yield metrics.mufakat_replication_lag_entries, (group, peer), entries
-            # All replicas run on one event loop and count the same stalls, so do not add them up.
+            # A stall is a pause of the event loop. All replicas share that loop, so do not add up their counts.
             stalls = max(stalls, status.stalls)
         yield metrics.mufakat_stalls_total, (), stalls
 
@@ -132,7 +132,7 @@ def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Calla
 
 
 def watch_host(context: NodeContext) -> None:
-    """Exports the groups with damaged or too new data, the free disk space and the build version."""
+    """Exports the free disk space, the build version, and which groups have damaged data or a newer data format."""
 
     def unusable(*, is_too_new: bool) -> Iterable[Row]:
         found = {group for group, each in context.damaged.items() if each.is_too_new == is_too_new}
@@ -148,7 +148,7 @@ def watch_host(context: NodeContext) -> None:
 
 
 def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
-    """Exports the size of each group's idempotency table, which holds the stored responses."""
+    """Exports the size of each group's idempotency table, which stores responses for requests that may be retried."""
 
     def watch(family: GaugeFamily | CounterFamily, value: Callable[[IdempotencyTable], float]) -> None:
         def read() -> Iterable[Row]:
@@ -199,7 +199,7 @@ def request_series(metrics: Metrics, table: Table) -> Iterator[RequestSeries]:
 def watch_requests(metrics: Metrics, table: Table) -> None:
     """Exports request counts by operation and outcome. They are derived from the latency histograms.
 
-    A response with `"ok": false` can have status 200, so its count is moved from "done" to "declined".
+    The histograms count status 200 as "done", even with `"ok": false`. Such responses are moved to "declined".
     """
 
     def read(_: Collection[str]) -> Iterable[Sample]:
@@ -232,14 +232,14 @@ class _SingleMetric:
 
 
 async def _encoded(scrape: Scrape, encode: Callable[[Any], bytes]) -> bytes:
-    """Encodes a scrape. Thousands of series take tens of milliseconds, so it yields between metrics."""
+    """Encodes a scrape. That can take tens of milliseconds, so other tasks may run between two metrics."""
     parts = [encode(_SingleMetric(metric)) async for metric in in_slices(scrape.collect())]
     ends = parts[-1].endswith(_END)
     return b"".join(part.removesuffix(_END) for part in parts) + (_END if ends else b"")
 
 
 def _encoder(accept: str) -> tuple[Callable[[Any], bytes], str]:
-    """Returns the encoder and content type for an `Accept` header. A malformed version selects the default."""
+    """Returns the encoder and content type for an `Accept` header. Uses the default if its `version` is invalid."""
     try:
         return choose_encoder(accept)
     except (TypeError, ValueError):

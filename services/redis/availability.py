@@ -1,9 +1,11 @@
 """Finds out which nodes can serve Redis clients, and orders them by how long they have been available.
 
-A node with the setting `redis_site` probes the other members of the cache group. A reply has the member's Redis
-address and the cluster time at which it became available. So all nodes find the same order, and a node that returns
-after a failure comes last. The first node stays first until it fails. This matters because a client may repeat its
-running commands when its master changes.
+The order is used to choose the master for Redis Sentinel clients. The first node stays first until it fails, because
+a client may send its unanswered commands a second time when its master changes.
+
+If the setting `redis_site` (the nodes' Redis addresses) is set, a node probes the other members of the cache group.
+Each replies with its Redis address and the time at which it became available. This is cluster time, the clock in the
+Raft log, so all nodes find the same order. A node that returns after a failure comes last:
 
     node1 since 5000, node2 since 5200, node3 since 5300   ->   node1, node2, node3
     node1 restarts, and is available since 9000            ->   node2, node3, node1
@@ -27,12 +29,12 @@ from mufakat_server.services.node.leaderless import LEADERLESS_SECONDS
 
 #: Pause between two probes of a peer.
 PROBE_SECONDS = 0.2
-#: The timeout of a probe: `POST_TIMEOUT_S` of `raft.transport.client`, which services may not import. If this node
-#: answers no probe for this time, its peers have declared it failed.
+#: The timeout of a probe. If this node answers no probe for this long, its peers have declared it failed.
+#: The value is a copy of `raft.transport.client.POST_TIMEOUT_S`, because this package may not import that module.
 SILENCE_MS = 1_000
-#: A probe that took longer than this was delayed by a pause of this process, so it says nothing about the peer.
+#: If a probe fails this late, well after its timeout, this process was paused. The peer is then not to blame.
 PAUSED_MS = SILENCE_MS + 250
-#: The position of a peer that replies but does not report its state, such as an older release.
+#: The "available since" time of a peer that does not report one, such as an older release. Such a peer comes last.
 UNKNOWN = inf
 
 #: The reply of a node that has no Redis port.
@@ -47,8 +49,8 @@ class _Peer:
     since_ms: float | None = None
     #: Local time of the last reply.
     replied_ms: float = -inf
-    #: Local time at the middle of the first failed probe, or None if the last probe got a reply. A reply of another
-    #: peer after this time shows that this node's own network worked during that probe.
+    #: Local time halfway through the first failed probe, or None if the last probe got a reply. If other peers have
+    #: replied since this time, the fault lies with this peer and not with this node's own network.
     failed_ms: float | None = None
     #: Set to end the pause before the next probe.
     is_urgent: asyncio.Event = field(default_factory=asyncio.Event)
@@ -61,7 +63,7 @@ class Availability:
         self._node = context.nodes[GROUP]
         self._on_change = on_change
         self._site = context.settings.redis_site
-        #: The Redis address of each node: from the setting, or else as the node has reported it.
+        #: The Redis address of each node. It comes from `redis_site`, or else from the node's reply to a probe.
         self.addresses = dict(self._site)
         self._peers: dict[str, _Peer] = {}
         #: The cluster time since which this node is available, or None.
@@ -71,7 +73,7 @@ class Availability:
         self._is_leaving = False
         #: Counts the probes that this node has answered since it began to leave.
         self._informed = asyncio.Semaphore(0)
-        #: Cleared during the first round of probes, because the order may still lack its first node.
+        #: Unset until each peer has been probed once. Before that, the order may lack its first node.
         self.is_complete = asyncio.Event()
         self.is_complete.set()
 
@@ -127,8 +129,8 @@ class Availability:
         return [node for node, peer in self._peers.items() if peer.since_ms not in (None, UNKNOWN)]
 
     def _reaches_majority(self, after_ms: float) -> bool:
-        """Returns True if a majority has replied since `after_ms`. If not, this node may be the one that is cut off,
-        and it must not draw clients away from a healthy peer."""
+        """Returns True if a majority has replied since `after_ms`. Without a majority, this node itself may be cut
+        off from the network. It must then not treat a silent peer as failed."""
         peers = self._peers.items()
         replied = [node for node, peer in peers if peer.failed_ms is None and peer.replied_ms >= after_ms]
         return self._is_majority([self._node.id, *replied])
@@ -167,7 +169,7 @@ class Availability:
         self._on_change()
 
     def _suspect(self, node: str) -> None:
-        """Probes all peers at once, unless the node is already known to be unavailable."""
+        """Reacts to a sign that the peer `node` has failed. If it was still available, probes all peers now."""
         if node in self._peers and self._peers[node].since_ms is not None:
             for peer in self._peers.values():
                 peer.is_urgent.set()

@@ -1,8 +1,8 @@
-"""Adds the waiting to Redis's blocking commands, such as `BLPOP`.
+"""Makes Redis commands such as `BLPOP` block until data is available.
 
-Such a command is first registered like any other: it replies at once, with a null if there is nothing to take. That
-is how it works in `MULTI` and in scripts. With `blocks`, a connection repeats the command whenever
-`services.redis.waiters` wakes it.
+Each such command is implemented without blocking: it replies at once, with a null if there is nothing to take.
+`MULTI` and scripts use that form. The decorator `blocks` adds the blocking form, in which the connection sleeps and
+retries the command whenever `services.redis.waiters` wakes it.
 """
 
 import asyncio
@@ -23,12 +23,12 @@ from mufakat_server.services.redis.staging import RowNotRead, StagedChanges
 from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, OnStaged
 from mufakat_server.services.redis.waiters import Demand, Wait, Waiters
 
-#: Parses a command. Returns None if it does not block with these arguments.
+#: Parses a command, and returns its keys and timeout as a `Wait`. Returns None if the command does not block.
 Describe = Callable[[StagedChanges, Arguments], Wait | None]
 
 
 def blocks(describe: Describe, *names: str) -> Callable[[OnStaged], OnStaged]:
-    """Makes these registered commands block."""
+    """Returns a decorator that adds blocking to the commands `names`, which must already be registered."""
 
     def add(run: OnStaged) -> OnStaged:
         def checked(staged: StagedChanges, arguments: Arguments) -> Any:
@@ -44,7 +44,7 @@ def blocks(describe: Describe, *names: str) -> Callable[[OnStaged], OnStaged]:
 
 
 def pops(kind: str, parse: Callable[[Arguments], tuple[Arguments, bytes]]) -> Describe:
-    """Describes a command that pops from a list or sorted set. `parse` returns its keys and its timeout."""
+    """Returns the `Describe` for a command that pops from a list or sorted set. `parse` gives keys and timeout."""
 
     def supply(value: Collection | None) -> int:
         return 0 if value is None else value.count // (2 if kind == SORTED_SET else 1)
@@ -78,7 +78,7 @@ async def _block(describe: Describe, command: Command, session: Session, argumen
     deadline = loop.time() + wait.timeout_ms / 1000 if wait.timeout_ms else None
 
     def run(staged: StagedChanges) -> Any:
-        # Take nothing for a client that has left in the meantime, because the element would be lost.
+        # Do not pop for a client that has disconnected in the meantime, because the element would be lost.
         if session.waiter is not None and session.waiter.error is not None:
             return NO_ARRAY
         reply = run_one(session, command, wait.arguments, staged)
@@ -92,7 +92,7 @@ async def _block(describe: Describe, command: Command, session: Session, argumen
         session.connection.on_blocked()
         while True:
             has_time = await waiters.sleep(waiter, deadline)
-            # Also try at the deadline. This node may be behind, and a null reply must not hide an element.
+            # Try even after the timeout. An element may exist that this node has not applied from the log yet.
             reply = await attempt()
             if reply is NO_ARRAY and waiter.error is not None:
                 raise waiter.error

@@ -23,7 +23,7 @@ AUDITED_WORDS_MAX = 3
 
 
 class RedisCall(Call):
-    """One `Call` for all commands of a connection. Its token changes when the client authenticates."""
+    """The `Call` that all commands of a connection share. Its access token changes when the client authenticates."""
 
     __slots__ = ("_asked_from", "is_gone", "is_limited", "key_prefixes")
 
@@ -39,7 +39,7 @@ class RedisCall(Call):
     def use_token(self, token: Token | None) -> None:
         self.token = token
         self.is_limited = token is not None and token.is_limited
-        #: The beginnings of the keys and channels that the client may use, in every database.
+        #: The client may use only keys and channels with one of these prefixes. They apply in every database.
         self.key_prefixes = tuple(map(str.encode, self.prefixes))
 
     def check_role(self, needed: Right, arguments: list[bytes]) -> None:
@@ -57,7 +57,7 @@ class RedisCall(Call):
             raise from_api(name_refused(self.token, text_of(key)))
 
     def check_unlimited(self, what: str) -> None:
-        """Raises `RedisError` if the token has prefixes."""
+        """Raises `RedisError` if the token is restricted to certain key prefixes."""
         if self.token is not None and self.is_limited:
             raise from_api(out_of_bounds(self.token, what))
 
@@ -90,10 +90,10 @@ class RedisCall(Call):
         return await super().replicate(command)
 
     async def wait_for_version(self, version: int) -> None:
-        """Waits for a limited time until the log version (the features that all nodes support) reaches `version`.
+        """Waits, for a limited time, until the log version reaches `version`. Each version enables more commands.
 
-        A new cluster agrees on its log version shortly after it starts. Waiting is better than an early error,
-        which Redis clients would not retry.
+        A new cluster raises its log version shortly after it starts. Without waiting, a command could fail in that
+        moment, with an error that Redis clients do not retry.
         """
         node = self.node()
         is_raised = asyncio.Event()

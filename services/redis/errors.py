@@ -1,8 +1,8 @@
 """Maps the `reason` of an API error to a Redis error code.
 
-Client libraries act on these codes. After `LOADING` they retry the request. After `READONLY` they need another
-node, which Sentinel clients find automatically. Libraries compare only the code of these errors, so their text may
-differ from Redis's.
+Client libraries act on these codes. After `LOADING` they retry the request. After `READONLY` they must switch to
+another node, which Sentinel clients do automatically. Libraries look only at the code, so the rest of the error
+message may differ from the message in Redis.
 """
 
 from collections.abc import Mapping
@@ -51,7 +51,7 @@ def from_api(error: ApiError) -> RedisError:
 
 
 def code_of(error: Exception) -> str:
-    """Returns the error code for metrics. Unknown codes count as `ERR`, because scripts can invent codes."""
+    """Returns the error code for metrics. Unknown codes count as `ERR`, so scripts cannot create new labels."""
     code = str(error).partition(" ")[0]
     return code if code in _KNOWN_CODES else "ERR"
 
@@ -69,7 +69,7 @@ def wrong_type() -> RedisError:
 
 
 def text_of(word: bytes) -> str:
-    """Returns an argument for use in an error message."""
+    """Decodes and shortens a command argument, so that an error message can quote it."""
     return word[:128].decode("utf-8", "replace")
 
 
@@ -86,7 +86,7 @@ def misused_subcommand(arguments: list[bytes]) -> RedisError:
 
 
 def check_subcommand(arguments: list[bytes], arities: Mapping[bytes, int]) -> None:
-    """Raises `RedisError` unless the subcommand is known and has the right number of words (-n: at least n)."""
+    """Raises `RedisError` for an unknown subcommand or a wrong argument count. An arity of -3 means at least 3."""
     subcommand = arguments[1].upper()
     arity = arities.get(subcommand)
     if arity is None:

@@ -8,13 +8,12 @@ from mufakat_server.services.redis.replies import RedisError
 #: Maximum time to live. Larger integers cannot be represented exactly as floats.
 LONGEST_MS = 2**53
 
-#: Expiry options: seconds or milliseconds from now, and Unix time in seconds or milliseconds.
 EXPIRIES = ("EX", "PX", "EXAT", "PXAT")
 
 
 def ttl_ms_of(given: Mapping[str, bytes], wall_ms: int, command: str) -> int | None:
-    """Returns the time to live from the expiry option in `given`: 0 if it is in the past, None without an option.
-    Raises `RedisError` if the time is invalid."""
+    """Returns the time to live that the options in `given` specify, or None if they have no expiry. Returns 0 for a
+    time in the past. Raises `RedisError` if the time is invalid."""
     for name in EXPIRIES:
         if name in given:
             number = integer(given[name])

@@ -4,8 +4,8 @@
     a log entry changes or removes k    the client gets `invalidate [k]` once
     the node may have missed changes    all clients get `invalidate null` and clear their caches
 
-For each value that a client may cache, the node either tracks the key or sends an invalidation. Extra invalidations
-are harmless, so the oldest keys are invalidated early when the table is full.
+The node must track a key as long as a client may have it in its cache. When the table of tracked keys is full, the
+node invalidates the oldest keys and then forgets them. Such extra invalidations are harmless.
 """
 
 import asyncio
@@ -44,10 +44,10 @@ class TrackedClient:
         self._push_soon = push_soon
         #: `BCAST` prefixes. If empty, the client gets invalidations only for keys that it has read.
         self.prefixes: tuple[bytes, ...] = ()
-        #: `optin`, `optout` or empty.
+        #: The `OPTIN` or `OPTOUT` option of `CLIENT TRACKING`, in lower case. Empty if the client gave neither.
         self.choice = ""
-        #: True if `CLIENT CACHING` has reversed the default of `choice`. `_is_overridden` applies to the current
-        #: command, and `is_next_overridden` to the next command.
+        #: `CLIENT CACHING` turns tracking on (with `optin`) or off (with `optout`) for one command. These flags say
+        #: whether it applies to the current command and to the next command.
         self._is_overridden = self.is_next_overridden = False
         #: `NOLOOP`: the client gets no invalidations for its own changes.
         self.skips_own = False
@@ -59,12 +59,11 @@ class TrackedClient:
 
     @property
     def keeps(self) -> bool:
-        """True if the keys that the current command reads must be tracked. With `optin`, that needs `CLIENT CACHING
-        YES`. Otherwise it is the default. `BCAST` clients need no tracking of reads."""
+        """True if the node must track the keys that the current command reads. Always False for `BCAST` clients."""
         return not self.prefixes and self._is_overridden == (self.choice == "optin")
 
     def on_command(self, name: bytes) -> None:
-        """Applies an earlier `CLIENT CACHING` to the command or whole transaction that the client now starts."""
+        """Starts a new command or transaction. A preceding `CLIENT CACHING` now takes effect."""
         if name.upper() != b"CLIENT":
             self._is_overridden, self.is_next_overridden = self.is_next_overridden, False
 
@@ -89,7 +88,7 @@ class TrackedClient:
         self._changed_bytes = 0
 
     def on_written(self, keys: Set[str], index: int) -> None:
-        """With `NOLOOP`, drops the invalidations that the client's own entry at `index` caused."""
+        """With `NOLOOP`, drops the invalidations caused by the client's own write, which is log entry `index`."""
         if self.skips_own:
             self._changed = {key: at for key, at in self._changed.items() if at != index or key not in keys}
 
@@ -143,8 +142,8 @@ class Tracking:
         self._drop(client)
 
     def note(self, client: TrackedClient, versions: Mapping[str, int]) -> None:
-        """Tracks the keys that the client has read, with their versions (0 for a missing key). The caller must send
-        the reply next, with no `await` in between."""
+        """Tracks the keys that the client has read. `versions` has the version that it read of each key, or 0 if the
+        key was missing. The caller must send the reply next, with no `await` in between."""
         machine = self._node.machine.inner
         for key, version in versions.items():
             line = machine.line(key)

@@ -4,8 +4,8 @@
     Link      one direction between two hosts, with its latency, bandwidth and loss rate
 
 `services.simulation.sockets` implements the ends of a connection. As in TCP, lost data is retransmitted, and later
-data waits for it. A cut link causes silence, not an error. A connection over it resumes when the link is repaired,
-unless a timeout has closed it (TCP_USER_TIMEOUT, keepalive, or the application).
+data waits for it. A link that is cut delivers nothing and reports no error. Its connections resume when the link is
+repaired, unless a timeout has closed them (TCP_USER_TIMEOUT, keepalive, or the application).
 
 When a process dies, its connections are closed. A computer without power sends nothing, and after a restart it
 resets its old connections.
@@ -107,7 +107,7 @@ class Network:
         self._by_name: dict[str, Host] = {}
         self._host_of: dict[Process, Host] = {}
         self._links: dict[tuple[str, str], Link] = {}
-        #: Called with the name of each fault that took effect.
+        #: Counts an injected fault, such as packet loss. Called with the name of the fault whenever it happens.
         self.count: Callable[[str], None] = lambda name: None
 
     def new_host(self, name: str, address: str) -> Host:
@@ -115,7 +115,6 @@ class Network:
         return host
 
     def place(self, process: Process, host: Host) -> None:
-        """Assigns a process to a host."""
         self._host_of[process] = host
         process.on_death.append(lambda: host.process_died(process))
 
@@ -201,8 +200,8 @@ class Network:
     def connect(
         self, process: Process, to: Host, port: int, on_done: Callable[[Socket | OSError], None]
     ) -> Callable[[], None]:
-        """Starts a connection attempt and returns a function that cancels it. `on_done` runs outside of any
-        process."""
+        """Starts a connection attempt and returns a function that cancels it. `on_done` gets the socket or the
+        error. The network calls `on_done` directly, even if `process` is frozen."""
         host = self._host_of[process]
         if not host.has_descriptor(process):
             on_done(os_error(errno.EMFILE))

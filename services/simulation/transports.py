@@ -1,7 +1,7 @@
 """asyncio transports and servers on simulated sockets, for the loop's `create_connection` and `create_server`.
 
-For a node, this module takes the place of the sockets of asyncio or uvloop. `tests/simulation/test_sockets.py` runs
-the same cases against real and simulated sockets.
+A simulated node uses these classes instead of those of asyncio or uvloop. "Kernel" here means the simulated socket
+below a transport. `tests/simulation/test_sockets.py` runs the same cases against real and simulated sockets.
 """
 
 from __future__ import annotations
@@ -19,8 +19,9 @@ from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.network import Host, Listening, Network
 from mufakat_server.services.simulation.sockets import PROBING, Socket, os_error
 
-#: Maximum size of one `data_received` call, and the buffer size above which `pause_writing` is called.
+#: Maximum number of bytes in one `data_received` call.
 READ_BYTES_MAX = 256 << 10
+#: `pause_writing` is called when the write buffer exceeds this size.
 HIGH_WATER_BYTES = 64 << 10
 #: Pause after an accept that failed because no file descriptor was free.
 ACCEPT_PAUSE_S = 1.0
@@ -32,7 +33,7 @@ class Sockets:
     def __init__(self, network: Network) -> None:
         self._network = network
         self._loop = network.loop
-        #: Sockets that `sock_connect` has connected and that have no protocol yet.
+        #: Maps a real socket to its simulated one, from `loop.sock_connect` until `create_connection` is called.
         self._connected: dict[Any, Socket] = {}
 
     def addresses_of(self, host: Any, port: Any) -> list[tuple[Any, ...]]:
@@ -120,7 +121,7 @@ class Server(asyncio.AbstractServer):
         Transport(accepted, self._process, self._protocol_factory(), None).begin()
 
     def _exceeds_limit(self, accepted: Socket) -> bool:
-        """Returns True if `accepted` is over the descriptor limit. It is already counted in `host.sockets`."""
+        """Returns True if the sockets that the process opened before `accepted` use up all its file descriptors."""
         own = [each for each in self._host.sockets if each.process is self._process]
         return own.index(accepted) >= self._host.descriptors_max
 
@@ -185,8 +186,6 @@ class SocketOptions:
 
 
 class Transport(asyncio.Transport):
-    """The asyncio transport of a simulated socket."""
-
     def __init__(self, ours: Socket, process: Process, protocol: Any, real: Any) -> None:
         assert ours.peer is not None
         name, peer = (ours.host.address, ours.port), (ours.peer.host.address, ours.peer.port)

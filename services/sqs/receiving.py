@@ -1,4 +1,8 @@
-"""The SQS operation ReceiveMessage."""
+"""The SQS operation ReceiveMessage.
+
+Behind nginx, a long poll is split into short *slices*. After each slice, the node tells nginx to repeat the request.
+nginx has no health checks, so only these regular responses let it distinguish a waiting node from a frozen one.
+"""
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
@@ -26,7 +30,7 @@ from mufakat_server.services.sqs.sending import check_id, sequence_number, uuid_
 
 #: Retry interval of a long poll while there is no leader.
 RETRY_SECONDS = 0.5
-#: The longest part of a long poll behind nginx. nginx repeats a request at most ten times, and a poll may last 20 s.
+#: The length of a slice. A long poll may last 20 s, and nginx repeats a request at most ten times.
 SLICE_SECONDS = 2.0
 
 
@@ -46,7 +50,8 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
     # retry is a new request, and the messages of a lost response are redelivered after their visibility timeout.
     call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()
     if call.key is not None and kind is Receive:
-        # A retry may have other parameters. The suffix separates the key from that of a `Dequeue` before an upgrade.
+        # A retry may have other parameters, so `fingerprinted` makes it match by queue name alone. The suffix avoids
+        # a clash with a key that an older release stored for a `Dequeue` command.
         call.key, call.fingerprinted = f"{call.key}-{Receive.OP}", Receive(queue.name)
     command = kind(
         queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=is_fifo,
@@ -70,16 +75,13 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
 
 
 async def _consume_slice(call: SqsCall, command: Dequeue, wait_s: int) -> dict[str, Any]:
-    """Waits for messages. Behind nginx, waits at most `SLICE_SECONDS` and leaves the rest to the next request.
-
-    nginx has no health checks. It can tell a waiting node from a frozen one only if the node responds regularly.
-    """
+    """Waits up to `wait_s` for messages. Behind nginx, waits only for one slice of that time."""
     waited_s = call.waited_s()
     left_s = max(0.0, wait_s - (waited_s or 0.0))
     if waited_s is None or left_s <= SLICE_SECONDS:
         return await _consume_with_retries(call, command, left_s)
     try:
-        # The slice must also end in time during an election. A cancelled dequeue requeues its messages.
+        # The timeout ends the slice even during an election. If it cancels a dequeue, the messages are requeued.
         async with asyncio.timeout(SLICE_SECONDS):
             return await _consume_with_retries(call, command, left_s)
     except TimeoutError:
@@ -88,7 +90,7 @@ async def _consume_slice(call: SqsCall, command: Dequeue, wait_s: int) -> dict[s
 
 
 async def _consume_with_retries(call: SqsCall, command: Dequeue, wait_s: float) -> dict[str, Any]:
-    """Waits up to `wait_s` for messages. Retries if the leader fails, because Celery workers exit on such an error.
+    """Waits up to `wait_s` for messages. Retries after a leader failure, since an error makes Celery workers exit.
 
     A failed attempt may have dequeued messages. They are redelivered after their visibility timeout.
     """

@@ -1,15 +1,15 @@
 """Request and response types of the SQS operations, following Amazon's published service model.
 
-The JSON name of a field is derived from its Python name: `queue_url` becomes `QueueUrl`. `query_protocol` derives
-its parameter names from the JSON names. A field with an irregular name states that name explicitly. Optional fields
-default to None.
+The JSON name of a field is derived from its Python name: `queue_url` becomes `QueueUrl`. A field with an
+irregular name states that name explicitly. The parameter names in Amazon's older, form-encoded "query protocol" are
+derived from the JSON names. Optional fields default to None.
 """
 
 from typing import Annotated, TypeVar
 
 from msgspec import Meta, Struct, field
 
-#: Words that the model writes in capitals.
+#: Words that Amazon's field names have in capitals, as in `MD5OfBody`.
 _CAPITALS = frozenset({"aws", "md5"})
 
 
@@ -26,7 +26,7 @@ AnyShape = TypeVar("AnyShape", bound=Shape)
 
 Integer = Annotated[int, Meta(ge=-(2**31), le=2**31 - 1)]
 Long = Annotated[int, Meta(ge=-(2**63), le=2**63 - 1)]
-#: In the query protocol, a tag has a `Key` member, while an attribute has a `Name` member.
+#: In the query protocol, the name of a tag is sent as `Key`. (The name of an attribute is sent as `Name`.)
 Tags = Annotated[dict[str, str], Meta(extra={"key": "Key"})]
 
 

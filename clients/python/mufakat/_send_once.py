@@ -1,13 +1,13 @@
 """Enqueues a message once, although several processes send it at different times.
 
-The queue itself rejects a repeated deduplication id, but only for its `dedup_window` of five minutes. A longer window
-for that queue would also keep the many ids of frequent messages. So a message that needs a longer window passes
-through a *relay queue*, which has that window:
+A queue rejects a repeated deduplication id, but only within its `dedup_window` of five minutes. With a longer window,
+the queue would have to remember the ids of all its other messages longer, too. So a message that needs a longer
+window first goes to a separate *relay queue* with a long window, and is forwarded from there:
 
     sender ──deduplicated──> relay queue ──acknowledged and enqueued in one step──> queue
 
-Every sender empties the relay queue, even if its own message was a duplicate. It thereby finishes the work of a
-sender that died between the two steps.
+Every sender forwards all messages in the relay queue, even if its own message was a duplicate. So a message still
+arrives if its sender died before forwarding it.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from mufakat.errors import Refused
 from mufakat.messages import Draft
 from mufakat.queues import Queue
 
-#: The longest spread that needs no relay queue. The rest of the default window allows for clock differences.
+#: The largest `spread_seconds` that needs no relay queue. It is below five minutes to allow for clock differences.
 DIRECT_SECONDS_MAX = 60
-#: The same limit for the relay queue with a window of one hour.
+#: The largest `spread_seconds` for the relay queue that has a window of one hour.
 HOUR_SECONDS_MAX = 3_300
 #: Suffix and `dedup_window` of the relay queues. A week is the longest window that the cluster allows.
 HOUR = ("scheduled-hour", 3_600)
 WEEK = ("scheduled-week", 7 * 86_400)
 #: Time after which another sender takes over a message from a sender that died or froze.
 TAKEOVER_SECONDS = 5.0
-#: Duration of one wait for a message that another sender is forwarding.
+#: Polling interval while another sender is forwarding a message.
 POLL_SECONDS = 0.1
 #: Timeout for emptying a relay queue.
 FORWARD_SECONDS_MAX = 60.0
@@ -75,7 +75,7 @@ async def _empty(relay: Queue) -> None:
 async def _forward(relay: Queue, taken: Mapping[str, Any]) -> None:
     delivery = {"msg_id": taken["msg_id"], "receipt": taken["receipt"]}
     try:
-        # The cluster ignores `then` if another sender has taken over the message.
+        # `then` enqueues the message in its target queue, unless another sender has taken over the message.
         await relay.client.calls.ask("queue.ack", {**delivery, "then": [taken["payload"]]})
     except Refused as error:
         # An invalid message must not block the messages behind it.

@@ -82,7 +82,7 @@ class Cache:
         return self._portal.run(self._cache.incr(key, by, ttl=ttl))
 
     def invalidate(self, tag: str) -> int:
-        """Deletes all values with this tag, ignoring the prefix. Returns the number of deleted values."""
+        """Deletes all values with this tag, even outside this object's key prefix. Returns their number."""
         return self._portal.run(self._cache.invalidate(tag))
 
     def get_or_set(
@@ -99,7 +99,7 @@ class Cache:
         """Returns the cached value. On a miss, calls `load(key)` in this thread and caches the result."""
         kind = returned_by(load) if type is Any else type
         if self._portal.is_stopped and not required:
-            # The client is closed, so compute the value without caching it, as during an outage.
+            # The client is closed, so compute the value without caching it, as if the cluster were unavailable.
             return cast(Value, computed(load(key), kind).value)
         return self._portal.run_with(
             lambda ask: self._cache.get_or_set(

@@ -11,7 +11,7 @@ from mufakat.schedules import Missed, Schedule
 
 
 class Scheduling:
-    """Mixin for `mufakat.sync.Queue`. The methods of `mufakat.Queue` describe the arguments."""
+    """Mixin for `mufakat.sync.Queue`. See `mufakat.Queue` for the meaning of the arguments."""
 
     _portal: Portal
     _queue: Queue
@@ -29,8 +29,7 @@ class Scheduling:
         priority: int = 0,
         ttl: float | None = None,
     ) -> datetime:
-        """Makes the cluster send a recurring message, even after this program exits. Returns the first due
-        time."""
+        """Schedules a recurring message, which continues after this program exits. Returns the first due time."""
         scheduling = self._queue.schedule(
             name, payload=payload, cron=cron, zone=zone, every=every, missed=missed, delay=delay, priority=priority,
             ttl=ttl,
@@ -38,7 +37,7 @@ class Scheduling:
         return self._portal.run(scheduling)
 
     def unschedule(self, name: str) -> bool:
-        """Deletes a schedule of any queue. Returns False if the schedule does not exist."""
+        """Deletes a schedule, even if it belongs to another queue. Returns False if the schedule does not exist."""
         return self._portal.run(self._queue.unschedule(name))
 
     def schedules(self) -> list[Schedule]:

@@ -39,7 +39,7 @@ def command() -> None:
 def get_command(cluster: Cluster, key: str, db: int | None) -> None:
     """Print the value of KEY: a string as it is, other values as JSON. Exit code 5: the key does not exist.
 
-    A Redis collection is JSON with its `$type`, its `length` and its first `items`, at most 1,000.
+    A Redis collection, such as a list, is printed as JSON with `$type`, `length` and the first 1,000 `items`.
     """
     response = cluster.ask("cache.get", changes=False, key=name_in(db, key))
     if not response["ok"]:
@@ -136,10 +136,10 @@ def line_command(cluster: Cluster, key: str, db: int | None) -> None:
 def lines_command(cluster: Cluster, prefix: str, db: int | None, after: str | None, limit: int) -> None:
     """List keys and the nodes that cache them (see `line`).
 
-    The column DB appears if a key is binary or in another Redis database. Pass its number as --db to use that key.
+    The column DB appears if a key is binary or not in Redis database 0. To use such a key, pass its DB as --db.
     """
     if after and after.startswith(visible(ESCAPE)):
-        # The hint about more rows and --json print the cursor in this form.
+        # The user copied this key from earlier output, which shows the control character ESCAPE as text. Undo that.
         after = ESCAPE + after.removeprefix(visible(ESCAPE))
     elif after and db is not None:
         after = escaped(db, after)
@@ -183,7 +183,7 @@ def watch_command(cluster: Cluster, key: str | None, prefix: str, db: int | None
 
 def _print_lines(lines: list[dict[str, Any]]) -> None:
     nodes = sorted({node for line in lines for node in line["states"]})
-    # These two columns appear only if needed, so that scripts for older releases find the other columns.
+    # Show DB and TYPE only if needed. They shift the other columns, which could break scripts for older releases.
     has_db = any(line["key"].startswith(ESCAPE) for line in lines)
     has_type = any(line.get("type", "string") != "string" for line in lines)
     rows = [

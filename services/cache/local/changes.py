@@ -1,11 +1,11 @@
 """Keeps the recent changes of the cache in log order, and delivers them to the watchers at this node.
 
-Applying an entry never waits for a watcher. It costs a few lookups per change, regardless of the number of
-watchers. `_deliver` distributes the changes later, in bounded batches.
+Watchers never delay the state machine. Applying a log entry only records its changes (`Transition`), at a cost that
+does not depend on the number of watchers. `_deliver` distributes the changes later, in bounded batches.
 
 Changes are stored in two bounded buffers. The history covers all keys, so that a client can resume a watch. Each
-watcher also has a buffer of unread changes. A watcher gets a `Gap` if it is too slow, if it resumes from a position
-that is too old or never existed, or if its node installs a snapshot.
+watcher also has a buffer of unread changes. A `Gap` tells a watcher that it may have missed changes. That happens if
+it reads too slowly, if it resumes from a position that is too old or never existed, or if a snapshot is installed.
 
 The position `124-2` means the third change of log entry 124. Positions are the same on all nodes, so a client can
 resume at another node.
@@ -37,7 +37,7 @@ BUFFER_MAX = 10_000
 UNDELIVERED_MAX = 100_000
 #: Maximum deliveries (one change to one watcher) before yielding to the event loop. This takes 1 to 2 ms.
 DELIVERED_PER_SLICE_MAX = 5_000
-#: Maximum events that all watches together encode before yielding to the event loop. This takes 1 to 2 ms.
+#: Maximum number of events that are encoded for clients before yielding to the event loop. This takes 1 to 2 ms.
 EVENTS_PER_SLICE_MAX = 200
 #: Maximum number of watchers per node.
 WATCHERS_MAX = 500
@@ -70,7 +70,7 @@ class Watcher:
         self.prefix = prefix
         #: The watch starts after this position. The client has the earlier changes or did not request them.
         self.after = after
-        #: `offer` ignores changes up to this position. Such a change was offered already, or precedes the watch.
+        #: The position of the last change that was buffered, or `after` at first. `offer` ignores changes up to it.
         self.offered = after
         #: The error that ended the watch.
         self.ended: RaftError | None = None
@@ -147,7 +147,7 @@ class Changes:
     def __init__(self, node: RaftNode, gaps: Counter) -> None:
         self._node = node
         self._gaps = gaps
-        #: Recent changes, in runs. A run is `(change number of changes[0], changes)`, all from one log entry.
+        #: Recent changes. Each item is a *run* from one log entry: `(number of the first change, changes)`.
         self._history: deque[tuple[int, Sequence[Transition]]] = deque()
         self._history_changes = 0
         #: The history contains every change after this position.
@@ -176,10 +176,9 @@ class Changes:
         return (self._node.status().applied_index, LAST_NUMBER)
 
     def watch(self, *, key: str | None, prefix: str, since: Position | None) -> Watcher:
-        """Registers a watcher for one key, or for all keys with `prefix`. It starts after `since`, or now if that
-        is None.
+        """Registers a watcher for one key, or for all keys with `prefix`. The caller must later call `leave`.
 
-        The caller must unregister the watcher with `leave`.
+        The watch starts after the position `since`, or at the current position if `since` is None.
 
         Raises:
             ApiError: 429 if this node has too many watchers.
@@ -212,7 +211,7 @@ class Changes:
     def begin(self, watcher: Watcher) -> None:
         """Starts the watcher at the current position.
 
-        Call this after a ReadIndex round. Otherwise a restarted node could report old entries as new changes.
+        Call this after a ReadIndex round. Otherwise a node that replays its log could report old entries as new.
         """
         watcher.begin(self.now())
 
@@ -226,8 +225,8 @@ class Changes:
     def check_position(self, watcher: Watcher) -> None:
         """Restarts the watcher with a gap if its position is still ahead of this node.
 
-        Call this after a ReadIndex round. This node has then applied every change that any node had reported when
-        the watch began. So a position that is still ahead cannot come from the current log.
+        Call this after a ReadIndex round. By then, this node has applied every change that the client can have seen
+        at another node. A position that is still ahead therefore does not exist in this log.
         """
         if self.is_ahead(watcher):
             self.begin(watcher)
@@ -268,8 +267,7 @@ class Changes:
             self._queue([*_changes(number, transitions, self._is_watched)])
 
     def _forget_oldest(self) -> None:
-        """Trims the history to `HISTORY_MAX` changes. If only part of a run is too old, the whole run stays in
-        memory, and only `_kept_after` advances."""
+        """Trims the history to `HISTORY_MAX` changes. A run stays in memory until all its changes are too old."""
         while (past := self._history_changes - HISTORY_MAX) > 0:
             number, oldest = self._history[0]
             self._kept_after = oldest[0].index, number + min(past, len(oldest)) - 1

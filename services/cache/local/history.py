@@ -1,7 +1,7 @@
-"""Records the recent history of the keys with a prefix, for the charts of the web page.
+"""Records recent statistics per key prefix, such as writes per second, for the charts of the web page.
 
-The changes are counted when this node applies them, so every node sees those of the whole cluster. Local hits are
-not counted, because that would slow down every read.
+A node counts the changes as it applies them from the Raft log, so the numbers cover the whole cluster. Reads that a
+node serves from its local copy are not counted, because counting would slow down every read.
 """
 
 import sys
@@ -14,7 +14,7 @@ from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 
 _COUNTERS = ("writes_per_s", "fills_per_s", "deleted_per_s", "expired_per_s", "evicted_per_s")
-#: The index in `_COUNTERS` for each cause of a change.
+#: The index in `_COUNTERS` for each cause of a change. A "fill" means that a node took a local copy of the value.
 _COUNTER_OF = {"write": 0, "fill": 1, "delete": 2, "invalidate": 2, "move": 2, "expire": 3, "evict": 4}
 _LAST_CHARACTER = chr(sys.maxunicode)
 
@@ -29,7 +29,7 @@ class PrefixHistory(ItemHistory):
         self._unsubscribe: Callable[[], None] = lambda: None
 
     def _count_for(self, prefixes: Iterable[str]) -> None:
-        """Listens to changes only while a prefix is recorded, so that writes otherwise cost nothing extra."""
+        """Sets the prefixes to count. If there are none, unsubscribes from changes, so writes cost nothing extra."""
         self._totals = {prefix: self._totals.get(prefix) or [0] * len(_COUNTERS) for prefix in prefixes}
         self._unsubscribe()
         if self._totals:

@@ -40,7 +40,6 @@ _TOKEN = {
 
 
 def document(table: Table) -> dict[str, Any]:
-    """Returns the OpenAPI document for the operations in `table`."""
     responses = {kind for each in table for kind in (*each.answers, *each.events.values()) if kind is not Text}
     schemas = Schemas({each.body for each in table}, {*responses, *map(refusal_as, REFUSALS)})
     paths: dict[str, Any] = {}
@@ -69,14 +68,13 @@ def document(table: Table) -> dict[str, Any]:
 
 
 def route(table: Table) -> web.RouteDef:
-    """Returns the route that serves the document."""
     making = asyncio.Lock()
     made: list[tuple[bytes, str]] = []
 
     async def handle(request: web.Request) -> web.StreamResponse:
         async with making:
             if not made:
-                # Building takes about 100 ms. Use a thread, so that heartbeats are not delayed.
+                # Building takes about 100 ms. Use a thread, so that Raft heartbeats are not delayed.
                 made.append(await asyncio.to_thread(_encoded, table))
         body, tag = made[0]
         headers = {hdrs.CONTENT_TYPE: JSON_CONTENT_TYPE, hdrs.CACHE_CONTROL: "no-cache", hdrs.ETAG: f'"{tag}"'}

@@ -1,7 +1,7 @@
 """Replicates messages that have a date (`not_before`, the earliest delivery time), and makes them ready on time.
 
-The state machine has no wall clock, so the leader proposes a `ReachDate` when its own clock reaches a date. The
-leader keeps no state here, so a new leader continues from the replicated dates.
+The state machine has no wall clock. So when the leader's clock reaches a date, the leader proposes a `ReachDate`
+command, which makes the messages ready. The dates are replicated, so a new leader simply continues.
 """
 
 import asyncio
@@ -25,23 +25,23 @@ from mufakat_server.services.replicated.machine import machine_of
 
 Send = Enqueue | EnqueueBatch | AckThen
 
-#: A date that is further in the past than this gets a warning. The tolerance is for clock skew and slow clients.
+#: The client gets a warning if its date is more than this in the past. This tolerates clock skew and slow clients.
 SKEW_MS_MAX = 60_000
 #: Replaces `SKEW_MS_MAX` for a retried request, because the date may have been in the future at the first attempt.
 REPEAT_MS_MAX = 86_400_000
-#: Interval at which the leader reads its wall clock, which can jump. Other nodes check for leadership as often.
+#: The longest sleep of `report_dates`. During a sleep, the wall clock may jump, or this node may become the leader.
 POLL_S = 0.5
 
 
 async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessage]) -> dict[str, Any]:
     """Replicates new messages, at least one with a date. The result has a `warning` if a date is in the past.
 
-    `command` has each date as a delay from now. The dates replace these delays if all nodes can store dates. Raises
-    the errors of `Call.replicate`.
+    The caller has converted each date in `command` to a delay from now. If all nodes run a release that can store
+    dates, this function puts the dates back. Raises the errors of `Call.replicate`.
     """
     node, now_ms = call.node(), call.context.environment.wall_ms()
     dates_ms = [None if each.not_before is None else since_1970_ms(each.not_before) for each in messages]
-    # A retry must match `original`. A delay from now differs between attempts, so `original` has the dates instead.
+    # The idempotency check compares a retry with `original`. It holds dates, as delays differ between attempts.
     original = _with_delays(command, dates_ms)
     # Do not store a past date. The message would wait for a `ReachDate`, and later messages of its message group
     # could overtake it.

@@ -1,4 +1,4 @@
-"""Response structs of the move operations."""
+"""Response structs of the operations on moves. A *move* is a job that transfers messages between queues."""
 
 from typing import Literal
 
@@ -17,7 +17,7 @@ class MoveBegun(Answer, kw_only=True):
 
 
 class UnderWay(NotDone, kw_only=True):
-    """Another move from this queue is running. `move_id` identifies that move."""
+    """This queue is already the source of a running move. `move_id` identifies that move."""
 
     reason: Literal["under_way"] = "under_way"
     move_id: str
@@ -48,7 +48,7 @@ class Move(Struct, kw_only=True):
     count: int
     moved: int
     state: MoveState
-    #: The reason of a failed move.
+    #: Why the move failed, if it did.
     trouble: FailureReason | UnsetType = UNSET
 
 

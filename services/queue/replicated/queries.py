@@ -3,9 +3,9 @@
 `now_ms` is cluster time (the clock in the log entries), and `wall_ms` is the wall clock of this node.
 
 `peek` lists a limited number of messages and bytes, and returns a cursor for the next page. A message can be missed
-or listed twice only if its position changes between two pages. Ready messages are listed in delivery order,
-followed by those that wait for their message group. Messages in other states are listed by id. Each page of
-in-flight messages scans all in-flight ids of the queue, because they are not stored in order.
+or listed twice only if its position changes between two pages. Ready messages are listed in delivery order. The
+*held-up* ones come last: they wait for an earlier message of their message group (as in SQS FIFO). Messages in other
+states are listed by id. In-flight ids are not stored in order, so each page of them scans them all.
 """
 
 import json
@@ -21,14 +21,14 @@ from mufakat_server.services.queue.replicated.messages import DATED_MS, ENDLESS_
 from mufakat_server.services.queue.replicated.state import Queue, QueueCounters, QueueSettings, iter_sorted
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: Maximum number of ids that one peek scans. Ids of removed messages count, too, if the queue still lists them.
+#: Maximum number of ids that one peek scans. This includes leftover ids of messages that were already removed.
 SCANNED_MAX = 10_000
 #: The failure reason that a peek shows for a message whose visibility timeout expired.
 TIMED_OUT = "it was not acknowledged in time"
 #: The state names in the API.
 STATES = tuple(state.name.lower() for state in State)
 
-#: A ready message that waits for its message group has this `Cursor.priority`, so it is listed after the others.
+#: The priority in the cursor of a held-up message. It is below all real priorities, so these messages come last.
 HELD_UP = -1
 
 _CURSOR = re.compile(r"(?:([0-9])\.([01])\.)?([1-9][0-9]{0,18})")
@@ -51,8 +51,8 @@ def has_ready(store: QueueStore, name: str) -> bool:
 
 
 def may_have_ready(store: QueueStore, name: str, now_ms: int) -> bool:
-    """Returns True if a message is ready, or if a timer of any queue (such as a delay) is overdue at `now_ms`. The
-    next log entry processes that timer, which may make a message ready."""
+    """Returns True if a message is ready, or if the next log entry may make one ready. The latter is assumed
+    whenever any queue has an overdue timer, such as the end of a delay."""
     due_ms = store.calendar.next_due_ms()
     return has_ready(store, name) or (due_ms is not None and due_ms <= now_ms)
 
@@ -88,8 +88,8 @@ def _oldest_age_s(store: QueueStore, queue: Queue, now_ms: int) -> float | None:
 def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
     """Returns the enqueue time of the oldest ready message, or None if no message is ready.
 
-    Checks only the first messages of each priority, and the first message that waits for its message group. So the
-    result can miss an older message that was delayed or came from another queue.
+    The result is an estimate: only the first messages of each priority and the first held-up message are checked. An
+    older message may be further back if it was delayed or came from another queue.
     """
     if not queue.ready:
         return None
@@ -146,7 +146,7 @@ class Cursor(NamedTuple):
     priority: int = 0
     #: True if the message was requeued. Requeued messages come before those that were never delivered.
     requeued: bool = False
-    #: Set only if the message waits for its message group: its sort key among all such messages of the queue.
+    #: For a held-up message, its sort key among the queue's held-up messages. Otherwise 0.
     position: int = 0
 
     def as_text(self, state: str) -> str:
@@ -178,8 +178,7 @@ def peek(
 ) -> dict[str, Any]:
     """Returns one page of the messages in `state` that have the text `contains` in their payload.
 
-    `next` is the cursor for the next page, or None on the last page. A search can return an empty page with a
-    `next`.
+    `next` is the cursor for the next page, or None on the last page. With `contains`, any page may be empty.
     """
     queue = store.queues.get(name)
     needles = _needles(contains)
@@ -199,7 +198,7 @@ def peek(
 
 
 def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int) -> dict[str, Any] | None:
-    """Returns a page with the one message that has this id, in any queue and state, or None."""
+    """Looks up a message in all queues and states. Returns it as a page like that of `peek`, or None if not found."""
     message = store.messages.get(message_id)
     if message is None or _is_expired(store, message, now_ms):
         return None
@@ -208,7 +207,7 @@ def find(store: QueueStore, message_id: int, now_ms: int, *, wall_ms: int) -> di
 
 
 def _is_expired(store: QueueStore, message: Message, now_ms: int) -> bool:
-    """Returns True if the message has expired and only waits for its removal."""
+    """Returns True if the message has expired, although it has not been removed yet."""
     expires_ms = store.queues[message.queue].expires_ms(message)
     return message.state != IN_FLIGHT and 0 < expires_ms <= now_ms
 

@@ -38,8 +38,9 @@ class Schedule(Struct, kw_only=True):
     #: The last due time and its outcome. `refused` means that the queue is full and the leader will retry.
     last_due: Moment | None
     last_outcome: Outcome | None
-    #: Number of enqueued messages, and of due times that found the queue full at the first attempt.
+    #: Number of messages that the schedule has enqueued.
     fired_total: int
+    #: Number of due times at which the queue was full. Retries are not counted.
     refused_total: int
 
 

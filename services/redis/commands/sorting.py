@@ -13,7 +13,7 @@ from mufakat_server.services.redis.numbers import double, integer
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments, data
 
-#: The cost of sorting an element, relative to returning it.
+#: The work of a command is limited. Sorting one element counts as much as returning this many elements.
 SORTED_WEIGHT = 3
 
 
@@ -51,7 +51,7 @@ def _options(arguments: Arguments) -> _Options:
 
 
 def _look_up(staged: StagedChanges, pattern: bytes, element: bytes) -> bytes | None:
-    """Returns the value that a pattern such as `weight:*` or `user:*->name` names for an element."""
+    """Returns the value for a `BY` or `GET` pattern. For element 7, `user:*->name` reads field `name` of `user:7`."""
     staged.spend(FIND_STEPS)
     staged.spend_elements(1)
     if pattern == b"#":

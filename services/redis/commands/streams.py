@@ -11,7 +11,7 @@ from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.streams import ID_MAX, PART_MAX, State, Stream, id_of, interval_of
 from mufakat_server.services.redis.table import Arguments, data
 
-#: With `~`, entries are removed in multiples of this number, and by default at most `TRIMMED_MAX`, as in Redis.
+#: As in Redis, trimming with `~` removes a multiple of `TRIM_STEP` entries, by default at most `TRIMMED_MAX`.
 TRIM_STEP, TRIMMED_MAX = 100, 10_000
 
 
@@ -19,7 +19,7 @@ TRIM_STEP, TRIMMED_MAX = 100, 10_000
 class _Options:
     """The options of `XADD` and `XTRIM`."""
 
-    #: `MAXLEN`, `MINID` or empty, and its value.
+    #: How to trim: `MAXLEN`, `MINID`, or empty for no trimming. `threshold` is the length or the id.
     strategy: bytes = b""
     threshold: int = 0
     is_approximate: bool = False
@@ -76,7 +76,7 @@ def _trim(stream: Stream, given: _Options) -> int:
 
 
 def _requested_id(word: bytes) -> int | None:
-    """Returns the id for `XADD`, or the lowest id for `milliseconds-*`. Returns None for `*`."""
+    """Parses the id argument of `XADD`. Returns None for `*`, and treats `123-*` as `123-0`."""
     return None if word == b"*" else id_of(word[:-1] + b"0" if word.endswith(b"-*") else word)
 
 
