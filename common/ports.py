@@ -1,8 +1,8 @@
 """Finds out what occupies a TCP port, and which ports the system gives to outgoing connections.
 
-An outgoing connection gets any free port of a range, which may be the port of a node that is down. On Linux, the
-node then cannot listen there until a minute after that connection has closed. Other systems have no `/proc`. For
-them, this module reports no such range and assumes a listener.
+An outgoing connection gets any free port of the ephemeral range, so it can take the port of a node that is down. On
+Linux, the node then cannot listen there until a minute after that connection has closed. On systems without `/proc`,
+this module reports an empty range, and assumes that a listening socket occupies every busy port.
 """
 
 from collections.abc import Iterable
@@ -28,7 +28,7 @@ def occupant(port: int) -> Occupant:
     """Returns what occupies a port that cannot be bound."""
     rows = [line.split() for name in ("tcp", "tcp6") for line in _read(TABLES / name).splitlines()[1:]]
     states = {row[3] for row in rows if row[1].endswith(f":{port:04X}")}
-    # The tables omit a socket that is bound and does not listen yet.
+    # A port without a row also counts as a listener: the tables omit a socket that is bound but not yet listening.
     if not states or _LISTEN in states:
         return "listener"
     return "closed connection" if states == {_TIME_WAIT} else "open connection"

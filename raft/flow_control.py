@@ -6,14 +6,15 @@ from the moment it is proposed until it finishes. `raft.node` calls the commands
     commands                                     limit                                         above the limit
     in flight, of one client in one group        the client's quota                            wait
     in flight, large, in one group               `LARGE_BYTES_MAX`                             wait
-    waiting because of a client's quota          `proposals_max` and `proposals_bytes_max`     rejected
+    waiting for a quota, of all clients          `proposals_max` and `proposals_bytes_max`     rejected
     in flight, of all clients in one group       `proposals_max` and `proposals_bytes_max`     rejected
     appended by the leader but not committed     `uncommitted_bytes_max` (`raft.core.config`)  rejected
     retained for a follower that is catching up  `catch_up_bytes_max` (`raft.core.config`)     rejected
 
 Every command in flight delays later commands, so each client has a quota of commands in flight. A client is *light*
-if it has few commands in flight, and *heavy* otherwise. While a light client uses this node, all other clients
-get a much smaller quota, so that it stays fast. Heavy clients do not reduce each other's quota.
+if it has few commands in flight, and *heavy* otherwise. To keep a light client fast, all other clients get a much
+smaller quota while it uses this node. Heavy clients do not reduce each other's quota. Each command in flight takes
+one *slot* of its client's quota.
 
 A command of one megabyte occupies the event loops, streams and disks of all members for many milliseconds. Dozens
 of them at once would delay all other commands, and would time out themselves. So a node limits the bytes of large
@@ -31,7 +32,7 @@ from mufakat_server.raft.errors import NoLeader, NoQuorum, NotDone, Overloaded
 
 #: A client's quota: the maximum number of commands that it has in flight in one group.
 QUOTA = 512
-#: The quota while some other client is light and active. A client with this many commands in flight is heavy.
+#: The smaller quota, used while another client is light and active. Also the number that makes a client heavy.
 CONTENDED_QUOTA = 16
 #: A client stays heavy for this long after it drops below `CONTENDED_QUOTA`. A light client counts as active for
 #: this long after its last command finished.
@@ -43,8 +44,8 @@ LARGE_BYTES_MAX = 1 << 20
 #: A command that waits longer than this is rejected, because its client will time out soon. `LargeCommands` uses a
 #: timer. `ClientQuota` has no timer, and checks the waiting time only when a slot is freed.
 WAIT_SECONDS_MAX = 2.5
-#: When a client's slot is freed, at most this many of its commands are rejected for waiting too long. Rejecting
-#: thousands at once would block the event loop. Further overdue commands are admitted or keep waiting.
+#: `ClientQuota` rejects at most this many overdue commands each time a slot is freed, because rejecting thousands at
+#: once would block the event loop. The other overdue commands are treated as if they were not overdue.
 REJECTED_MAX = 4
 
 Result = TypeVar("Result")
@@ -52,14 +53,14 @@ Propose = Callable[[], Coroutine[Any, Any, Result]]
 
 
 class WaitList:
-    """A FIFO list of commands that wait to be proposed."""
+    """A FIFO list of waiting commands. A command is *admitted* when it may leave the list and be proposed."""
 
     __slots__ = ("_admitted", "_rejection", "_waiting")
 
     def __init__(self) -> None:
         #: Number of admitted commands that have not resumed from their `await` yet. New commands wait behind them.
         self._admitted = 0
-        #: Set while all waiting commands are being rejected with this error, a few in each loop iteration.
+        #: The error for all waiting commands, while `_reject_some` rejects a few in each loop iteration. Else None.
         self._rejection: NotDone | None = None
         #: The future, size and arrival time of each waiting command. Created lazily, as most clients never wait.
         self._waiting: deque[tuple[asyncio.Future[None], int, float]] | None = None
@@ -90,7 +91,7 @@ class WaitList:
         admitted.set_result(None)
 
     def reject_waiting(self, why: NotDone) -> None:
-        """Rejects all waiting commands. Called when one command has found no leader, because they would fail too."""
+        """Rejects all waiting commands. Called when a command fails for lack of a leader: the rest would fail too."""
         if self._rejection is None and self._waiting:
             self._rejection = why
             self._reject_some(why)
@@ -201,8 +202,8 @@ class ClientActivity:
 class NodeQuotas:
     """Holds the state that all client quotas of a node share.
 
-    Limits the commands that wait because of a quota. Also remembers when the last two light clients were active.
-    Two are enough, because a client only needs to know about one light client other than itself.
+    Limits the commands that wait because of a quota. Also tells a client whether another light client is active.
+    For that it tracks the last two light clients, because the asking client can be only one of the two.
 
     Args:
         count_max: maximum number of waiting commands.
@@ -276,8 +277,8 @@ class ClientQuota(WaitList):
         if self._count == CONTENDED_QUOTA:
             self._client.on_light()
         self._count -= 1
-        # Check for a light client only when a command finishes. When the first command of a burst starts, even a
-        # heavy client has few commands in flight.
+        # Decide whether this client is light when a command finishes, not when it starts. At the start of a burst,
+        # even a heavy client has few commands in flight and would look light.
         if not self._client.is_heavy():
             self._quotas.on_command(self._client)
         if self._waiting and self._rejection is None:

@@ -1,12 +1,11 @@
 """Tracks the startup of a node, which restores its snapshot and then replays the log entries after it.
 
     start ──snapshot restored──> replay ──the last entry from disk is applied──> loaded
-      └── the node votes, follows and leads from this point on
 
-Elections do not wait for the state machine, because a vote depends only on the state on disk. So after all nodes
-were killed, the group has a leader long before the first state machine is restored, and each node can replay the
-committed entries immediately. A node that is still restoring delays its campaign, so that a loaded node is elected
-if possible.
+A node takes part in Raft from the start, even as leader, because a vote depends only on the state on disk. So when
+all nodes restart, they elect a leader while they restore their snapshots. The leader reports which entries are
+committed, so the replay can begin right after the restore. A node that is still restoring waits longer before it
+starts an election, so that a loaded node is elected if possible.
 
 Clients are served only after the node's first linearizable read (`raft.startup_read`).
 """
@@ -71,7 +70,7 @@ class Loading:
     def update(self) -> None:
         """Clears `is_loading` if the snapshot is restored and all recovered entries are applied."""
         node = self._node
-        # Use the current end of the log if it is lower, because a leader may have truncated recovered entries.
+        # A leader may have truncated entries that were read from disk. Do not wait for those entries.
         last = min(self._last, node.core.log.last_index)
         if node.snapshotter.restoring is None and node.applier.applied_index >= last:
             node.is_loading = False

@@ -1,5 +1,4 @@
-"""Leader election (paper 5.2, 5.4.1) with PreVote (thesis 9.6), CheckQuorum (thesis 6.2) and transfer (thesis
-3.10).
+"""Leader election (paper 5.2, 5.4.1), PreVote (thesis 9.6), CheckQuorum (thesis 6.2) and transfer (thesis 3.10).
 
 A node that is in contact with a leader grants no votes or pre-votes, so a node that rejoins cannot depose a working
 leader. Contact ends after the minimum election timeout without a message, or immediately when the connection from
@@ -30,9 +29,9 @@ def reset_deadline(raft: Server) -> None:
 
 
 def postpone_after_lost_pre_vote(raft: Server) -> None:
-    """Schedules an early retry of a pre-vote that failed. The peers may have rejected it because they still had
-    contact with the leader, or had longer logs. Their contact may end only one heartbeat after ours, so waiting a
-    full timeout would double the failover time."""
+    """Schedules an early retry of a failed pre-vote. The peers may have had longer logs. Or they may have received
+    one more heartbeat from the old leader than this node did, and will soon grant the pre-vote. In that case,
+    waiting for another full election timeout would double the failover time."""
     if raft.election.leader_lost:
         reset_deadline(raft)
         return
@@ -80,8 +79,8 @@ def quorum_contact_ms(raft: Server) -> int:
 def maybe_start(raft: Server) -> None:
     """Handles an election timeout: starts a pre-vote, or an election if PreVote is disabled.
 
-    A node that may not campaign only forgets its leader. This is necessary because a node that knows a leader
-    ignores messages from non-members. A joining node has no configuration yet, so it would ignore the next leader.
+    A node that may not campaign, such as a learner, only forgets its leader. While a node knows a leader, it ignores
+    non-members. A joining node knows no members yet, so it would ignore a new leader unless it forgot the old one.
     """
     if not raft.may_campaign:
         raft.become_follower(raft.state.term, NO_NODE)
@@ -185,7 +184,7 @@ def _reply(raft: Server, request: RequestVote, *, granted: bool) -> None:
 
 
 def on_request_vote_reply(raft: Server, message: RequestVoteReply) -> None:
-    """Counts a reply of the current round. `RaftCore.receive` has already adopted a higher term from a rejection."""
+    """Counts a reply of the current round. If a rejection had a higher term, `RaftCore.receive` has handled that."""
     expected = Role.PRE_CANDIDATE if message.pre_vote else Role.CANDIDATE
     if raft.state.role is not expected or message.sequence != raft.election.round_sequence:
         return

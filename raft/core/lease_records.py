@@ -1,8 +1,9 @@
 """Stores the read leases that a node has granted and received. `raft.core.leases` explains the rules.
 
-A read lease lets a node serve cached values from memory. The leader *grants* a lease in return for a follower's
-numbered AppendEntries reply, and the lease starts when that reply was sent. The client's response to a write is
-*withheld* until no node can serve the old value any longer. Then the response is *released*.
+A read lease lets a node serve cached values from memory. A follower numbers its *replies* to AppendEntries. The
+leader *grants* a lease for one reply, and the lease runs from the time at which the follower sent that reply.
+A *response* goes to a client. The response to a write is *withheld* until no node can serve the old value any
+longer. Then the leader *releases* the response, which allows a node to send it.
 """
 
 from collections import OrderedDict
@@ -14,8 +15,8 @@ from mufakat_server.raft.core.types import Index, NodeId
 #: A follower remembers the send times of its last replies, up to this number. It ignores a grant for an older
 #: reply, because it no longer knows when that lease started.
 REPLIES_MAX = 256
-#: Maximum number of withheld indexes in one message. If there are more, the leader sends no list and releases only
-#: the responses before the lowest withheld index.
+#: A message from the leader lists the log indexes of at most this many withheld responses. If there are more, the
+#: leader sends no list and releases only the responses before the lowest withheld index.
 HELD_MAX = 1024
 
 #: `(index, withheld)`. For example, `(9, (7,))` releases the responses to all entries up to 9, except entry 7.
@@ -42,7 +43,7 @@ class Leases:
         self.wanted = False
         #: Leader: cached expiry time of its own lease.
         self.leader_until_ms = 0
-        #: Leader: incremented whenever `release` changes, to detect peers that have not been sent the latest value.
+        #: Leader: counts the changes of `release`. Used to find the peers that still need its latest value.
         self.release_number = 0
         #: Leader: the nodes that must report their applied index immediately.
         self._wants: frozenset[NodeId] = frozenset()
@@ -75,8 +76,8 @@ class Leases:
         return min(withheld) - 1 if withheld else index
 
     def on_new_term(self) -> None:
-        """Forgets the replies and releases of the old term, so that no lease can start from an old reply. An
-        existing lease stays valid, because the new leader assumes that every node still holds a lease."""
+        """Forgets which responses were released. Also forgets the replies, so that no lease starts from an old one.
+        An existing lease stays valid. That is safe, because a new leader assumes that every node holds a lease."""
         self._replied_ms.clear()
         self._set_release(NOTHING_RELEASED)
         self.wanted = False
@@ -118,14 +119,14 @@ class Leases:
         self._earlier_until_ms = now_ms + longest_ms
 
     def on_joined(self, node: NodeId) -> None:
-        """Leader: records a new member. If the id was used before, its previous owner may still hold a lease."""
+        """Leader: records a new member. A removed server that had the same id may still hold a lease."""
         self._earlier_member_until_ms[node] = self.may_serve_until_ms(node)
 
     def on_heartbeat(self, commit_index: Index, now_ms: int) -> None:
         """Leader: records the commit index at a heartbeat. To get a lease, a node must have applied the index that
         was recorded at the second-last heartbeat.
 
-        Do not call this for ReadIndex rounds. They can be so frequent that no node would apply the index in time.
+        Do not call this for ReadIndex heartbeats. They can be so frequent that no node would keep up and get a lease.
         """
         self._commit_marks = ((commit_index, now_ms), self._commit_marks[0])
 
@@ -135,7 +136,7 @@ class Leases:
 
     @property
     def marked_ms(self) -> int:
-        """Leader: time of the second-last heartbeat (M in `raft.core.leases`)."""
+        """Leader: time of the second-last heartbeat. Every lease ends at most two lease durations after it."""
         return self._commit_marks[1][1]
 
     def earlier_member_until_ms(self, node: NodeId) -> int:

@@ -32,7 +32,7 @@ def open_storage(
     """Locks and recovers a data directory, and creates it if needed. The returned state is durable.
 
     Args:
-        random: the source of the segments' checksum seeds. It is used on the thread that writes the log.
+        random: generates the checksum seed of each log segment. It is used on the thread that writes the log.
 
     Raises:
         DataDirectoryInUse: another process has the directory open.
@@ -80,8 +80,8 @@ class Storage:
         # For the disk thread.
         self.compact = wal.compact
         self.seal = wal.seal
-        # For the snapshot thread. A saved or received snapshot takes effect only after `mark_snapshot`, or after
-        # writing a `Persist` with its metadata.
+        # For the snapshot thread. Recovery uses a snapshot file only after the log has a marker for it.
+        # `mark_snapshot` writes the marker for a saved snapshot, and `write` does so for a received one.
         self.save_snapshot = snapshots.save
         self.received_bytes = snapshots.received_bytes
         self.receive_snapshot = snapshots.receive
@@ -92,8 +92,8 @@ class Storage:
     def write(self, batch: Sequence[Persist]) -> int:
         """Makes the batch durable with one sync, and returns the number of bytes written.
 
-        Each `Persist` is written in this order: hard state, snapshot marker, entries. The snapshot must already
-        have been received (`finish_snapshot`).
+        Each `Persist` is written in this order: hard state (term and vote), snapshot marker, entries. If it names
+        a snapshot, `finish_snapshot` must already have stored that snapshot's file.
 
         Raises:
             DiskFull: nothing was written, and the batch may be retried.
@@ -120,7 +120,7 @@ class Storage:
         self._snapshots.prune(meta)
 
     def close(self, *, seal: bool = True) -> None:
-        """Closes all files and releases the lock. After a disk error, pass `seal=False` to skip the last write."""
+        """Closes all files and releases the lock. After a disk error, pass `seal=False` to write no final record."""
         try:
             self._wal.close(seal=seal)
         finally:

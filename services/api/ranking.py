@@ -1,8 +1,8 @@
 """Paginates lists that are sorted by a changing count, such as the number of waiters.
 
-Each page scans all items in small batches, and other tasks run between the batches. An item is therefore ranked by
-its count at the time it was read. The cursor is the sort key of the previous page's last item. If an item's count
-changes between two pages, the item can move across the cursor. Only then is it missed or listed twice.
+Each request scans all items in small batches. Other tasks run between the batches, so the counts are not all from
+the same moment. The cursor is the sort key of the previous page's last item. An item is missed or listed twice only
+if its count changes between two pages and moves it to the other side of the cursor.
 """
 
 import re
@@ -21,7 +21,7 @@ _CURSOR = re.compile(r"([0-9]{1,18})\.(.+)", re.DOTALL)
 
 
 async def first_after(after: Cursor, slices: Iterable[list[Cursor]], count: int) -> list[Cursor]:
-    """Returns the `count` smallest sort keys above `after`. Producing one batch should take less than 1 ms."""
+    """Returns the `count` smallest sort keys above `after`. `slices` should produce each batch in under 1 ms."""
     first: list[Cursor] = []
     async for cursors in in_slices(slices):
         first += [cursor for cursor in cursors if cursor > after]

@@ -43,7 +43,7 @@ class Table:
         return next((each for each in self._rows if path in each.paths), None)
 
     def _find_nearest(self, path: str, groups: tuple[str, ...]) -> tuple[str, Operation]:
-        """Returns the known path that is most similar to `path`, and its operation. On a tie, prefers `groups`."""
+        """Returns the known path most similar to `path`, and its operation. In a tie, operations of `groups` win."""
         matcher = difflib.SequenceMatcher(b=path)
         best, found = (-1.0, False, False), ("", self._rows[0])
         for each in self._rows:

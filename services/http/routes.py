@@ -53,10 +53,10 @@ from mufakat_server.services.replicated.envelope import Command
 #: A file download is aborted if the client reads nothing for this long, to free the memory that it holds.
 FILE_STALL_SECONDS_MAX = 30.0
 
-#: The node that an application serves.
+#: The key under which an aiohttp application stores the context of its node.
 CONTEXT: web.AppKey[NodeContext] = web.AppKey("host", NodeContext)
 
-#: The fast path of an application, for its listener.
+#: The key under which an aiohttp application stores its `FastPath`, so that the listener can find it.
 FAST_PATH: "web.AppKey[FastPath]" = web.AppKey("fast path")
 
 _IDEMPOTENCY_KEY = istr("Idempotency-Key")
@@ -152,8 +152,8 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
     response = encoded_response(content)
     if call.undo is not None:
         await deliver(call, partial(write, request, response))
-    # Do not await after this line. The middleware counts this request as a success, and a scrape subtracts the
-    # `"ok": false` responses from the successes. A scrape between the two counts would report too few successes.
+    # The metrics compute successes as status 200 responses minus declined ones. The middleware counts the 200 after
+    # this function returns. So do not await below: a Prometheus scrape in between would see too few successes.
     count_declined(operation, call.context, answer)
     return response
 
@@ -239,7 +239,7 @@ class FastPath:
         }
 
     def __call__(self, message: RawRequestMessage, body_bytes: int) -> Answer | None:
-        # Strip the query only from a GET. A POST with a query then goes to aiohttp's router, which rejects it.
+        # Strip the query only from a GET. A POST with a query matches no path here, and the normal path rejects it.
         path = message.path.partition("?")[0] if message.method == GET else message.path
         found = self._operations.get((message.method, path))
         if found is None or body_bytes > self._body_bytes_max or "#" in message.path:
@@ -260,7 +260,7 @@ class _Operation:
         self._context = context
         self._path = path
         kind = operation.body
-        #: The reusable request struct of an operation that has no parameters.
+        #: If the operation has no parameters, all requests share this empty struct. Otherwise None.
         self._empty_request = None if kind.__struct_fields__ else kind()
         #: The latency observer for each response status.
         self._observe: dict[int, Callable[[float], None]] = {}

@@ -1,7 +1,7 @@
 """Explains why a node's process has ended, for `mufakat status`.
 
-The best source is the node's own record (`services.last_run`) or the container engine. The end of the log adds what
-the interpreter wrote, for example after a crash or a failed import.
+The best source is the record that a node writes about its run (`services.last_run`), or the container engine. The
+end of the node's log may also have output of the Python interpreter, for example after a crash or a failed import.
 """
 
 import signal
@@ -52,9 +52,9 @@ class Exit:
 
 
 def process_exit(data_dir: Path, seen: LockState, log: Sequence[str]) -> Exit | None:
-    """Explains the end of a process in local mode. Returns None after a clean stop of which nothing is recorded."""
+    """Explains the end of a node that ran without Docker. Returns None if it stopped cleanly and left no reason."""
     run = load_run(data_dir)
-    # The record may be from an earlier run, if the last process ended early or ran an older release.
+    # Ignore a record from an earlier run. The last process writes none if it ends early or runs an older release.
     if run is not None and (not seen.started or run.started != seen.started):
         run = None
     if run is not None and run.reason:
@@ -98,7 +98,7 @@ def _crash(log: Sequence[str]) -> Exit | None:
     cause = next((line.removeprefix(_CRASH) for line in _output(log) if line.startswith(_CRASH)), None)
     if cause is None:
         return None
-    # The interpreter aborts after the fatal errors that no signal has caused.
+    # If no signal caused the fatal error, the interpreter ends itself with SIGABRT.
     number = getattr(signal, _CRASH_SIGNALS.get(cause, "SIGABRT"), None)
     return Exit(f"the interpreter crashed ({cause}); the log has its stack", number and SIGNAL_CODE_BASE + number)
 

@@ -2,8 +2,8 @@
 
     MUFAKAT_HOME (default .mufakat)      mode 0700
         cluster.json                     id, settings, mode and topology of the cluster; mode 0600
-        up                               exists while the nodes should run; a separate file, because `down`
-                                         can delete a file even on a full disk
+        up                               exists while the nodes should run; not part of cluster.json, because on
+                                         a full disk `mufakat down` can delete a file but cannot rewrite one
         cluster_secret                   authenticates the nodes to each other; mode 0600
         lock                             held while a command starts or stops processes
         stop-nodes.sh                    stops local nodes without this package (`services.launcher.stop_script`)
@@ -68,16 +68,16 @@ class Record:
 class Cluster:
     """The stored description of a cluster."""
 
-    #: A random id that every node reports. Empty if only the old release fc3f489 has run the cluster
-    #: (`services.version0.pid_files`). Such a cluster gets its id and settings when this release starts a node.
+    #: A random id that every node reports. The old release fc3f489 stored no id and no settings. For a cluster of
+    #: that release, the id is empty until the current release starts a node (`services.version0.pid_files`).
     id: str
     #: Environment variables for all nodes. Settings that are not listed have their defaults.
     settings: Mapping[str, str] = field(default_factory=dict)
     #: Set when the cluster runs for the first time.
     record: Record | None = None
     state: str = DOWN
-    #: Nodes that were added on this host, by topology name. The stored port does not include `Record.port_offset`,
-    #: unless the user started the node manually.
+    #: Nodes that were added on this host, by topology name. `Record.port_offset` must still be added to their ports.
+    #: The exception is a node that the user started manually: its port is stored as it is.
     added: Mapping[str, tuple[Node, ...]] = field(default_factory=dict)
     #: True if the Redis ports are disabled because one of them was in use (`services.launcher.redis_ports`).
     is_without_redis: bool = False
@@ -182,7 +182,7 @@ class Home:
             ) from error
 
     def begin(self) -> Cluster:
-        """Describes a cluster that has no cluster.json. If all data directories have the same cluster id, uses it."""
+        """Returns a `Cluster` for a home without cluster.json. Reuses the data directories' id if they agree."""
         ids = {id for folder in self.data_folders() if (id := load_cluster_id(folder))}
         return Cluster(ids.pop()) if len(ids) == 1 else new_cluster()
 
@@ -221,7 +221,7 @@ class Home:
                 raise ValueError("another format")
             added = content.added
             if content.home != str(self.root):
-                # The home was copied or moved. Drop manually started nodes: they may belong to the original.
+                # The folder was copied or moved. Forget manually started nodes, which may serve the original cluster.
                 added = {name: tuple(node for node in nodes if not node.data_dir) for name, nodes in added.items()}
             cluster = Cluster(
                 content.id, content.settings, content.record, self._state(), added, content.is_without_redis

@@ -29,8 +29,8 @@ class GroupReport(Struct, frozen=True):
     ready: bool = False
     voters: tuple[str, ...] = ()
     learners: tuple[str, ...] = ()
-    #: `version` is the log version that the group uses; it selects the rules for applying entries. `known` is the
-    #: highest log version that this node supports. 0 means not reported.
+    #: The log version selects the rules for applying Raft entries. `version` is the one that the group uses, and
+    #: `known` is the highest one that this node supports. Each is 0 if the node does not report it.
     version: int = 0
     known: int = 0
 
@@ -59,7 +59,7 @@ class NodeReport(Struct, frozen=True):
     not_ready: dict[str, str] = {}
     #: The groups whose data the node rejects as damaged, each with a description of the damage.
     refused: dict[str, str] = {}
-    #: Use `needed_releases`, which also understands older releases.
+    #: The groups whose data needs a newer release. Older nodes omit this field, so read `needed_releases` instead.
     too_new: dict[str, str] = {}
     #: host:port of each member of the node's groups, by id, if the address is known.
     addresses: dict[str, str | None] = field(name="members", default_factory=dict)

@@ -32,9 +32,9 @@ def log_recovery(
 
 
 async def watch_data(context: NodeContext) -> None:
-    """Background task that tracks the free disk space, and stops all groups if a data directory is deleted.
+    """Tracks the free disk space in the background, and stops all Raft groups if a data directory is deleted.
 
-    Otherwise the node would continue to acknowledge writes that are lost at its next start.
+    Writes to deleted files still succeed, so the node would acknowledge writes that are gone at its next start.
     """
 
     def on_space(space: DiskSpace | None) -> None:

@@ -53,7 +53,7 @@ class Member(Struct):
     #: The client address, if it is known.
     address: str | None
     role: Literal["voter", "learner"]
-    #: True if the group has recorded the random id (incarnation) of the member's data directory.
+    #: Each data directory has a random id. True if the group has recorded that id for this member.
     bound: bool
 
 
@@ -64,7 +64,7 @@ class GroupMembers(Struct):
 
 class Members(Answer, kw_only=True):
     """The `leader` and the members of each group. A member has `id`, `address`, `role` (`voter` or `learner`) and
-    `bound` (true if the group has recorded the member's data directory)."""
+    `bound` (true if the group has recorded the random id that identifies the member's data directory)."""
 
     groups: dict[str, GroupMembers]
 

@@ -1,6 +1,7 @@
-"""States which names each API operation uses, for tokens that are limited to prefixes.
+"""Checks the requests of access tokens that may use only names with certain prefixes, such as `billing/`.
 
-Such a token cannot use an operation that has no rule here, so a new operation is safe by default.
+A rule extracts the names from a request. Such a token cannot call an operation that has no rule here.
+That makes a new operation safe by default.
 """
 
 from collections.abc import Callable, Iterable
@@ -13,7 +14,7 @@ from mufakat_server.services.cache.databases import stored_prefixes
 from mufakat_server.services.queue.bodies import QUEUE_DEFAULT, message_id_of
 from mufakat_server.services.queue.ownership import check_messages, check_move
 
-#: Returns names from the body of a request. None is a field that was omitted.
+#: A rule: returns the names in the body of a request, with None for each omitted field.
 Read = Callable[[Any], Iterable[str | None]]
 
 
@@ -54,7 +55,7 @@ _NAMES: dict[str, Read] = {
     # These responses have counts for the whole node or group, but no names.
     **_rules(_nothing, "node.health node.livez node.readyz node.status node.elections node.history"),
     "node.backups": _nothing,
-    # Listings omit other names themselves (`Call.prefixes`).
+    # The list operations filter their results by the token's prefixes. `check_request` checks `queue.cancel_move`.
     **_rules(_nothing, "lock.list queue.list queue.schedules cache.lines queue.cancel_move"),
     **_rules(_lock, "lock.acquire lock.release lock.renew lock.force_release lock.validate lock.status lock.graph"),
     "lock.history": _lock,

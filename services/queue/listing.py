@@ -36,7 +36,7 @@ class ListQuery(Struct, forbid_unknown_fields=True):
     totals: Annotated[bool, Meta(description="also return the totals of all matching queues")] = False
 
 
-#: The sort key for each value of `sort`. The lowest key comes first.
+#: For each value of `sort`, returns the number by which a queue is sorted, lowest first. Ties are sorted by name.
 _NUMBERS: dict[str, Callable[[QueueStore, Queue], int]] = {
     "name": lambda store, queue: 0,
     "ready": lambda store, queue: -queue.ready,

@@ -7,8 +7,7 @@ Each side reads back exactly the value that it wrote.
     other UTF-8 text                    a string
     other bytes                         {"$bytes": "<base64>"}
 
-In the other direction, a string becomes its text, `{"$bytes": ...}` becomes its bytes, and any other value stays
-JSON.
+A Redis client reads a JSON string as its text, `{"$bytes": ...}` as its bytes, and any other value as JSON text.
 """
 
 import re
@@ -34,8 +33,8 @@ _decode_bytes = msgspec.json.Decoder(_Bytes).decode
 
 
 def to_json(value: bytes, bytes_max: int = 1 << 20) -> bytes:
-    """Converts bytes from a Redis client to the stored JSON. An escaped control character takes six bytes, so text
-    counts as other bytes if its JSON is longer than both `bytes_max` and its base64."""
+    """Converts bytes from a Redis client to the stored JSON. Text can grow as JSON: a control character takes six
+    bytes. If the JSON string would exceed `bytes_max` and base64 is shorter, the text is stored as `$bytes`."""
     if whole_number(value) is not None:
         return value
     try:

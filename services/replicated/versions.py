@@ -3,9 +3,10 @@
 A node stops when it meets an entry that it does not understand. To let two releases run in one cluster, a new
 feature is used only after all members of the group support it. The rules are:
 
-- `KNOWN` increases by one with each release that adds a command or a field. A new command declares its version in
-  `SINCE`. A new field goes at the end, with its version in `FIELDS_SINCE` and its default in `ADDED`. The field is
-  not written while it has its default, so every node can still read the command.
+- `KNOWN` increases by one with each release that adds a command or a field.
+- A new command class declares its version in `SINCE`. A new field goes last in its class, with its version in
+  `FIELDS_SINCE` and its default in `ADDED`. While the field has its default, it is not encoded, so older nodes can
+  still read the command.
 - The effect of a command never changes. Different behaviour needs a new command.
 - After a version has been released, it gets no more features. The next change gets the next number.
 - All commands are proposed through `services.replicated.envelope`, which checks their versions.
@@ -23,7 +24,7 @@ from mufakat_server.raft.state_machine import VERSION_0
 #: The highest log version that this release supports. Each version added:
 #:
 #:     0   the commands and rules of release `fc3f489` (`services.version0`), and `RaiseVersion`
-#:     1   the current rules, and all commands of the releases that had no log versions
+#:     1   the current state machine rules, and all commands from before log versions were introduced
 #:     2   cache: `Fill.beside`. Queue: `GiveBack.seen`
 #:     3   queue: `Redrive.ids`, `Dequeue.consumer`, `Dequeue.node`
 #:     4   queue: `GiveBack.due_ms`. Cache: `Invalidate.exact`
@@ -44,7 +45,7 @@ KNOWN = 8
 #: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.
 #: Entries of earlier versions are still applied without this bound.
 BOUNDED_SINCE = 8
-#: A log leaves version 0 only for this version or a higher one, because this version introduced that upgrade.
+#: The lowest version to which a log of version 0 can be raised. Versions 1 to 4 cannot convert its state.
 AFTER_VERSION_0 = 5
 
 

@@ -1,4 +1,4 @@
-"""Reads the labels (key-value metadata) of a queue. Labels with `LABEL_PREFIX` are attributes; the rest are tags."""
+"""Reads SQS attributes and tags from a queue's labels (key-value metadata). Attribute names have `LABEL_PREFIX`."""
 
 from mufakat_server.services.queue.replicated.state import Queue
 

@@ -31,9 +31,9 @@ def policy_of(text: str) -> dict[str, Any] | None:
 
 
 def target_and_count(policy: Mapping[str, Any]) -> tuple[str | None, str]:
-    """Returns the target queue of a RedrivePolicy, and its count without leading zeros. Validates neither."""
+    """Returns a RedrivePolicy's target queue, and its `maxReceiveCount` without leading zeros. Does not validate."""
     count = policy.get("maxReceiveCount", RECEIVES_DEFAULT)
-    # An array or object is not converted, because printing a deeply nested value exceeds the recursion limit.
+    # Do not call `str` on an array or object: a deeply nested one would exceed the recursion limit.
     digits = "" if isinstance(count, list | dict) else str(count).lstrip("0")[:20] or "0"
     return queue_of_arn(policy.get("deadLetterTargetArn")), digits
 

@@ -1,9 +1,8 @@
-"""Detects data directories that only the old release `fc3f489` has written. Their logs begin with log version 0.
+"""Detects Raft logs from the old release `fc3f489`. They must be applied with that release's rules (log version 0).
 
-`fc3f489` writes no version file. The next release, `a6f0564`, applies logs with newer rules, but the folder of a
-Raft group can look the same in both. Only a file named PROCESS tells them apart: `a6f0564` and all later releases
-create it in the data directory before they open anything. Once the file exists, a directory of `fc3f489` cannot be
-recognized. So before you create it, call `mark_version0_logs`, which writes a version file next to each log.
+The files of a Raft group do not always show which release wrote them. The reliable sign of `fc3f489` is that the data
+directory has no file named PROCESS. All later releases (from `a6f0564` on) create that file when they start, which
+destroys the sign. So call `mark_version0_logs` before you create PROCESS. It writes a version file next to each log.
 """
 
 from pathlib import Path
@@ -57,7 +56,7 @@ def beginning_of(
     """
     files = files if files is not None else RealFiles()
     if snapshot is not None and is_restored(snapshot.configuration.life):
-        # This log was restored from a backup, which `fc3f489` cannot do. So it is not version 0.
+        # The log was restored from a backup. `fc3f489` cannot restore backups, so a later release began this log.
         return FIRST_VERSION
     if not has_process_file and _is_unmarked(files, directory):
         return VERSION_0

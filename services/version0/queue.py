@@ -1,4 +1,4 @@
-"""The queue state machine of log version 0 (the old release `fc3f489`); see `services.replicated.versions`.
+"""The queue state machine for Raft logs of the old release `fc3f489`. Its rules are called log version 0.
 
 Version 0 differs from the current rules:
 
@@ -7,7 +7,7 @@ Version 0 differs from the current rules:
 - The `message_ttl` of the queue is copied into each message at enqueue time. A change affects only later messages.
 - Idle queues are never deleted.
 
-`hand_over` upgrades the state to the current rules. It keeps everything that version 0 would have kept.
+`hand_over` upgrades the state to the current rules. The upgrade drops no message that version 0 would have kept.
 """
 
 from collections.abc import Iterable, Iterator
@@ -113,7 +113,7 @@ class Version0QueueMachine(QueueMachine):
         return self.store.calendar.next_due_ms()
 
     def to_store(self, answer: Answer) -> Answer:
-        """Returns the result unchanged: version 0 stores the payloads, too."""
+        """Returns the result to store under an idempotency key. Unlike later versions, it includes the payloads."""
         return answer
 
     def repeat(self, context: ApplyContext, command: Any, kept: Answer) -> Answer:
@@ -151,9 +151,8 @@ class Version0QueueMachine(QueueMachine):
     def hand_over(self, context: ApplyContext, to: QueueMachine) -> None:
         """Transfers the state to `to`, which uses the current rules.
 
-        The current rules count an overhead per message, so the byte limits are raised by that amount. Dead letters
-        may take only half of `bytes_max`, so it is at least twice their size. Existing queues get no dead letter
-        limit.
+        The byte limits grow, so that all messages still fit. The current rules count an overhead for each message,
+        and allow dead letters only half of the total limit `bytes_max`. Existing queues get no dead letter limit.
         """
         store = QueueStore()
         vars(store).update(vars(self.store))

@@ -25,15 +25,15 @@ from mufakat._nodes import Link, Nodes
 from mufakat.backoff import BETWEEN_CALLS
 from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable, error_of
 
-#: Timeout per node. A request that may wait in the cluster, for example for a lock, gets its `wait` in addition. A
-#: healthy node responds within 1.8 s plus `wait`.
+#: Timeout of one attempt. A request may have a `wait`: the seconds that it may block in the cluster, for example for
+#: a lock. That time is added to the timeout. A healthy node responds within 1.8 s plus `wait`.
 ANSWER_SECONDS = 3.0
 #: Delay before `ask_until_answered` repeats a call that has timed out.
 RETRY_PAUSE_SECONDS = 1.0
-#: Smallest `wait` of a retry. With a `wait` of 0, the cluster would treat the retry as a different request.
+#: Smallest `wait` of a retry. A `wait` of 0 means "do not block", which the cluster treats as a different request.
 WAIT_SECONDS_MIN = 0.001
-#: A retry of these operations may have a shorter `wait` than the first attempt. Other operations must repeat the
-#: same body with the same idempotency key, or the cluster rejects them with `idempotency_key_reused`.
+#: A retry of these operations may have a shorter `wait` than the first attempt. For other operations, the cluster
+#: rejects a changed body under the same idempotency key (`idempotency_key_reused`).
 WAIT_MAY_CHANGE = frozenset({"queue.deq", "queue.pop", "cache.get", "cache.read"})
 
 #: CLOCK_BOOTTIME on Linux. CLOCK_MONOTONIC_RAW on macOS, where CLOCK_MONOTONIC can step backwards.
@@ -88,8 +88,8 @@ class Calls:
             changes: True if the operation changes state and therefore needs an idempotency key.
             wait: seconds that the request may wait in the cluster.
             key: the idempotency key. By default, a new key is generated.
-            undo: receives the late response if the call is cancelled, so that it can reverse the effect.
-            each: the timeout per node, in addition to `wait`. The next node is tried after it.
+            undo: called with a response that arrives after the call was cancelled, for example to release a lock.
+            each: the timeout of one attempt, in addition to `wait`. After a timeout, the next node is tried.
 
         Raises:
             MufakatError: any error in `errors` except `LockTimeout` and `LockLost`.
@@ -103,9 +103,8 @@ class Calls:
         self._pending += 1
         try:
             if link is not None and (undo is None or each < self.seconds):
-                # Fast path: the first attempt runs outside `_retry`. But only `_retry` cancels a request at the
-                # deadline, which calls `undo`. So a call with `undo` skips this path if one attempt may reach the
-                # deadline.
+                # Fast path: make the first attempt without `_retry`. This path does not call `undo` at the call's
+                # deadline. So a call with `undo` comes here only if the attempt times out before that deadline.
                 found = await self._try(group, link, operation, body, key, wait + min(each, self.seconds), undo)
                 if not isinstance(found, FailedAttempt):
                     return found
@@ -211,8 +210,7 @@ class Calls:
         seconds: float,
         undo: Undo | None,
     ) -> dict[str, Any] | FailedAttempt:
-        """Sends the request to one node. Returns the response body or a retryable failure; raises on a final error.
-        """
+        """Sends the request to one node. Returns the response body or a retryable failure. Other errors raise."""
         try:
             answer = await link.ask(operation, body, key, seconds, undo)
         except NodeLost as lost:

@@ -23,7 +23,7 @@ from mufakat.errors import Unavailable
 
 Result = TypeVar("Result")
 
-#: The thread that made the current call of `mufakat.sync`. The task that executes the call reads this variable.
+#: A call of the sync client runs as a task in the event loop thread. This tells the task which thread made the call.
 THREAD: ContextVar[object] = ContextVar("mufakat_thread", default=None)
 
 OWN_THREAD_ERROR = (
@@ -86,7 +86,7 @@ class Portal:
         #: The first call starts the thread.
         self._thread: Thread | None = None
         self.is_stopped: bool = False
-        #: Guards `_thread` and `is_stopped`. It is reentrant because a finalizer may call `begin` at any moment.
+        #: Guards `_thread` and `is_stopped`. Reentrant, because garbage collection can call `begin` inside `begin`.
         self._lock = RLock()
 
     def run(self, work: Coroutine[Any, Any, Result]) -> Result:
@@ -106,7 +106,8 @@ class Portal:
         work: Callable[[Callable[[str], Coroutine[Any, Any, Result]]], Coroutine[Any, Any, Result]],
         function: Callable[[str], Result],
     ) -> Result:
-        """Like `run`, but `work` can run `function` in the calling thread. An error in `function` cancels `work`."""
+        """Runs the coroutine `work(call)` like `run`. Inside it, `await call(x)` runs `function(x)` in the thread
+        that called `run_with`. An error in `function` cancels the coroutine."""
         if current_thread() is self._thread:
             raise RuntimeError(OWN_THREAD_ERROR)
         asked: SimpleQueue[tuple[str, asyncio.Future[Result]] | None] = SimpleQueue()
@@ -122,7 +123,7 @@ class Portal:
             while (each := _next(asked)) is not None:
                 argument, answer = each
                 result = function(argument)
-                # RuntimeError means that the loop is closed. `future` is then done, so `asked` gets a None.
+                # RuntimeError means that the event loop is closed. `future` is then done, which ends this `while`.
                 with suppress(RuntimeError):
                     self._loop.call_soon_threadsafe(_settle, answer, result)
         except BaseException:

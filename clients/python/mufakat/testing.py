@@ -10,8 +10,8 @@ With `async with`, the methods are coroutines that do not block the event loop. 
 
 `simulated_cluster` runs on virtual time, so hours pass in a moment. Use it to test delays and schedules.
 
-No node outlives the test process, even if that process is killed. All nodes are in one process group, which the
-helper process `_guard` kills if the normal cleanup does not run.
+No node outlives the test process, even if that process is killed. In that case a helper process (`_guard.py`) kills
+the process group of the nodes.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ SERVER = "mufakat-server"
 #: The Raft groups of a cluster. Each has its own leader.
 GROUPS = ("lock", "queue", "cache")
 HOST = "127.0.0.1"
-#: A cluster reserves this many consecutive ports. Its nodes talk to each other on the ports that are
-#: `PEER_PORT_OFFSET` higher. All these ports are below the ephemeral range.
+#: A cluster reserves this many consecutive ports for clients. A node's Raft port is its client port plus
+#: `PEER_PORT_OFFSET`. All these ports are below the ephemeral range, so outgoing connections cannot take them.
 PORTS_EACH = 10
 PORTS = range(10_000, 20_000, PORTS_EACH)
 PEER_PORT_OFFSET = 10_000
@@ -99,7 +99,7 @@ class Cluster:
         self._secret = token_hex(16)
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._frozen: set[str] = set()
-        #: True if the start was cancelled or has failed. The thread that starts the nodes then stops.
+        #: Tells the thread that starts the nodes to stop, because `async with` was cancelled or has failed.
         self._is_given_up = False
 
     def kill(self, node: str) -> None:
@@ -287,8 +287,7 @@ class Cluster:
         return found
 
     def _status(self, node: str) -> dict[str, Any]:
-        """Returns a node's `/status`, or an empty dict if it does not respond. Raises `ClusterFailed` if it exited.
-        """
+        """Returns a node's `/status`, or {} if it does not respond. Raises `ClusterFailed` if the node has exited."""
         if not self._runs(node):
             lines = self._log(node).read_text("utf-8", "replace").splitlines()[-LOG_LINES:]
             raise ClusterFailed("\n  ".join((f"{node} has exited. Its log ends with:", *lines)))
@@ -369,7 +368,7 @@ class SimulatedCluster(Protocol):
         """Runs a coroutine, like `asyncio.run`. Tasks that it leaves behind continue in the next `run`.
 
         Raises:
-            ClusterFailed: it has not finished after `within` virtual seconds. The message shows where it waits.
+            ClusterFailed: `work` has not finished after `within` virtual seconds. The message shows where it waits.
         """
 
     async def sleep_until(self, moment: _Moment) -> None:
@@ -421,8 +420,8 @@ def simulated_cluster(
         now: the virtual start time. A naive value uses this host's time zone. The default is 2026-01-01 00:00 UTC.
 
     Raises:
-        ClusterFailed: the server package or its extra `world` is missing, or an event loop is already running. Also
-            raised on exit for a failure that no `run` reported.
+        ClusterFailed: `mufakat-server[world]` is not installed, or an event loop is already running. Also raised at
+            the end of the `with` block if there was a failure that no call of `run` has reported.
     """
     try:
         (found,) = metadata.entry_points(group="mufakat.testing", name="simulated_cluster")
@@ -452,7 +451,7 @@ def _command() -> Path:
 def _claim_ports(count: int) -> tuple[socket.socket, int]:
     """Finds `count` consecutive free ports. Returns a socket that claims them, and the first port.
 
-    The socket is bound to the port just below the range. Other test clusters skip the range while it is open.
+    The socket is bound to the port before the first one. While it is open, other test clusters skip these ports.
     """
     for _ in range(CLAIMS_MAX):
         claimed = PORTS[randrange(len(PORTS))]

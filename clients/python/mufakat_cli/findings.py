@@ -26,7 +26,7 @@ CLOCKS_SECONDS = 5.0
 #: A group is reported if it had this many elections within this time. A rolling restart causes fewer elections.
 ELECTIONS_MANY = 5
 ELECTIONS_SECONDS = 600.0
-#: A limit is reported from this share of it.
+#: A limit is reported when the usage reaches this fraction of the limit.
 LIMIT_SHARE = 0.8
 #: The limits at which a group rejects requests. At the other limits, it evicts old data.
 REJECTING_LIMITS = {
@@ -37,7 +37,7 @@ REJECTING_LIMITS = {
 #: A queue with at least this many dead letters is reported.
 DEAD_LETTERS_MANY = 100
 
-#: Advice for a node that is not ready: (substring of the reason, advice). Empty if the reason includes advice.
+#: (text to find in a node's reason for not being ready, advice). The advice is "" if the reason already gives some.
 _ADVICE = (
     ("`mufakat ", ""),
     ("correct MUFAKAT_NODE_ID", ""),
@@ -95,7 +95,7 @@ def findings_of(
         *chain(
             _groups_down(members, groups),
             _too_old(too_new, members, responses),
-            # A node that is too old has not lost its data, so its groups must get no advice to recover.
+            # Skip groups whose data is too new for some node's release. `_leaders` would report that data as lost.
             _leaders([member for member in members if member.group not in too_new_anywhere]),
             _nodes_down(status, members, responses, groups),
             _disconnected_from_leader(responses),
@@ -134,8 +134,8 @@ def _too_old(
 
 
 def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
-    # A group with a ready node has a running majority, so skip it. Do not count its responses: nodes of an older
-    # release cannot be queried, and would wrongly count as down.
+    # Skip groups that have a ready node, which proves that a majority is running. Counting their responding nodes
+    # could give a false alarm, because nodes of an older release cannot be queried and appear to be down.
     ready = {member.group for member in members if member.state == "running"}
     for group in dict.fromkeys(member.group for member in members if member.group not in ready):
         hosts = [member for member in members if member.group == group]
@@ -164,7 +164,8 @@ def _nodes_down(
     status: NodeResponses, members: Sequence[Member], responses: Mapping[str, Mapping[str, Any]],
     groups: Collection[str],
 ) -> Iterator[Finding]:  # fmt: skip
-    # The settings of other nodes may still name a node that was removed. That is certain if all groups have a leader.
+    # `status` may include a removed node, because the settings of other nodes still name it. So report only members.
+    # But if some group has no leader, the member lists may be incomplete. Then report every node that is down.
     is_complete = all(leader_of(members, group) for group in groups)
     expected = {member.node for member in members} if is_complete else status.keys()
     learners = {member.node for member in members if member.membership == "learner"}
@@ -184,7 +185,7 @@ def _disconnected_from_leader(responses: Mapping[str, Mapping[str, Any]]) -> Ite
         for group, known in response["groups"].items():
             known_members = {*known["voters"], *known["learners"]} if known["role_name"] == "leader" else set()
             for node in known_members & responses.keys() - {leader, *known["connected"]}:
-                # A node does not connect for a group whose data it cannot use. Its address is not the problem.
+                # Skip a node whose data for this group is damaged or too new. Such a node does not try to connect.
                 if group not in (*responses[node]["refused"], *responses[node].get("too_new", ())):
                     leaders.setdefault(node, {})[group] = leader
     for node, by_group in sorted(leaders.items()):

@@ -73,7 +73,7 @@ class Site:
     async def ask_all(self, *operations: str, **body: Any) -> list[NodeResponses]:
         """Calls each operation on every node. Returns one mapping per operation, sorted by node id.
 
-        Nodes that were added after the gateway's start are found only if the first operation is `node.status`.
+        Put `node.status` first to include nodes that the gateway does not know. Its response lists the members.
 
         Raises:
             NoCluster: no node can be reached.
@@ -85,7 +85,7 @@ class Site:
             nodes = sorted(gateway.nodes)
             found = await asyncio.gather(*(self._ask(gateway, node, operations, body) for node in nodes))
             answers = dict(zip(nodes, found, strict=True))
-            # The gateway does not know the nodes that were added to other groups, but their fellow members do.
+            # The gateway does not know nodes that joined other groups later. Reach each via a node that lists it.
             added = {
                 node: via for via, (first, *_) in answers.items() for node in _members_in(first) if node not in nodes
             }
@@ -203,7 +203,7 @@ def _members_in(response: Mapping[str, Any] | NoResponse) -> Iterable[str]:
 
 
 def _hosted(response: Mapping[str, Any]) -> tuple[str, ...]:
-    """Returns the groups of a node. `groups` lacks those whose data is damaged or too new."""
+    """Returns all groups of a node, including those whose data is damaged (`refused`) or too new for its release."""
     return (*response["groups"], *response["refused"], *response.get("too_new", ()))
 
 
@@ -217,7 +217,7 @@ def leader_of(members: Sequence[Member], group: str) -> str | None:
 
 
 def _views(responses: NodeResponses) -> dict[str, Mapping[str, Any]]:
-    """Returns the most recent status of each group: from a leader, else by highest term and commit index."""
+    """Returns each group's status from its most up-to-date node: a leader, or else the highest term and commit."""
     best: dict[str, Mapping[str, Any]] = {}
     for response in responses.values():
         for group, known in response["groups"].items() if isinstance(response, dict) else ():

@@ -26,7 +26,7 @@ HEADINGS = ("NODE", "GROUP", "STATE", "ROLE", "MEMBER", "TERM", "LEADER", "LAG",
 def command(cluster: Cluster, find_server: Callable[[], click.Group | None], *, watch: bool) -> None:
     """Show the state and the role of every node, and why a node is not ready.
 
-    Without --node and MUFAKAT_NODES, shows the cluster on this host, with its processes.
+    If neither --node nor MUFAKAT_NODES is set, show the cluster on this host, with its processes.
     """
     if not cluster.has_addresses and (server := find_server()) is not None:
         given = ["--watch"] * watch + ["--json"] * cluster.is_json
@@ -69,7 +69,7 @@ def _row(member: Member) -> tuple[object, ...]:
 
 
 def document(responses: NodeResponses) -> dict[str, Any]:
-    """Returns the JSON document of `mufakat status`. Fields that only the cluster's own host knows are null."""
+    """Returns the JSON document of `mufakat status`. Fields that the API does not report, like `mode`, are null."""
     members = members_of(responses)
     answers = [response for response in responses.values() if isinstance(response, dict)]
     return {

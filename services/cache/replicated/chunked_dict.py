@@ -12,8 +12,8 @@ from typing import Generic, TypeVar
 
 Value = TypeVar("Value")
 
-#: When a chunk has this many keys, the next log entry starts a new chunk. Small chunks keep `first` fast: to find
-#: its first key, a dict must skip the slots of all keys that were deleted before it.
+#: When a chunk has this many keys, the next log entry starts a new chunk. Small chunks keep `first()` fast, because
+#: a dict finds its first key by scanning past the slots of deleted keys.
 CHUNK_MAX = 2_048
 
 

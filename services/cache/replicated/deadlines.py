@@ -4,8 +4,8 @@ A key is in exactly one bucket, and leaves it when its line is rewritten or remo
 items behind. (A heap with lazy deletion would grow, and removing its stale items would block the node.)
 
 A line expires exactly at `expires_at`, which the state machine checks on every access. The bucket only determines
-when the memory is freed. The delay after the expiry is at most 16 ms or 1/32 of the time to live, whichever is
-longer. At this precision there are at most about 2,000 buckets.
+when the memory is freed. A bucket is due at most 16 ms or 1/32 of the time to live after the expiry, whichever is
+longer. Rounding the times in this way limits the number of buckets to about 2,000.
 """
 
 import heapq
@@ -14,13 +14,13 @@ from mufakat_server.services.cache.replicated.chunked_dict import KeySet, add_ke
 
 #: The narrowest bucket spans 2**4 ms.
 _WIDTH_BITS_MIN = 4
-#: Example: a time to live of 1,024 to 2,047 ms has 11 bits. Its bucket spans 2**(11 - 6) = 32 ms, which is at most
-#: 1/32 of the time to live.
+#: Sets the bucket width. Example: a time to live of 1,024 to 2,047 ms is an 11-bit number, so its bucket spans
+#: 2**(11 - 6) = 32 ms. That is at most 1/32 of the time to live.
 _PRECISION_BITS = 6
 
 
 def sweep_time_ms(now_ms: int, expires_at: int) -> int:
-    """Returns the bucket (its due time in cluster milliseconds) for a line that is written at `now_ms`."""
+    """Returns the due time of the bucket for a line written at `now_ms`: `expires_at`, rounded up."""
     bits = max(_WIDTH_BITS_MIN, (expires_at - now_ms).bit_length() - _PRECISION_BITS)
     return -(-expires_at >> bits) << bits
 
@@ -64,5 +64,5 @@ class Deadlines:
         due = self.next_due_ms()
         if due is None or due > now_ms:
             return None
-        # Take the newest key, which is fast. To find its oldest key, a dict must skip the slots of deleted keys.
+        # Take the newest key. Taking the oldest would be slow, because a dict must scan past deleted slots for it.
         return pop_last_key(self._buckets[due])

@@ -1,8 +1,8 @@
-"""Stores the result of each sender's last `Commit`, so that a commit with an unknown outcome can be retried.
+"""Detects duplicates of a `Commit` (an atomic write of several keys), so that a commit can be retried safely.
 
-A sender (`services.redis.sender`) numbers its commits, and sends the next commit only after it knows the outcome of
-the previous one. So one result per sender is enough, and a late duplicate is recognized by its number. Section 6.3
-of Ongaro's dissertation calls this a session.
+A *sender* is an object in a node that proposes the writes of Redis clients. It numbers its commits, and sends the
+next commit only after it knows the outcome of the previous one. So it is enough to store each sender's last number
+and result. Section 6.3 of Ongaro's dissertation calls this a session.
 """
 
 from collections import OrderedDict
@@ -14,7 +14,7 @@ from msgspec import Struct
 #: Maximum number of senders. Each node process creates about ten. The least recently active sender is evicted.
 SENDERS_MAX = 1000
 
-#: The result for a commit whose number is lower than its sender's last number. The sender no longer waits for it.
+#: The result for a late duplicate of an older commit. Nobody reads it, because the sender has already moved on.
 _LATE = {"ok": False, "reason": "overloaded", "detail": "This commit was replaced by a later one."}
 
 #: Event topic: one `Committed` for each commit that has a sender.
@@ -22,7 +22,7 @@ COMMITTED_TOPIC = "cache.committed"
 
 
 class Committed(Struct, frozen=True, gc=False):
-    """The outcome of a commit. `lost_key` is the key that failed the version check, or empty."""
+    """The outcome of a commit. If it failed because a key had changed in the meantime, `lost_key` is that key."""
 
     sender: str
     lost_key: str

@@ -3,15 +3,16 @@
 A snapshot has these rows:
 
     ["machine", time_ms, evicted, expired]
-    ["dead", tag, index]                                        an invalidated tag with lines left, see `Tags`
+    ["dead", tag, index]                                        an invalidated tag whose lines are not all freed yet
     ["commit", ...], ["removals", ...], ["script", ...]         see `LastCommits`, `Removals`, `Scripts`
     ["subscriptions", ...]                                      see `Subscriptions`
     ["lease", ...], ["invalidated", ...], ["forgotten", ...]    see `FillLeases.rows`
-    ["directory", node, state, node, state, ...]                one per set of caching nodes, numbered from 0
+    ["directory", node, state, node, state, ...]                the nodes that cache a line, with their MESI states;
+                                                                lines refer to these rows by number, from 0
     ["line", key, value, version, touched, expires_at, sweep_at, directory number, tag, ...]
-    ["pinned", ...]                                             same fields as "line", after all "line" rows
-    ["elements", keys, values]                                  part of a collection; the next "pinned" row has the
-                                                                kind of the collection in place of a value
+    ["pinned", ...]                                             like "line", but never evicted; after all "line" rows
+    ["elements", keys, values]                                  part of a Redis list, hash, etc.; belongs to the next
+                                                                "pinned" row, whose `value` is then the type's name
 """
 
 from collections.abc import Iterable, Iterator
@@ -34,11 +35,12 @@ class Line(msgspec.Struct, frozen=True, gc=False):
     """
 
     key: str
-    #: Raw JSON, or the elements of a Redis type. A line with a collection is always pinned.
+    #: Raw JSON, or a collection such as a Redis list or hash. A line with a collection is always pinned.
     value: bytes | Collection
     #: Log index of the last write.
     version: int
-    #: Log index of the last write or fill (read through the log). Eviction starts with the lowest `touched`.
+    #: Log index of the last write or fill. (A fill is a log entry by which a node reads the line to cache it.)
+    #: Eviction starts with the lowest `touched`.
     touched: int
     #: Cluster time at which the line expires, in milliseconds, or None.
     expires_at: int | None
@@ -79,11 +81,11 @@ class Transition(msgspec.Struct, frozen=True, gc=False):
 
 
 class ResultKeys(msgspec.Struct, frozen=True, gc=False):
-    """Event: the result of an entry concerns `keys`. The leader delays the response while a node may still serve an
-    old value of these keys.
+    """Event: the entry at `index` read or changed `keys`. The leader delays the response to the client until no node
+    can serve an old value of these keys.
 
-    `writer` is the node that wrote the keys. The leader need not wait for that node, which responds only after it
-    has applied the entry. `writer` is empty if the command was a read or a deletion, or was rejected.
+    `writer` is the node that got the client's write. The leader need not wait for that node, because the node applies
+    the entry before it responds. `writer` is empty if the command was a read or a deletion, or was rejected.
     """
 
     index: int

@@ -1,8 +1,8 @@
-"""Stores pinned cache lines, which are never evicted. Clients rely on them, for example as locks or job queues.
+"""Stores the pinned cache lines: keys with values that are never evicted, such as a client's locks or job queues.
 
-Pinned lines have their own table outside the LRU order, so eviction never has to skip them. They may use only half
-of the store, so that a full store always has other lines to evict. A commit that consumes elements may use a
-reserve beyond that. A worker records each job that it takes, and could not empty a full queue without the reserve.
+Pinned lines are outside the LRU order, so eviction never has to skip them. Their quota is half of the cache, so a
+full cache always has other lines to evict. A commit (an atomic write) that takes jobs from a queue may also use a
+reserve above the quota. Taking a job can write a record of it, so without the reserve a full queue would stay full.
 """
 
 from collections.abc import Iterable, Mapping
@@ -33,8 +33,8 @@ class PinnedLines:
     ) -> str | None:
         """Returns the name of the limit that a commit would exceed with its pinned lines, or None.
 
-        The commit changes `keys` and pins the lines in `pinned`. The usage may already be above a limit that was
-        lowered, so a commit that does not increase the usage is always allowed.
+        `keys` are all keys that the commit changes, and `pinned` are the pinned lines that it writes. A commit that
+        does not increase the usage is always allowed, even if a limit was lowered below the current usage.
         """
         replaced = [self.by_key[key] for key in keys if key in self.by_key]
         written = list(pinned)
@@ -52,5 +52,5 @@ def _quota(limit: int, uses_reserve: bool) -> int:
 
 
 def _bytes_of(line: Line) -> int:
-    """Returns the counted size of the line, assuming that no other line has its tags."""
+    """Returns the line's size for the quota. Includes the overhead of each tag, even if other lines share the tag."""
     return line.counted_bytes + TAG_OVERHEAD_BYTES * len(line.tags)

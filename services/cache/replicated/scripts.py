@@ -10,7 +10,7 @@ from typing import Any
 SCRIPTS_BYTES_MAX = 4 << 20
 #: Memory overhead per script.
 OVERHEAD_BYTES = 256
-#: In a list of scripts to load, this marker removes all scripts that were loaded before.
+#: Passed to `Scripts.load` in place of a script, to remove all scripts (`SCRIPT FLUSH`).
 FLUSH = None
 
 

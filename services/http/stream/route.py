@@ -1,8 +1,8 @@
 """Handles `GET /stream`, which opens a stream: a WebSocket (RFC 6455) that carries many requests.
 
-With `?node=`, the stream is relayed to another node (`services.http.stream.relay`). With `&via=` as well, it is
-relayed to the node `via`, which relays it to `node`. `services.http.guard` has already checked the `Host`, `Origin`
-and token of the handshake. The token's role is checked for each request.
+`?node=b` relays the stream to node b, and `?node=b&via=a` relays it through a to b (`services.http.stream.relay`).
+`services.http.guard` has already checked the `Host`, `Origin` and token of the handshake. This module checks for
+each request that the token's role allows the operation.
 """
 
 import asyncio
@@ -28,8 +28,8 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.version import VERSION
 
 PATH = "/stream"
-#: The subprotocol that the node selects. A browser that offers subprotocols, for example to pass its token
-#: (`services.http.guard`), requires the server to select one.
+#: The WebSocket subprotocol that the node selects. A browser may send its token as a second subprotocol, and then
+#: rejects the handshake unless the server selects one of those offered.
 SUBPROTOCOL = "mufakat"
 #: A frame may exceed the largest body by this many bytes, for the id, the operation and the options.
 ENVELOPE_BYTES_MAX = 4_096
@@ -58,7 +58,7 @@ class Greeting(Struct):
     nodes: tuple[str, ...]
     #: The role of the client's token, or None if authentication is off.
     role: str | None
-    #: The beginnings of the names that the token may use, or None if it may use all names.
+    #: The token may use only names (of locks, queues, keys) with these prefixes. None if it may use all names.
     prefixes: tuple[str, ...] | None
     limits: StreamLimits
 
@@ -134,8 +134,7 @@ class Streams:
         return socket
 
     async def leave(self) -> None:
-        """Closes all streams at shutdown. Call it after the Raft nodes have stopped and failed their waiting
-        requests."""
+        """Closes all streams at shutdown. Stop the Raft nodes first, so that pending requests get their errors."""
         self._relays.leave()
         await asyncio.gather(*(each.leave() for each in self._streams))
 

@@ -24,8 +24,8 @@ _WEEKLY = {"name": "report", "queue": "jobs", "payload": {"n": 1}, "cron": "0 8 
 async def schedule(call: Call, body: bodies.ScheduleBody) -> Scheduled | NotKept:
     """Enqueue a message on a schedule.
 
-    This replaces the schedule with the same name. If the timing is the same, the due times continue unchanged. An
-    identical request changes nothing.
+    An existing schedule with this name is replaced. If the new schedule has the same timing as the old one, the due
+    times do not change. Repeating a request changes nothing.
     """
     settings = call.context.settings
     command = bodies.schedule_of(

@@ -76,9 +76,9 @@ def _wait(staged: StagedChanges, arguments: Arguments) -> Wait | None:
         return Wait(arguments, given.timeout_ms, [Demand(name, STREAM, given.group, supply) for name in names])
     if b"$" in given.ids:
         staged.replica()
-    # Replace `$` with an id, so that later attempts return the entries that have arrived since now.
+    # A blocked command runs again when it is woken. Resolve `$` to an id now, or that run would skip the new entries.
     numbers = [_after(staged, key, word) for key, word in zip(given.keys, given.ids, strict=True)]
-    # If a key is named twice, its lower id decides.
+    # If a key is given twice, wait for entries after the lower of its two ids.
     lowest = dict(sorted(zip(names, numbers, strict=True), reverse=True))
     demands = [Demand(name, STREAM, None, partial(count_after, number)) for name, number in lowest.items()]
     return Wait([*arguments[: -len(numbers)], *map(id_text, numbers)], given.timeout_ms, demands)
@@ -136,7 +136,7 @@ def _deliver(group: Group, given: _Options) -> list[Any]:
 
 
 def _deliver_again(group: Group, given: _Options, after: int) -> list[Any]:
-    """Returns the consumer's pending entries. An entry that was deleted has no fields."""
+    """Redelivers the consumer's pending entries. An entry that was deleted is returned as its id without fields."""
     pending = group.pending(after + 1, count=given.count, consumer=given.consumer)
     entries = {number: group.stream.entry(number) for number in pending}
     now_ms = group.stream.staged.wall_ms

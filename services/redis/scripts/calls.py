@@ -12,8 +12,8 @@ from mufakat_server.services.redis.unsupported import unsupported_message
 
 #: A script cannot call another script.
 SCRIPTING = frozenset({b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"SCRIPT"})
-#: Maximum bytes that one `MGET` reads or one `MSET` writes in a script. The script's time limit cannot interrupt
-#: such a call, which takes up to 7 ms at this size. Other commands use one value, or count their work.
+#: Maximum bytes of one `MGET` or `MSET` in a script. The script's time limit cannot interrupt such a call, which
+#: takes up to 7 ms at this size. Other commands need no such limit: they use one value, or limit their own work.
 VALUES_BYTES_MAX = 1 << 20
 
 
@@ -46,7 +46,7 @@ def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bo
         raise RedisError("ERR Write commands are not allowed from read-only scripts.")
     if command.right == "admin" and staged.call is not None:
         staged.call.check_role(command.right, words)
-        # A script may run several times before its changes are committed, so the result is not known here.
+        # Audit the call without its outcome, which is not known yet: the script may run again before it commits.
         entry = staged.call.audit_entry(words, "called_by_script", staged.database)
         entry.write_sparsely(target=str(entry.request))
     if name == b"MGET" and sum(len(_string_of(staged, key)) for key in arguments) > VALUES_BYTES_MAX:

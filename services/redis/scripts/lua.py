@@ -1,8 +1,8 @@
 """Runs Lua scripts in a sandbox.
 
-A script can affect only its `StagedChanges`, and can use only the functions that `sandbox.lua` provides. A script
-blocks the event loop, so `limits.lua` stops it after 15 ms of CPU time. The current Lua operation still finishes,
-which takes at most about 7 ms more. The script then runs again with pauses (`services.redis.long_runs`).
+A script can use only the functions that `sandbox.lua` provides, and writes only to a buffer (`StagedChanges`). It
+blocks the event loop, so `limits.lua` stops it after 15 ms of CPU time, plus up to about 7 ms to finish the current
+Lua operation. The script then starts over as a *long run*, which pauses regularly to let other tasks run.
 """
 
 import time
@@ -18,11 +18,11 @@ from mufakat_server.services.redis.scripts.calls import call
 from mufakat_server.services.redis.scripts.source import bounds_of
 from mufakat_server.services.redis.staging import StagedChanges
 
-#: Maximum total CPU time of the scripts in one command or transaction: without a pause, and in a long run.
+#: Maximum total CPU time of the scripts in one command or transaction: for the first attempt, and for a long run.
 TIME_MS_MAX, LONG_TIME_MS_MAX = 15, 1000
 #: A long run pauses after this CPU time.
 SLICE_S = 0.005
-#: Script time is counted in steps of this length.
+#: The unit, in seconds, in which `StagedChanges.script_steps` counts the time that scripts have used.
 STEP_S = 1e-7
 #: Reading the thread's CPU clock is slow, so it is done only in two cases: when a script may run longer than
 #: `QUICK_SCRIPT_S`, and after a `redis.call` that took longer than `QUICK_CALL_S`.
@@ -56,7 +56,7 @@ class Interpreter:
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
-        #: Callbacks must use this attribute. A callback with its own reference would keep the runtime alive.
+        #: Callbacks must not keep their own reference to the runtime. Otherwise `_ended` could not free it.
         self._lua: LuaRuntime | None = None
         #: The functions of `sandbox.lua` that run a script and check a script.
         self._functions: tuple[Any, Any]
@@ -67,7 +67,7 @@ class Interpreter:
         #: `_seconds_left` first reads that clock.
         self._given_s = 0.0
         self._end_s: float | None = None
-        #: The error for which the node stopped the current script.
+        #: The error to raise after a callback has stopped the current script.
         self._stopped: Exception | None = None
 
     def run(
@@ -80,8 +80,8 @@ class Interpreter:
         *,
         is_read_only: bool = False,
     ) -> Any:
-        """Runs a script and returns its reply. Raises `RedisError` if the script fails. A script that returns an
-        error reply has not failed, so its changes remain."""
+        """Runs a script and returns its reply. Raises `RedisError` if the script fails. If the script itself returns
+        an error reply, that is a normal result, and the script's writes are kept."""
         if len(keys) + len(arguments) > ARGUMENTS_MAX:
             raise RedisError(f"ERR a script takes at most {ARGUMENTS_MAX} keys and arguments")
         left_s = (TIME_MS_MAX if staged.long_run is None else LONG_TIME_MS_MAX) / 1000 - staged.script_steps * STEP_S
@@ -180,7 +180,7 @@ class Interpreter:
         return self._end_s - now_s
 
     def _seconds_left(self) -> float:
-        """Returns the time until the script must call again, or at most 0 to stop it. A long run may pause here."""
+        """Returns how long the script may run until the next time check; <= 0 stops it. A long run may pause here."""
         left_s, long_run = self._total_left_s(), None if self._stage is None else self._stage.long_run
         if long_run is None or left_s <= 0:
             return left_s
@@ -205,8 +205,8 @@ class Interpreter:
         return digest_of(text).encode()
 
     def _call(self, *words: bytes) -> Any:
-        """Runs a Redis command for a script. Returns a bulk string or an integer as it is, and any other reply as
-        `(None, reply in RESP2)`. Returns None to stop the script."""
+        """Runs a Redis command for a script. A bulk string or integer reply is returned directly. Any other reply is
+        returned as `(None, its RESP2 encoding)`. A plain None tells the sandbox to stop the script."""
         self._unlimit_memory()
         assert self._stage is not None, "a script runs"
         began_s = time.perf_counter()
