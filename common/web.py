@@ -63,10 +63,10 @@ def encoded_response(body: bytes) -> web.Response:
 
 
 async def read_body(request: web.Request, kind: type[Body], budget: LoopBudget) -> Body:
-    """Reads the JSON body and decodes it as the struct `kind`. A large body first waits for `budget`, which limits
-    the bytes decoded per loop iteration.
+    """Reads the JSON body and decodes it as the struct `kind`. Decoding a large body may be delayed, because `budget`
+    limits the bytes decoded per event loop iteration.
 
-    An empty body counts as `{}`, and a byte order mark is ignored. `msgspec.Raw` fields are valid JSON and UTF-8.
+    An empty body counts as `{}`, and a byte order mark is ignored. Even `msgspec.Raw` fields are validated.
 
     Raises:
         ApiError: 400 if a field is invalid or the URL has a query; 413 if too large; 415 if the type is not JSON.
@@ -156,9 +156,8 @@ def _lists_in(kind: type[msgspec.Struct]) -> frozenset[str]:
 
 
 def is_hung_up(connection: Any) -> bool:
-    """Returns whether the kernel knows that the other side has closed the socket. Costs one or two system calls.
-    Always returns False on a platform without POLLRDHUP.
-    """
+    """Asks the kernel whether the other side has closed the socket. Costs one or two system calls.
+    Always returns False on a platform without POLLRDHUP."""
     if not _HUNG_UP:
         return False
     poll = select.poll()
@@ -169,7 +168,7 @@ def is_hung_up(connection: Any) -> bool:
 def has_hung_up(client: web.BaseRequest | RequestHandler, ask: Callable[[Any], bool] = is_hung_up) -> bool:
     """Returns whether the client has disconnected, even if the event loop has not noticed it yet.
 
-    Call it before sending a response that must not be lost. A simulation replaces `is_hung_up` through `ask`.
+    Call this before sending a response that must not be lost. Simulation tests pass their own check as `ask`.
     """
     transport = client.transport
     if transport is None or transport.is_closing():

@@ -1,7 +1,7 @@
 """Runs one replica of a Raft group on the asyncio event loop.
 
 Messages, disk completions, proposals and reads are collected in inboxes. One callback, `_run`, processes them all
-as one batch, called a *turn* (`raft.driver`), and never awaits. Writes that arrive while the disk is busy are
+in one batch and never awaits. Such a run is called a *turn*. Writes that arrive while the disk is busy are
 synced together. There is no timer, task, lock or fsync per entry.
 
 A node returns the result of a proposal after it has applied the entry itself, even if it is a follower. So a client
@@ -55,7 +55,7 @@ CLOSED_TOPIC = "raft.closed"
 PEER_LOST_TOPIC = "raft.peer_lost"
 #: Time limit for a stopping node to run `shutdown_hooks` and to finish its pending commands.
 DRAIN_SECONDS_MAX = 1.0
-#: While this many disk operations are queued, `write` drops messages that have nothing to persist.
+#: While this many disk operations are queued, `write` drops outgoing messages that only wait for earlier writes.
 DISK_WAITING_MAX = 1_000
 _BARRIER = Persist(hard_state=None, entries=())
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
@@ -68,10 +68,10 @@ class RaftNode(Driver):
         machine: an empty state machine. The node restores it from the newest snapshot in `storage`, and already
             participates in the group during the restore.
         on_fatal: called once with an error that must end the process, such as a storage error or a bug.
-        admitted: False if the disk is empty, so that the node must first be admitted (`raft.joining`).
-        incarnation: the id of the data directory, to which the group binds this node's id. Empty disables the
-            check.
-        life: the group identity, a unique id of this group's log, if the data directory has a file with it.
+        admitted: False if the disk is empty. The node then takes no part in Raft until `admit` is called.
+        incarnation: the random id of the data directory, by which the group detects a wiped disk. "" disables this.
+        life: the *group identity* from the data directory, if any. It is a unique id of the group's log, which
+            changes when a backup is restored.
     """
 
     #: True once the state machine contains everything that the group had committed when this node started.
@@ -115,7 +115,7 @@ class RaftNode(Driver):
         self._startup_read = StartupRead(self)
         self.admitted = admitted
         self.incarnation = incarnation
-        #: The group identity, from the snapshot or else from the data directory's file. Never changes once known.
+        #: The group identity. The snapshot's value takes precedence over `life`. Never changes once known.
         self._life = self.core.log.snapshot.configuration.life or life
         #: The reason why this node was rejected or is not admitted yet; otherwise empty. Set by `raft.joining`.
         self.not_ready_reason = ""
@@ -141,7 +141,7 @@ class RaftNode(Driver):
         self.started_ms = clock_ms()
         #: The error for new requests after the node has closed; None while it accepts requests.
         self.closed: RaftError | None = None
-        #: Hooks that `stop` runs after the node has closed for new requests.
+        #: Hooks that `stop` runs once the node rejects new requests.
         self.shutdown_hooks: list[Callable[[], Awaitable[None]]] = []
         self._is_draining = False
         #: True while writes wait for free disk space.
@@ -232,7 +232,7 @@ class RaftNode(Driver):
         return now_ms < self._serves_until_ms
 
     def removal_unknown_ms(self) -> int:
-        """Returns how long another node may still serve a cached value after this node has applied its removal."""
+        """Returns how long other nodes may still serve a cached value after this node has applied its deletion."""
         return leases.removal_unknown_ms(self.core)
 
     def applied_time_ms(self) -> int:
@@ -250,7 +250,7 @@ class RaftNode(Driver):
         return self.core.state.role is Role.LEADER
 
     def silence_ms(self, member: NodeId) -> int | None:
-        """Leader only: returns the time since it sent the last message that `member` has acknowledged, else None."""
+        """Returns the age of the newest message that `member` has acknowledged. Returns None if not the leader."""
         progress = self.core.progress.get(member)
         return None if progress is None else self.now_ms() - progress.acked_sent_ms
 
@@ -284,7 +284,7 @@ class RaftNode(Driver):
         if self._has_ended:
             return None
         key = (message.sender, message.sequence)
-        # If a request with the same key is still pending, end it. The peer sent it before a restart.
+        # A pending request with the same key dates from before the peer restarted. End that request without a reply.
         if (earlier := self._rpcs.pop(key, None)) is not None:
             settle(earlier, None)
         future: asyncio.Future[Message | None] = self._loop.create_future()
@@ -338,7 +338,7 @@ class RaftNode(Driver):
         """Runs `shutdown_hooks` and waits for the pending commands, within a time limit.
 
         Without this wait, a queue message could be marked as delivered although its consumer never got the
-        response. Requests that remain, such as a wait for a lock, are cancelled later by the leader.
+        response. Requests that are still open afterwards, e.g. waiting for a lock, are later cancelled by the leader.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_SECONDS_MAX):
@@ -350,7 +350,7 @@ class RaftNode(Driver):
     def admit(self, term: Term, vote: NodeId) -> None:
         """Lets this empty node participate, starting in `term` with its vote set to `vote`."""
         self.core.admit(term, vote, self.now_ms())
-        # Reset the election history, so that it does not record `vote`. That vote only prevents a second vote.
+        # Keep `vote` out of the election history. It is not a real vote, and only stops the node from voting twice.
         self.elections = ElectionRecords(self.core)
         self.admitted = True
         self.wake()
@@ -411,7 +411,7 @@ class RaftNode(Driver):
             self._serves_until_ms = 0
             now_ms = self.now_ms()
             if now_ms - self._last_wake_ms > self._stall_ms:
-                # The process was paused (SIGSTOP, no CPU). A leader must step down before it reads the old input.
+                # The process was paused (SIGSTOP, no CPU). A leader steps down, as its queued messages are outdated.
                 self.stalls += 1
                 self.core.stalled(now_ms)
             self._last_wake_ms = now_ms

@@ -1,7 +1,7 @@
-"""Defines `Server`, which holds the outgoing messages and the state shared by `election`, `replication`, etc.
+"""Defines `Server`, the state of one Raft replica and its outgoing messages.
 
-These handler modules take a `Server`, so they do not depend on its subclass `RaftCore`, which calls them and
-implements the role changes. `Server.send` is the only code that decides which messages must wait for a disk write.
+The handler modules (`election`, `replication`, etc.) work on a `Server`. Its subclass `RaftCore` calls the handlers
+and implements the role changes. Only `Server.send` decides which messages must wait for a disk write.
 """
 
 from abc import ABC, abstractmethod
@@ -74,15 +74,15 @@ class Transfer:
 
 
 class ClusterTime:
-    """The state of `raft.core.cluster_time` on one node."""
+    """This node's view of the cluster time, the clock that the leader stamps on log entries."""
 
     __slots__ = ("base_ms", "received_at_ms", "received_ms", "received_term", "since_ms")
 
     def __init__(self, now_ms: int) -> None:
-        #: Leader: the cluster time and the local time at its election.
+        #: Leader: the cluster time (`base_ms`) and the local time (`since_ms`) when it was elected.
         self.base_ms = 0
         self.since_ms = now_ms
-        #: The latest cluster time from the leader of `received_term` (possibly this node), and when it arrived.
+        #: The latest cluster time from a leader (possibly this node): that leader's term, the time, and its arrival.
         self.received_term: Term = 0
         self.received_ms = 0
         self.received_at_ms = now_ms
@@ -119,14 +119,14 @@ class Server(ABC):
         base = snapshot or SnapshotMeta(configuration=configuration)
         self.log = RaftLog(base, entries)
         self.configurations = ConfigurationHistory(base.index, base.configuration, entries)
-        #: Highest index that the driver has finished applying. At most `log.applied_index`.
+        #: Highest index that the state machine has finished applying. It can lag behind `log.applied_index`.
         self.applied_index: Index = base.index
         self.election = Election()
         self.transfer = Transfer()
         self.reads = ReadRounds()
-        # Start the reply numbers at a random value. The leader grants a read lease for a numbered reply, and a
-        # grant from before a restart must not match a new reply. The clock would not do, because it resets at a
-        # reboot.
+        # A follower numbers its replies, and the leader grants a read lease for a specific reply number.
+        # Start at a random number, so that a grant from before a restart cannot match a new reply.
+        # A start value from the clock could repeat, because the clock resets at a reboot.
         self.leases = Leases(now_ms, last_reply=random.getrandbits(61) if config.lease_ms else 0)
         self.election.deadline_ms = now_ms + config.draw_election_timeout_ms(random)
         self.cluster_time = ClusterTime(now_ms)
@@ -137,8 +137,8 @@ class Server(ABC):
         self.heartbeat_deadline_ms = 0
         #: Leader: learners that must not be promoted to voter yet, even if they have caught up.
         self.held_back: frozenset[NodeId] = frozenset()
-        #: True if the leader may write `lease_ms` to the configuration. False while members may run the old release
-        #: `fc3f489`, which cannot decode that field.
+        #: True if the leader may store `lease_ms` (the read lease duration) in the configuration. False while a
+        #: member might still run the old release `fc3f489`, which cannot decode that field.
         self.may_agree = True
         #: Leader: index of its no-op. Reads and membership changes wait until it is committed.
         self.term_start_index: Index = 0
@@ -184,8 +184,8 @@ class Server(ABC):
 
     @property
     def may_campaign(self) -> bool:
-        """True for a voter, and for a removed voter until it knows that its removal is committed (thesis 4.2.2).
-        The removed server may have the longest log. Then only it can win an election and commit the removal."""
+        """True for a voter. Also true for a removed voter that does not know yet that its removal is committed:
+        it may have the longest log, and then no other node can win an election (Raft thesis 4.2.2)."""
         return self.is_voter or any(
             self.id in configuration.voters for configuration in self.configurations.since(self.log.commit_index)
         )

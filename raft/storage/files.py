@@ -156,8 +156,8 @@ class RealFile:
         except OSError as error:
             if error.errno not in (errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL):
                 raise
-        # ext4 updates metadata on the first write to reserved space, which costs each sync an extra disk write.
-        # Writing zeroes now avoids that cost for the small appends that follow.
+        # On ext4, the first write to a reserved block also changes metadata, so its sync needs an extra disk write.
+        # Write zeroes now, so that later appends do not pay this cost.
         start = max(before, size - ZEROED_BYTES_MAX)
         if start < size:
             self.write(start, bytes(size - start))

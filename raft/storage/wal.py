@@ -75,9 +75,9 @@ class Wal:
         self._segments: list[Segment] = contents.segments
         #: Writer of the last segment, or None after `close`.
         self._writer: SegmentWriter | None = None
-        #: Size of the last segment at its creation. A segment that has not grown since then is never rotated.
+        #: Size of the last segment at its creation. A new segment is started only after the last one has grown.
         self._start_bytes = 0
-        #: True if `seal` has nothing to do: the log ends with a SEAL record or with the first records of a segment.
+        #: True if no batch was written since the last SEAL record (see `seal`) or since the segment was created.
         self._sealed = False
         self._guard = FailureGuard()
         #: Bytes of entries after the newest snapshot.
@@ -118,7 +118,7 @@ class Wal:
 
     def mark_snapshot(self, meta: SnapshotMeta) -> None:
         """Writes a SNAPSHOT record for a local snapshot. The snapshot file must already be durable. Entries up to
-        its index may then be compacted. Raises like `write`."""
+        its index may then be compacted. Raises the same errors as `write`."""
         writer = self._usable()
         assert meta.index <= self._last_index, f"snapshot at {meta.index}, log ends at {self._last_index}"
         with self._guard:
@@ -143,9 +143,9 @@ class Wal:
             del self._segments[0]
 
     def seal(self) -> None:
-        """Appends a SEAL record, which proves that the last batch was durable. Recovery can then distinguish
-        corruption of that batch from a torn write. The seal is not synced, because losing it loses no data. Call
-        this when the disk is idle. Raises like `write`."""
+        """Appends a SEAL record, which proves that the last batch was completely written. If recovery finds that
+        batch damaged, it then reports corruption instead of assuming a torn write. The SEAL record is not synced,
+        because it holds no data. Call this when the disk is idle. Raises the same errors as `write`."""
         writer = self._usable()
         if not self._sealed:
             with self._guard:
@@ -242,7 +242,7 @@ class Wal:
         previous = self._segments[-1] if self._segments else None
         sequence = previous.sequence + 1 if previous is not None else 1
         if self._writer is not None:
-            # This also syncs the file. The next segment records this size, so all of it must be durable.
+            # Trimming also syncs the old segment. Its size must be durable, because the new segment records it.
             self._writer.trim()
         seed = self._random.getrandbits(32)
         start = self._encode_start(sequence, previous.size if previous is not None else 0, seed)
@@ -273,8 +273,8 @@ class Wal:
     def _continue(self, contents: LogContents) -> None:
         """Reopens the last segment, truncates a torn write, and makes the recovered data durable.
 
-        After a failed sync, the page cache can hold readable pages that are marked clean but are not on disk
-        (Rebello et al., ATC'20). Only the last batch can be affected, so that batch is written again.
+        After a failed sync, Linux can keep data readable in the page cache but never write it to disk (Rebello et
+        al., ATC'20). Recovery may have read such data. Only the last batch can be affected, so it is written again.
         """
         last = contents.segments[-1]
         file = self._files.open(last.path)

@@ -20,7 +20,7 @@ class Answer(Struct, kw_only=True):
     """The operation succeeded."""
 
     ok: bool = True
-    #: True if this is the stored response for the same `Idempotency-Key`, updated to the current state.
+    #: True if the request repeats an earlier `Idempotency-Key` and gets the stored response, brought up to date.
     replayed: bool | UnsetType = UNSET
 
 
@@ -54,7 +54,7 @@ def to_answer(result: dict[str, Any], done: type[Done], failed: type[Failed]) ->
 
 
 def done_of(result: dict[str, Any], done: type[Done]) -> Done | NotKept:
-    """Converts the result of a command that has no negative outcome. Raises `ApiError` if the result is an error."""
+    """Converts the result of a command that either succeeds or is an error. Raises `ApiError` for an error."""
     if not result["ok"]:
         check(result)
         raise AssertionError(f"unexpected outcome: {result}")

@@ -25,7 +25,7 @@ class CycleStep(Struct):
 
 class Cycle(Struct):
     cycle: list[CycleStep]
-    #: The number of steps in the whole cycle. Absent in log version 0.
+    #: The number of steps in the whole cycle. Absent while the cluster still uses its oldest log format.
     cycle_length: int | UnsetType = UNSET
 
 
@@ -63,7 +63,7 @@ class Membership(Struct):
 
 
 class Elsewhere(Struct):
-    """Names the group and the addresses that serve an operation that this node does not serve."""
+    """Says where to send an operation that this node does not serve."""
 
     operation: str | UnsetType = UNSET
     group: str | UnsetType = UNSET

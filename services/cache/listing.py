@@ -1,8 +1,10 @@
-"""Builds the rows for `/cache/line` and `/cache/lines`. A row shows one key and its MESI state at each node.
+"""Builds the rows for `/cache/line` and `/cache/lines`. A *line* is a cache key with its value.
 
-A listing waits for a ReadIndex round, but not for other nodes to invalidate their cached copies. So a row may show
-a version whose write has not been acknowledged yet. `pending` lists the nodes that may still serve an old copy.
-Only the leader knows these nodes. One query fetches them for all rows, and `pending` is null if no leader replies.
+A row shows one key and the state of each node's cached copy (MESI: modified, exclusive, shared or invalid).
+
+A listing is a linearizable read, but it does not wait until other nodes have invalidated their copies. So a row may
+show a write that is not acknowledged yet. The row's `pending` lists the nodes that may still serve the old value.
+It comes from the leader, in one query for all rows, and is null if no leader replies.
 """
 
 from collections.abc import Iterable
@@ -36,7 +38,7 @@ async def page_of(call: Call, query: LinesQuery) -> tuple[list[Row], str | None]
 
 
 def _shown(name: str) -> str:
-    """Returns the Redis key of a stored name, as a person would search for it."""
+    """Returns the key as a user would search for it. Some Redis keys are stored escaped, and are decoded here."""
     return key_in(name)[1].decode(errors="replace") if name[:1] == ESCAPE else name
 
 

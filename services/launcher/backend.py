@@ -42,8 +42,7 @@ class NodeProcess:
 class Backend(ABC):
     """Manages the nodes of one cluster in its current topology (a named set of nodes, such as `combined`).
 
-    The cluster may have run with another topology before. `is_running`, `end_all` and `has_data` include those
-    nodes.
+    `is_running`, `end_all` and `has_data` also cover nodes of other topologies that the cluster has used before.
     """
 
     #: "local" or "docker".
@@ -120,7 +119,7 @@ class Backend(ABC):
 
     @abstractmethod
     def is_own(self, node: Node, data_dir: str) -> bool:
-        """Returns True if the responding process is our `node`, and not a copy. `data_dir` is from its `/status`."""
+        """Returns False if the process that reports `data_dir` in `/status` belongs to a copy of this cluster."""
 
     @abstractmethod
     def reports_cluster_id(self, node: Node) -> bool:

@@ -111,8 +111,7 @@ class DockerBackend(Backend):
             **self.cluster.settings,
             **_mounted(self.cluster.settings),
             **ports,
-            # Compose always publishes the Redis port. If Redis is disabled, `port` is 0, and Docker picks a free
-            # one.
+            # Compose always publishes the Redis port. If Redis is disabled, `port` is 0 and Docker picks a free port.
             **{variable: str(port) for variable, port in redis_ports.items()},
             CONTAINER_REDIS_VARIABLE: str(REDIS_PORT if any(redis_ports.values()) else 0),
             ID_VARIABLE: self.cluster.id,
@@ -165,8 +164,7 @@ class DockerBackend(Backend):
         self._check_volumes()
 
     def _check_volumes(self) -> None:
-        """Raises Conflict if a new cluster would start on the volumes of another cluster. The nodes would reject
-        them.
+        """Raises Conflict if a new cluster would start on another cluster's volumes, which its nodes would reject.
 
         Volumes without a cluster id file are accepted, because the old release `fc3f489` did not write that file.
         """
@@ -207,13 +205,13 @@ class DockerBackend(Backend):
             call_docker("volume", "rm", *left)
 
     def _is_in_topology(self, volume: str) -> bool:
-        """Returns True if the volume belongs to this topology."""
+        """Returns True if the volume belongs to the current topology (cluster layout, such as `combined`)."""
         name = volume.removeprefix(f"{self._project}_")
         others = [prefix for other in TOPOLOGIES if other != self.topology.name and (prefix := volume_prefix(other))]
         return name.startswith(volume_prefix(self.topology.name)) and not name.startswith(tuple(others))
 
     def has_data(self) -> bool:
-        # Docker mode and local mode (nodes as processes) share one cluster id, so data of either mode counts.
+        # Also count the data of nodes that ran as local processes, because they use the same cluster id.
         return bool(self._volumes()) or any(holds_anything(self._home.root / name) for name in TOPOLOGIES)
 
     def _volumes(self) -> list[str]:
@@ -237,7 +235,7 @@ class DockerBackend(Backend):
         if container is None or container["State"]["Running"] or container["State"]["Status"] == "created":
             return None
         log: list[str] = []
-        # Some logging drivers cannot be read.
+        # `docker logs` fails with some logging drivers.
         with contextlib.suppress(ClusterError):
             log = self.log_tail(node, SEARCHED_LINES)
         return container_exit(container["State"], log)
@@ -265,7 +263,7 @@ class DockerBackend(Backend):
         return address(node, self._port_offset)
 
     def is_own(self, node: Node, data_dir: str) -> bool:
-        # All containers report the same data path, so there is nothing to compare. Accept the node.
+        # The data path cannot identify a node, because it is the same in every container.
         return True
 
     def reports_cluster_id(self, node: Node) -> bool:

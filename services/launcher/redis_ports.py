@@ -1,9 +1,9 @@
 """Assigns the Redis ports of a local cluster.
 
-Every node that hosts the cache has a Redis port. The first node uses the configured port. Another node adds the
-difference between its client port and the first node's: client ports 8200, 8201 and 8202 give 6380, 6381 and 6382.
-So a membership change alters no port. If another program uses one of the ports, the cluster starts with all Redis
-ports disabled. Otherwise a node could redirect a client to that program.
+Every node that hosts the cache has a Redis port. The first node uses the configured port, and the other Redis ports
+are spaced like the client ports: client ports 8200, 8201 and 8202 give 6380, 6381 and 6382. A membership change
+therefore alters no port. If another program uses one of the ports, the cluster starts with all Redis ports disabled,
+so that no node redirects a client to that program.
 """
 
 from collections.abc import Callable
@@ -39,7 +39,7 @@ def redis_site(cluster: Cluster, address_of: Callable[[Node, int], str]) -> str:
 
 
 def with_free_redis_ports(cluster: Cluster, host: str) -> Cluster:
-    """Returns the cluster with its Redis ports disabled if one is in use. No node may be running.
+    """Returns the cluster, with all Redis ports disabled if one is in use. Call this only while no node runs.
 
     Raises:
         UsageError: a configured port is out of range, or collides with a client or peer port.

@@ -1,6 +1,6 @@
-"""Implements the backup operations of the web page: the time of the last backup, and a backup over the stream.
+"""Implements two operations for the web page: get the time of the last backup, and download a backup by WebSocket.
 
-A browser cannot add a token to a download link, and may reach a group's nodes only through the stream relay.
+A download link would not work: it cannot carry a token, and the browser may not reach the group's nodes directly.
 """
 
 import asyncio
@@ -18,9 +18,9 @@ from mufakat_server.services.node.last_backup import last_backup_ms
 from mufakat_server.services.operations.groups import GroupQuery, OneGroup, requested_groups
 from mufakat_server.services.operations.maintenance import backup
 
-#: Maximum size of one part. In base64, it fits into one ordinary frame of the stream.
+#: Maximum size of one part of a backup. Encoded as base64, a part still fits into one ordinary WebSocket frame.
 PART_BYTES_MAX = 128 * 1024
-#: A backup is aborted if the client grants no credit for this long, to free the copy of the state.
+#: A backup is aborted if the client asks for no further part (grants no credit) for this long. This frees its memory.
 STALL_SECONDS_MAX = 30.0
 
 operations = Operations()
@@ -32,8 +32,8 @@ class LastBackup(Struct):
 
 
 class LastBackups(Answer, kw_only=True):
-    """`groups` has the last backup that this node has sent completely, or null if it has recorded none. `taken_at`
-    is in seconds since 1970, and `age_s` is the time since then. Both use this node's clock."""
+    """`groups` maps each Raft group to the last complete backup that this node has sent, or to null. `taken_at` is
+    in seconds since 1970, and `age_s` is the time since then. Both use this node's clock."""
 
     node: str
     groups: dict[str, LastBackup | None]

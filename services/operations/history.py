@@ -1,7 +1,7 @@
 """Implements `GET /history`, which returns this node's metrics of the last 15 minutes for charts.
 
-The samples are read from existing metrics, so they add no cost to requests. A column is one series of samples. Each
-service registers its own columns in its `attach` function.
+The samples are read from existing metrics, so they add no cost to requests. A column is the series of samples of one
+metric. Each service registers its own columns in its `attach` function.
 """
 
 import asyncio
@@ -38,15 +38,15 @@ class HistoryQuery(Struct, forbid_unknown_fields=True):
 
 
 class ToldHistory(Answer, kw_only=True):
-    """`columns` maps each name to a list with one number per interval of `seconds` seconds, oldest first. All lists
-    have the same length. A value is null if the node was stalled or had just started, or if there was nothing to
-    measure. The newest interval ended at `ends_at`, in seconds since 1970 by this node's clock. Each group has
-    these columns: `requests_per_s` (responses of this node, over HTTP and the stream); `refused_per_s` (responses
-    with 429 or 5xx); `write_p50_ms` and `write_p99_ms` (from the proposal of a change to its result); `read_p50_ms`
-    and `read_p99_ms` (read-only requests). The latencies exclude waiting for a lock or a message, but include the
-    time that a cache read waits for a fill. The other columns are `lock.held`, `lock.waiting`; `queue.depth`,
-    `queue.in_flight` and `queue.dead` (totals of all queues); `cache.hits_per_s`, `cache.misses_per_s`;
-    `event_loop_lag_p50_ms` and `event_loop_lag_p99_ms`."""
+    """`columns` maps each metric to its values, oldest first. All lists have the same length. A value covers one
+    interval of `seconds` seconds. It is null if the node was stalled, had just started, or had nothing to measure.
+    `ends_at` is the end of the newest interval, in seconds since 1970 by this node's clock. Each Raft group has
+    these columns: `requests_per_s` (all responses of this node); `refused_per_s` (responses with 429 or 5xx);
+    `write_p50_ms` and `write_p99_ms` (from proposal to result); `read_p50_ms` and `read_p99_ms` (read-only requests).
+    The latencies exclude waiting for a lock or a message. They include the time that a cache read waits for another
+    client to compute the value. The other columns are `lock.held`, `lock.waiting`; `queue.depth`, `queue.in_flight`
+    and `queue.dead` (totals of all queues); `cache.hits_per_s`, `cache.misses_per_s`; `event_loop_lag_p50_ms` and
+    `event_loop_lag_p99_ms`."""
 
     node: str
     seconds: int
@@ -98,14 +98,14 @@ def writes_of(metrics: Metrics, group: str) -> list[int]:
 
 
 class Requests:
-    """Aggregates the HTTP and stream request histograms by group."""
+    """Aggregates the histograms of HTTP and WebSocket ("stream") requests by Raft group."""
 
     def __init__(self, metrics: Metrics, table: Table) -> None:
         self._metrics = metrics
         self._by_http = metrics.http_request_seconds.children()
         self._by_stream = metrics.mufakat_stream_request_seconds.children()
         self._table = table
-        #: The histograms by group. `_known` is their number at the last rebuild of this dict.
+        #: A cache of the histograms by group. `_known` is the number of histograms that existed when it was built.
         self._counted: dict[str, list[RequestSeries]] = {}
         self._known = 0
 
@@ -134,7 +134,7 @@ class Requests:
         return self._counted.get(group, ())
 
     def _all(self) -> Iterator[RequestSeries]:
-        """Yields the histograms of single-response operations, except for requests that the client aborted."""
+        """Yields the request histograms. Skips operations that stream their response, and aborted requests."""
         for operation, status, histogram in request_series(self._metrics, self._table):
             if operation.kind is Kind.ANSWER and status != CLIENT_CLOSED_REQUEST:
                 yield operation, status, histogram

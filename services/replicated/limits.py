@@ -1,4 +1,4 @@
-"""Implements replicated limits: numbers that the code declares and that a log entry can change.
+"""Implements replicated limits, such as the maximum number of queues. They are changed through the Raft log.
 
 A state machine uses limits to reject requests and evict data. All replicas must use the same value at the same log
 index, so a limit cannot be a setting of a node. The rules are:
@@ -8,8 +8,8 @@ index, so a limit cannot be a setting of a node. The rules are:
   that wants a different default needs a new limit.
 - A name is never reused. A limit stays declared even if the code no longer uses it.
 - `ReplicatedMachine` applies the command `SetLimits` for every group. Snapshots contain the values that were set.
-- Lowering a limit below the current usage removes nothing; only new items are rejected. The exceptions are the
-  cache and the stored responses of idempotency keys, which evict as usual.
+- Lowering a limit below the current usage removes nothing; only new items are rejected. There are two exceptions:
+  cached values and the responses stored for idempotency keys are evicted to fit the new limit.
 
 A limit in bytes counts the memory use of an item: its strings (`text_bytes`), its payload, and a constant overhead
 for objects and tables. The overheads were measured, and like the defaults they must never change.
@@ -65,8 +65,8 @@ class Limits:
             self.in_force[limit.name] = limit.default
 
     def set(self, changes: Iterable[tuple[str, int | None]]) -> dict[str, int]:
-        """Changes limits and returns their new values. The proposer checks the allowed range. This method must not,
-        because releases with different ranges must apply the entry in the same way.
+        """Changes limits and returns their new values. The allowed range is checked before the proposal, not here.
+        Releases may allow different ranges, so a check here could make the replicas diverge.
 
         Raises:
             KeyError: this release does not know one of the names. Nothing was changed.

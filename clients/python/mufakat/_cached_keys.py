@@ -1,8 +1,8 @@
 """Builds the cache keys of `Cache.cached` from a template and the arguments of a call.
 
-A key with a prefix or with literal text is *chosen*: other code may read, write or delete it by name, so it is
-formatted exactly as written. A template that has only placeholders says nothing about the value. Its key is
-*generated* from the function's name and from the type and text of each placeholder.
+If the cache has a prefix or the template has literal text ("user:{id}"), the key is formatted exactly as written,
+so other code can use it too. A template with only placeholders ("{id}") could collide with that of another function.
+In that case the key is *generated* from the function's name and the type and text of each argument.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from string import Formatter
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
-#: A longer generated key is replaced by its hash, so that the additions never exceed the cluster's limit for keys.
+#: A generated key that is longer than this is replaced by its hash, to stay within the cluster's key length limit.
 GENERATED_CHARACTERS_MAX = 200
 
 logger: logging.Logger = logging.getLogger("mufakat")
@@ -77,7 +77,7 @@ class KeyTemplate:
             texts = ",".join(each.typed_text(bound.arguments) for each in self._placeholders)
             key = f"{self._function_name}({texts})"
             return key if len(key) <= GENERATED_CHARACTERS_MAX else f"cached:{_digest(key)}"
-        # This key belongs to the argument None. A second key for the string would survive a `delete` of this key.
+        # Do not cache the string "None": it would get the same key as None, and `delete` would miss any other key.
         if any(each.looks_like_none(bound.arguments) for each in self._placeholders):
             return None
         return self._template.format_map(bound.arguments)
@@ -100,7 +100,7 @@ class KeyTemplate:
             )  # fmt: skip
 
 
-#: The first template for each prefix and literal text, among the chosen keys whose template contains no word.
+#: Templates without a word, like "{a}:{b}", easily collide. Maps (prefix, literal text) to the first such template.
 _without_words: WeakValueDictionary[tuple[str, tuple[str, ...]], KeyTemplate] = WeakValueDictionary()
 
 
@@ -111,7 +111,7 @@ def _name_of(function: Callable[..., Any]) -> str:
         return repr(function)
     module = function.__module__
     if module in ("__main__", "__mp_main__"):
-        # All scripts have these module names.
+        # Use the file name, because every script has the same module name.
         module = Path(getattr(sys.modules[module], "__file__", module)).stem
     name = f"{module}.{function.__qualname__}"
     if name.endswith("<lambda>"):

@@ -17,7 +17,7 @@ _ADDRESS = re.compile(r"(?P<scheme>\w+://)?(?:[^:@]*:?(?P<token>.*)@)?(?P<nodes>
 
 
 def without_token(address: str) -> tuple[str, str]:
-    """Returns the URL without its credentials, and the token, which is not percent-decoded."""
+    """Returns `(URL without credentials, token)`. The token is not percent-decoded."""
     found = _ADDRESS.fullmatch(address)
     assert found is not None, "the pattern matches every string"
     return (found["scheme"] or "") + found["nodes"], found["token"] or ""
@@ -43,7 +43,7 @@ def client_of(address: str, typed: str) -> sync.Client:
         # The decoded token is invalid, so the `%` is a literal character. Use the token as it was written.
         token = typed
     client = sync.connect(nodes, token=token or None)
-    # Close the client at exit. Higher priorities run first, so kombu (priority 1) can still requeue its messages.
+    # Close the client at exit, but only after kombu's exit handler (priority 1) has requeued its messages.
     Finalize(None, client.close, exitpriority=0)
     return client
 

@@ -1,7 +1,7 @@
-"""Names the occurrences of taskiq schedules, so that all schedulers give one occurrence the same id.
+"""Gives each due run of a taskiq schedule an id that is equal in all schedulers, so the queue can drop duplicates.
 
-An *occurrence* is one due time of one schedule: a minute of a cron expression, the moment of a one-time schedule, or
-one period of an interval. Periods are counted from 1970, because each scheduler starts its intervals at another time.
+An *occurrence* is one such run: a minute that matches a cron expression, the time of a one-time schedule, or one
+period of an interval schedule. Periods are counted from 1970, because the schedulers start at different times.
 """
 
 from __future__ import annotations
@@ -22,9 +22,9 @@ from taskiq.schedule_sources import LabelScheduleSource
 
 from mufakat._adapters import logger
 
-#: A cron task that a scheduler sends later than this is not deduplicated: the queue may have forgotten its id.
+#: A cron task that is sent more than this many minutes late is not deduplicated. The queue may have forgotten its id.
 LATE_MINUTES_MAX = 3
-#: Number of recent occurrences for which a scheduler remembers its equal schedules.
+#: Number of recent occurrences for which a scheduler remembers how it numbered identical schedules.
 REMEMBERED_MAX = 10_000
 
 
@@ -34,30 +34,29 @@ class Occurrence:
 
     task: ScheduledTask
     id: str
-    #: The time during which schedulers with equal clocks may send this occurrence. It is infinite if each
-    #: scheduler sends the occurrence again when it starts.
+    #: The longest time between two schedulers sending this occurrence, if their clocks agree. Infinite if every
+    #: scheduler sends the occurrence again at startup.
     spread_seconds: float
 
     def is_sent_by(self, message: BrokerMessage) -> bool:
-        """Returns False for another task, which a hook may send while the scheduler sends this one."""
+        """Returns True if `message` is this occurrence's task. A taskiq hook may send other tasks meanwhile."""
         task = self.task
         return (message.task_name, message.labels.get("schedule_id")) == (task.task_name, task.schedule_id)
 
 
 class Occurrences:
-    """Names the occurrences that one scheduler sends.
+    """Creates the ids of the occurrences that one scheduler sends.
 
-    A name is made of the schedule's content, because taskiq gives most schedules a random id in each process.
-    Schedules with equal content are numbered, so a scheduler never drops one as a duplicate of another.
+    An id is a hash of the schedule's content, because taskiq's own schedule ids mostly differ between processes.
+    Identical schedules get the suffixes `#0`, `#1`, ..., so that they are not dropped as duplicates of each other.
     """
 
     def __init__(self) -> None:
-        #: Returns the schedules that have used a name, as a list to append to. The cache forgets old names.
+        #: Maps an id without its suffix to the list of schedules that have used it. Old ids are evicted.
         self._users: Callable[[str], list[object]] = lru_cache(REMEMBERED_MAX)(lambda name: [])
 
     def of(self, source: ScheduleSource, task: ScheduledTask) -> Occurrence | None:
-        """Returns the occurrence that is due now. Returns None if it is unknown, because a guess could drop a task.
-        """
+        """Returns the occurrence that is due now, or None if unsure, because a wrong id could drop a task."""
         interval, now = _interval_seconds(task), datetime.now(UTC)
         if sum(each is not None for each in (task.cron, task.time, interval)) > 1:
             logger.warning(
@@ -66,8 +65,8 @@ class Occurrences:
             )  # fmt: skip
             return None
         if interval is not None:
-            # taskiq rounds too, because its loop can wake up just before a full second. A late run can fall into the
-            # period of the next run, so each run counts as another schedule.
+            # Round the time as taskiq does, because its loop can wake up just before a full second.
+            # A late run and the next run can fall into the same period. A new `user` gives each run its own suffix.
             return self._numbered(task, str(round(now.timestamp()) // interval), interval, user=object())
         if task.time is None:
             minute = _due_minute(task, now)
@@ -75,7 +74,7 @@ class Occurrences:
         due = _in_utc(task.time).isoformat()
         if isinstance(source, LabelScheduleSource) or "schedule_id" not in task.model_fields_set:
             return self._numbered(task, due, inf, task.schedule_id)
-        # The source deletes this schedule after it was sent, so the other schedulers could not count equal ones.
+        # Use taskiq's id. A sent schedule is deleted from the source, so schedulers could disagree on the suffixes.
         return Occurrence(task, f"{_digest((task.task_name, task.schedule_id))}@{due}", 60)
 
     def _numbered(self, task: ScheduledTask, due: str, spread_seconds: float, user: object) -> Occurrence:
@@ -98,12 +97,12 @@ def _in_utc(time: datetime) -> datetime:
 
 
 def _due_minute(task: ScheduledTask, now: datetime) -> datetime | None:
-    """Returns the latest recent minute that matches the cron expression. It may have ended since taskiq checked."""
+    """Returns the latest minute that matches the cron expression, looking back at most `LATE_MINUTES_MAX`."""
     offset, current = task.cron_offset, now.replace(second=0, microsecond=0)
     try:
         zone = ZoneInfo(offset) if offset and isinstance(offset, str) else UTC
     except ZoneInfoNotFoundError:
-        # taskiq 0.11 brings its own time zones, so it also runs on a system that has none.
+        # The system may lack time zone data. taskiq 0.11 ships its own data, so trust that the task is due now.
         return current
     for late in range(LATE_MINUTES_MAX + 1):
         minute = current - timedelta(minutes=late)

@@ -1,4 +1,4 @@
-"""The cache API. Every read is linearizable. `_filling` implements `get_or_set`."""
+"""The cache API. Every read is linearizable."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from mufakat._filling import Filling
 from mufakat._subscription import Subscription
 from mufakat._values import as_type, batches, computed, returned_by
 
-#: Default duration of a fill lease: the time to compute a missing value before the next caller may try.
+#: Default duration of a *fill lease*: how long one caller may compute a missing value before the next caller may try.
 LEASE_SECONDS = 30.0
 #: The longest fill lease that the cluster grants.
 LEASE_SECONDS_MAX = 300.0
@@ -168,7 +168,7 @@ class Cache:
         return int((await self._ask("cache.incr", body))["value"])
 
     async def invalidate(self, tag: str) -> int:
-        """Deletes all values with this tag, ignoring the prefix. Returns the number of deleted values."""
+        """Deletes all values with this tag, even outside this cache's prefix. Returns how many were deleted."""
         return int((await self._ask("cache.invalidate", {"tag": text(tag, "tag")}))["invalidated"])
 
     async def get_or_set(
@@ -192,8 +192,8 @@ class Cache:
         Args:
             type: the type to convert the value to, such as a dataclass. The default is the return annotation of
                 `load`. Without an annotation, the value is returned as decoded JSON.
-            lease: seconds that `load` may take, up to 300. After that, this process is presumed dead and the next
-                caller may compute the value. A later result is returned but not cached, because it may be stale.
+            lease: seconds that `load` may take, up to 300. After that, the next caller may compute the value. If
+                `load` finishes too late, its result is returned but not cached, because it may be stale.
             required: raise an error if the cache is unavailable or rejects the value.
 
         Raises:
@@ -228,10 +228,10 @@ class Cache:
             async def load_user(id: int) -> dict[str, Any]: ...
 
         Args:
-            key: a `str.format` template for the cache key, filled with the function's arguments. If the cache
-                has a prefix or the template has literal text, the key is exactly that text, and other code can use
-                it. A call with the string "None" is then not cached, because None has that key. Otherwise the key
-                also contains the function's name and the types of the arguments.
+            key: a `str.format` template for the cache key, filled with the function's arguments. If the template
+                has only placeholders and the cache has no prefix, the function's name and the argument types are
+                added to the key. Otherwise the key is used as written, so other code can use it too. In that case,
+                a call with the string "None" is not cached, because it would get the same key as a call with None.
             type: the type to convert the value to, such as a dataclass. The default is the function's return
                 annotation. Without an annotation, the value is returned as decoded JSON.
             lease: seconds that the function may take; see `get_or_set`.

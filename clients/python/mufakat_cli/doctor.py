@@ -1,6 +1,6 @@
 """The `mufakat doctor` command, which checks a cluster or a data directory and suggests fixes.
 
-`mufakat_cli.findings` has the checks for a cluster. The server package has those for a data directory.
+The cluster checks are in `mufakat_cli.findings`. The data directory checks are in the server package.
 """
 
 import sys

@@ -1,4 +1,7 @@
-"""Starts and controls the guard process for `mufakat lock run`. `guard` describes the protocol."""
+"""Starts and controls the *guard*, a child process that runs the command of `mufakat lock run`.
+
+The guard stops the command when the lock expires or this process dies. The module `guard` describes the protocol.
+"""
 
 import asyncio
 import os
@@ -12,7 +15,7 @@ from mufakat import Held
 from mufakat.locks import lost_error
 from mufakat_cli import guard
 
-#: The guard learns of renewals from `held` lines. The next line is sent after this fraction of the time left.
+#: The guard is regularly told the time left on the lock. The next update follows after this fraction of that time.
 REFRESH_FRACTION = 1 / 4
 REFRESH_SECONDS_MIN = 0.01
 
@@ -47,13 +50,13 @@ class Guarded:
         self._send("remaining", int(signal.SIGTERM))
 
     async def run(self, held: Held) -> int:
-        """Returns the exit code of the command. If this is cancelled, it ends the command first.
+        """Runs the command and returns its exit code. If this task is cancelled, the command is stopped first.
 
         Raises:
             LockLost: the guard ended the command because the lock expired.
         """
         guard.adopt_orphans()
-        # Never kill children that exist already. A shell started them before it replaced itself with us by `exec`.
+        # Never kill existing children. They were inherited from a shell that started this process by `exec`.
         spared = guard.descendants()
         with closing(self._channel):
             process = await self._start(held)
@@ -77,15 +80,15 @@ class Guarded:
     async def _start(self, held: Held) -> asyncio.subprocess.Process:
         channel = self._guard_end.fileno()
         settings = (channel, os.getpid(), self._leads_a_group, held.expires_in, self._grace_s)
-        # Block SIGINT while the guard starts. The guard inherits the block, and removes it when it is ready.
+        # Block SIGINT while the guard starts. The guard inherits the signal mask and unblocks SIGINT when ready.
         blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
             return await asyncio.create_subprocess_exec(
                 *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *self._words),
                 env={**os.environ, "MUFAKAT_LOCK_TOKEN": str(held.token)},
                 pass_fds=(channel,),
-                # With None, the guard and then the command inherit our process group. The command could not join
-                # that group later by its id, because in a PID namespace the group may have no id.
+                # None keeps the guard in our process group, so that the command inherits the group. Joining the group
+                # later would need its id, which may be invisible inside a PID namespace.
                 process_group=0 if self._leads_a_group else None,
             )
         finally:

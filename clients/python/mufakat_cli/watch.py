@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 POLL_SECONDS = 1.0
 #: Maximum number of elections in the list below the timeline.
 LISTED_MAX = 8
-#: Screen lines for the headings, the axis and the gaps between the parts.
+#: Number of screen lines that the headings, the time axis and the blank lines take.
 OTHER_LINES = 7
 
 #: Colours by role or by state.

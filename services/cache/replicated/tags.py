@@ -1,11 +1,11 @@
-"""Indexes cache lines (keys with their values) by tag, and tracks the lines that a tag invalidation has made dead.
+"""Indexes cache *lines* (keys with their values) by tag, so that all lines with a tag can be invalidated at once.
 
-The lines that were written with a tag since its last invalidation are the tag's live generation. An invalidation
-only marks that generation as dead, so it takes constant time. No later command sees the lines of a dead generation.
-They are freed later in bounded steps (`pop_dead`).
+The invalidations of a tag divide its lines into *generations*. Lines written since the last invalidation form the
+*live* generation. An invalidation only marks that generation as *dead*, so it takes constant time. Later commands do
+not see the lines of a dead generation. These lines are freed a few at a time (`pop_dead`).
 
-For each of its tags, a line belongs to the first generation that ended after the line was written, or else to the
-live generation. A generation keeps its keys in write order.
+A line's version is the log index of its last write. For example, if a tag was invalidated at the indexes 10 and 20,
+a line with version 15 belongs to the generation that ended at 20.
 """
 
 from bisect import bisect_right
@@ -47,7 +47,7 @@ class Tags:
         return self.live_count
 
     def add(self, index: int, key: str, tags: tuple[str, ...]) -> tuple[str, ...]:
-        """Adds a line that the entry at `index` writes. Returns its tags as string objects shared with other lines.
+        """Indexes a line written at log index `index`. Returns equal tags that other lines share, to save memory.
 
         `sys.intern` is not used, because it would keep all tags in one large table.
         """
@@ -132,8 +132,7 @@ class Tags:
         """Returns the key of the next dead line to free, or None. The caller must then call `remove` for the line."""
         if not self.to_sweep:
             return None
-        # Take the newest key of the oldest generation. Finding the oldest key of a dict is slow after many
-        # deletions.
+        # Take the oldest generation, but its newest key. After many deletions, finding a dict's first key is slow.
         return pop_last_key(next(iter(self.to_sweep.values())).keys)
 
     # Snapshots

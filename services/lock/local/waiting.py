@@ -8,7 +8,7 @@ A request that cannot be granted at once joins the lock's wait list. Then one of
 - The client disconnects, no decision arrives in time, or the node stops. The node cancels the request, and retries
   until the cancellation is confirmed (`services.replicated.cancellations`).
 
-A hold is one grant of one key. If a request gets a hold after its client has left, the node releases that hold.
+A *hold* is one grant of one key. If a request is granted after its client has left, the node releases the lock.
 """
 
 import asyncio
@@ -51,10 +51,10 @@ class CancelledRequest(NamedTuple):
 
 
 def _cancel_all(requests: tuple[CancelledRequest, ...]) -> CancelWaits:
-    """Builds one command that cancels the requests. It lists every key of each request, for two reasons:
+    """Builds one command that cancels the requests. Naming one key of a request would not be enough:
 
-    - The hold on a key may have ended already, and the request cannot be found through that key.
-    - Before log version 8, a cancellation ends only the holds on the listed keys.
+    - If that key was already released, the state machine could not find the request through it.
+    - Before version 8 of the log format, a cancellation releases only the keys that it names.
     """
     return CancelWaits(tuple((key, each.owner, each.waiter) for each in requests for key in each.keys))
 
@@ -70,7 +70,7 @@ class Wait:
     __slots__ = ("command", "outcome", "refusal")
 
     def __init__(self, command: Acquire | AcquireMany) -> None:
-        #: The error with which the node has refused and cancelled the request.
+        #: Set when this node gives up on the request and cancels it, e.g. because the group has no leader.
         self.refusal: RaftError | None = None
         self.begin(command)
 
@@ -99,7 +99,7 @@ class Wait:
 
     @property
     def grant_or_cancelled(self) -> dict[str, Any]:
-        """The grant, if one has arrived as an event. Otherwise `CANCELLED_ANSWER`. Read after a failed proposal."""
+        """The grant if it has arrived, otherwise `CANCELLED_ANSWER`. A proposal may be granted despite an error."""
         outcome = self.outcome
         if outcome.done() and not outcome.cancelled() and not outcome.exception() and outcome.result()["ok"]:
             return outcome.result()
@@ -189,7 +189,7 @@ class LockWaits:
             if answer.get("reason") != CANCELLED:
                 return answer
             if wait.refusal is not None:
-                # Do not propose the request again. Its cancellation could end the grant of a new attempt.
+                # Do not retry: the pending cancellation of this request could release a lock that the retry gets.
                 raise unknown or wait.refusal
             left_ms = round((until - loop.time()) * 1000)
             if left_ms <= 0:
@@ -213,8 +213,8 @@ class LockWaits:
         return answer
 
     def _was_cancelled(self, command: Acquire | AcquireMany, answer: dict[str, Any]) -> bool:
-        """Returns True if a replayed result reports a grant that has ended. This happens only in log version 0,
-        where a retry gets the stored grant even after a cancellation has released the lock."""
+        """Returns True if `answer`, a stored result that a retry received, grants a lock that was since released.
+        Only log version 0 returns such outdated grants."""
         if machine_of(self._node).version > VERSION_0 or "token" not in answer:
             return False
         return not self.machine.validate(command.key, answer["token"])["ok"]

@@ -1,7 +1,7 @@
-"""Adds requests to the wait lists, either as a new waiter or to the owner's existing waiter.
+"""Adds lock requests that cannot be granted yet to the wait lists of their keys.
 
-A waiter is an owner's entry in the wait list of a key. A hold is one grant of a key to an owner. A request is
-rejected if it would wait forever (`graph`) or exceed a limit (`limits`).
+A *waiter* is an owner's entry in a wait list. Further requests of that owner for the key join the same waiter. A
+*hold* is one grant of a key to an owner. A request is rejected if it would deadlock or exceed a limit.
 """
 
 from sys import intern
@@ -28,12 +28,12 @@ from mufakat_server.services.lock.replicated.wait_lists import WaitLists, grante
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: From this log version on, the search for deadlock cycles is skipped if no cycle is possible. Earlier versions
-#: always search, and reject the request if the search reaches its step limit.
+#: From this version of the log format on, the deadlock search is skipped if no cycle is possible. Earlier versions
+#: always search, and reject the request if the search takes too many steps.
 FEWER_SEARCHES_SINCE = 7
-#: From this log version on, a request overtakes other waiters if that resolves a cycle (`reordering`).
+#: From this log version on, a request may move ahead of other waiters to avoid a deadlock.
 REORDERING_SINCE = 8
-#: This many search steps cost one work unit. After enough units, the node lets other tasks run.
+#: Search steps per unit of work (`context.spend`). After enough units, the node yields to the event loop.
 STEPS_PER_WORK = 8
 
 
@@ -76,7 +76,7 @@ class Waiters(WaitLists):
         Raises: GraphTooLarge, before anything has changed.
         """
         tables = self._tables
-        # An owner has only one waiter per key, so it cannot overtake its own waiter.
+        # Do not reorder if the owner already waits for this key, because an owner may have only one waiter per key.
         already_waits = tables.waiter_of(waiter.key, waiter.owner) is not None
         if context.version < REORDERING_SINCE or already_waits or is_holder_cycle(tables, cycle):
             return refuse_deadlock(context, cycle)
@@ -94,8 +94,8 @@ class Waiters(WaitLists):
         return granted_all(holds) if waiter.also else granted(holds[0])
 
     def _may_close_a_cycle(self, context: ApplyContext, waiter: Waiter) -> bool:
-        """Returns True if a search for cycles is needed. The answer depends on the log version, because skipping a
-        search can change the result: a search that reaches its step limit rejects the request."""
+        """Returns True if a deadlock search is needed. Old log entries must keep their old rule: a search that takes
+        too many steps rejects the request, so skipping the search could change the result of a replay."""
         if context.version >= BOUNDED_SINCE:
             return may_be_waited_for(self._tables, waiter)
         return context.version < FEWER_SEARCHES_SINCE or self._tables.may_close_a_cycle(waiter)
@@ -115,9 +115,9 @@ class Waiters(WaitLists):
     def _ask_again(self, context: ApplyContext, hold: Hold, command: Acquire | AcquireMany) -> Answer:
         """Grants a request for a lock that its owner already holds.
 
-        `hold.unheard` lists the granted requests whose responses may be undelivered. The hold ends if all are
-        cancelled. If that list is not empty, this request is added to it (if it has an id). The field `waiter` then
-        links the stored result to the hold, so that the result can be updated if the hold is cancelled.
+        `hold.unheard` lists the granted requests whose clients may not have received the response. If all of them are
+        cancelled, the lock is released. This request joins that list, unless the list is empty. The result's field
+        `waiter` names the hold, so that the result stored for retries can be updated if the hold is cancelled.
         """
         if command.waiter and command.waiter in hold.unheard:
             # This is a duplicate of the request that acquired the hold.
@@ -127,9 +127,8 @@ class Waiters(WaitLists):
         return {**granted(hold), "waiter": hold.waiter} if hold.waiter else granted(hold)
 
     def _unheard_with(self, hold: Hold, waiter: str) -> tuple[str, ...]:
-        """Returns `hold.unheard` plus one request, so that the hold survives if only the other requests are
-        cancelled. If the list is full (`listeners_max`), returns an empty tuple, so that no cancellation can end
-        the hold."""
+        """Returns `hold.unheard` with the request id `waiter` added. If the list is full, returns an empty tuple,
+        which means that cancellations can no longer release the lock."""
         return (*hold.unheard, waiter) if len(hold.unheard) < self._limit["listeners_max"] else ()
 
     def _full(self, reason: str, limit: str) -> Answer:

@@ -1,12 +1,12 @@
-"""Pushes messages to a subscribed consumer (`queue.consume`). Its credit is the number of messages it can accept.
+"""Pushes messages to a subscribed consumer (`queue.consume`). *Credit* is how many more messages it can accept.
 
     wait for credit ──> dequeue ──> send the messages ──> go to the end of the wait list
                            └──queue is empty──> sleep in the wait list until a message is ready
 
-A delivery can outlive its subscription and its connection. When a connection breaks, the consumer has
-`GRACE_SECONDS` to extend its deliveries through another connection. The messages that it does not extend are
-requeued. Their deliveries count towards `max_deliveries`, so a message that always crashes its consumer becomes a
-dead letter.
+A delivered message stays in flight after its subscription or connection ends. When a connection breaks, the consumer
+has `GRACE_SECONDS` to reconnect and *extend* its deliveries (renew their visibility timeouts). The other messages
+are requeued. Such an interrupted delivery counts towards `max_deliveries`, so a message that always crashes its
+consumer becomes a dead letter.
 """
 
 import asyncio
@@ -73,7 +73,7 @@ class AbandonedDeliveries(Cancellations[Delivery]):
         del self._in_grace_period[unacked]
         unchanged = unacked.unchanged()
         if len(unchanged) < count:
-            # The client has ended or extended some deliveries, so it is alive. Give it more time for the rest.
+            # The client is alive: it has acked, nacked or extended some deliveries. Give it more time for the rest.
             self.start_grace_period(unacked)
         elif self._node.closed is None:
             # Requeue the remaining messages, unless this node is shutting down.
@@ -110,7 +110,7 @@ class Unacked:
         self.refresh(ids)
 
     def refresh(self, message_ids: Iterable[int]) -> None:
-        """Updates these deliveries from the store, after the client ended or extended them on this connection."""
+        """Rereads these deliveries from the state machine, after the client has acked, nacked or extended them."""
         for message_id in message_ids:
             if message_id in self._unacked:
                 due_ms = self._due_ms(message_id)
@@ -121,7 +121,7 @@ class Unacked:
                     self._has_ended.set()
 
     def unchanged(self) -> list[Delivery]:
-        """Returns the deliveries that are unchanged in the store. Forgets those that ended or were extended."""
+        """Forgets the deliveries that have ended or were extended elsewhere, and returns the remaining ones."""
         self._unacked = {each: unacked for each, unacked in self._unacked.items() if self._due_ms(each) == unacked[1]}
         return [(each, *unacked) for each, unacked in self._unacked.items()]
 
@@ -133,7 +133,7 @@ class Unacked:
                 async with asyncio.timeout(RECHECK_S):
                     await self._has_ended.wait()
                     continue
-            # Check the store: `refresh` is not called for deliveries that end through another connection.
+            # Poll the state machine, because the client may have acked messages through another connection.
             self._unacked = {each: unacked for each, unacked in self._unacked.items() if self._due_ms(each)}
         return UNACKED_MAX - len(self._unacked)
 
@@ -146,7 +146,7 @@ class Unacked:
 
 
 def update_unacked(call: Call, command: Ack | AckBatch | AckThen | Nack | Extend | Reject) -> None:
-    """Updates the connection's deliveries after the caller has ended or extended some of them."""
+    """Updates the connection's `Unacked` after the client has acked, nacked, rejected or extended messages."""
     unacked = call.connection_state.get(Unacked)
     if unacked is None:
         return
@@ -205,6 +205,6 @@ async def _take(call: Call, command: Dequeue, unacked: Unacked) -> list[dict[str
     check(result)
     messages: list[dict[str, Any]] = result.get("messages", [])
     unacked.add(messages)
-    # Disable the requeue that `ask` set up for this call. From here on, `unacked` is responsible for the messages.
+    # `ask` set `call.undo` to requeue the messages on a disconnect. Clear it, because `unacked` now does that.
     call.undo = None
     return messages

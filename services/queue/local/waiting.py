@@ -4,7 +4,7 @@ The lists are not replicated: if the node dies, its clients notice and retry.
 
 - A consumer joins the list before its first dequeue, so it cannot miss a message that becomes ready later.
 - Each ready message wakes the first consumer that is still asleep.
-- A consumer that leaves with an unused wake-up passes it to the next consumer.
+- If a consumer is woken but leaves before it checks the queue, the next consumer is woken instead.
 - A wake-up is only a hint. If another consumer takes the message first, the woken consumer keeps its position.
 """
 
@@ -49,7 +49,7 @@ class Waiter:
             self._wait_list.waking.wake(self._future)
 
     async def wait_woken(self, timeout_s: float) -> bool:
-        """Waits for a wake-up and consumes it. Returns False on timeout."""
+        """Waits until this consumer is woken, then marks it as asleep again. Returns False on timeout."""
         if not self.awake:
             self._future = asyncio.get_running_loop().create_future()
             try:

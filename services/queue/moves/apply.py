@@ -1,7 +1,7 @@
-"""Applies the commands of moves, which transfer messages from one queue to another in steps.
+"""Applies the commands for *moves*. A move transfers messages from one queue to another, in batches called *steps*.
 
-Each step states how many messages were moved before it. So if two leaders propose the same step, only the first
-proposal has an effect.
+Each step carries the number of messages moved so far, and is ignored if that number is out of date. So if two
+leaders propose the same step, it runs only once.
 
 A moved message keeps its id, its `dedup_id` and its own TTL. Its delivery count is reset, and the `message_ttl` of
 the target queue starts from the move. Messages are moved in delivery order, so message groups stay in order.
@@ -90,9 +90,9 @@ def _run_step(store: QueueStore, context: ApplyContext, before: MoveRecord, coun
 
 
 def _next(store: QueueStore, context: ApplyContext, queue: Queue) -> tuple[Lane, int, Message] | None:
-    """Returns `(lane, id, message)` for the next message to deliver. A lane has the ready ids of one priority."""
+    """Returns `(lane, id, message)` of the next message to deliver. A lane lists the ready ids of one priority."""
     if queue.ready == queue.held_up:
-        # Each ready message waits for an earlier one of its message group. Unblock those that are now first.
+        # All ready messages are blocked by message group order. Unblock those that are now first in their group.
         store.activate_groups(context)
     for lane in queue.lanes:
         for message_id in lane.heads(store.messages.__contains__):
@@ -115,7 +115,7 @@ def _target_of(store: QueueStore, to: str, message: Message) -> Queue | FailureR
 
 
 def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:
-    """Returns the optional fields that a message keeps in `to`. Clears `source` if the message returns there."""
+    """Returns the fields that a message keeps in `to`. A dead letter that returns to its origin loses `source`."""
     details = message.details or NO_DETAILS
     source = "" if details.source == to.name else details.source
     dedup_id = details.dedup_id if context.version >= REQUEUE_SINCE else ""

@@ -2,8 +2,7 @@
 
 The ids are stored in append-only chunks, so a copy needs only the list of chunks and two indexes. If a message in
 the middle expires or is purged, its id remains as a *stale* id, which the caller of `pop` must skip. A chunk is
-compacted when more than half of it is stale. Two adjacent half chunks are thus the most that a caller skips at
-once.
+compacted when more than half of it is stale, so a caller never has to skip more than about one chunk of ids in a row.
 """
 
 from bisect import bisect_left
@@ -74,7 +73,7 @@ class Fifo:
         #: Index of the next id in the first chunk.
         self._head = 0
         self._greatest = 0
-        #: Maps an id to its chunk if the id was appended after a greater id. Other ids are found by binary search.
+        #: The chunk of each id that was appended after a greater id. Binary search finds the chunk of any other id.
         self._out_of_order: NumberDict[Chunk] = NumberDict()
 
     def __len__(self) -> int:

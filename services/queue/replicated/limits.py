@@ -9,15 +9,15 @@ from mufakat_server.services.replicated.limits import Limit
 
 # Limits of the Raft group
 
-#: Bytes that each message counts towards the limits, in addition to its payload. They cover the memory of its
-#: record, deadline and table entries. Measured: 174 for a ready message, 294 with a delay and a TTL.
+#: Bytes that are added to each message's size when limits are checked. They stand for the memory of its bookkeeping.
+#: Measured: 174 for a ready message, 294 with a delay and a TTL.
 MESSAGE_OVERHEAD_BYTES = 300
-#: Bytes counted for a message group (measured: 190) and for a `dedup_id` (measured: 130), in addition to the text.
+#: Bytes added for a message group (measured: 190) and for a `dedup_id` (measured: 130).
 GROUP_OVERHEAD_BYTES = 200
 DEDUP_ID_OVERHEAD_BYTES = 300
-#: Accounted bytes of headers and other optional details, in addition to their text. Measured: 100.
+#: Bytes added if a message has headers or other optional fields. Measured: 100.
 DETAILS_OVERHEAD_BYTES = 100
-#: Accounted bytes of a label, in addition to its name and value. Measured: 170.
+#: Bytes added for each label (user-defined metadata of a queue). Measured: 170.
 LABEL_OVERHEAD_BYTES = 200
 
 LIMITS = (
@@ -40,9 +40,9 @@ LIMITS = (
     ),
 )  # fmt: skip
 
-#: Replaces the default of `in_flight_per_queue_max` for a `Receive`. This is Amazon's limit.
+#: The default of `in_flight_per_queue_max` for SQS clients. This is Amazon's limit.
 SQS_IN_FLIGHT_DEFAULT = 120_000
-#: The time during which a `Receive` can be retried. This is Amazon's limit for a `ReceiveRequestAttemptId`.
+#: How long an SQS client can retry a receive with the same `ReceiveRequestAttemptId`. This is Amazon's limit.
 RECEIVE_RETRY_MS = 300_000
 
 #: Default `max_messages` and `max_bytes` of a queue. Never change them, or old log entries would apply differently.
@@ -83,7 +83,7 @@ DELIVERIES_MAX_MAX = 1_000_000
 #: Maximum size of the headers of a message, as JSON.
 HEADERS_BYTES_MAX = 64 << 10
 
-#: Maximum size of the labels per queue and in total. Not in `LIMITS`: an unknown limit would stop older nodes.
+#: Maximum size of the labels per queue and in total. Not in `LIMITS`, because older nodes stop at an unknown limit.
 LABEL_BYTES_PER_QUEUE_MAX = 128 << 10
 LABEL_BYTES_MAX = 64 << 20
 
@@ -95,16 +95,16 @@ RETRY_FACTOR_DEFAULT = 2.0
 RETRY_FACTOR_MAX = 100.0
 RETRY_MS_MAX_DEFAULT = 3_600_000
 
-#: Maximum size of all `dedup_id`s that are reserved for a window, at 300 bytes each plus the text. Not in `LIMITS`,
-#: because nodes of older releases would stop at an unknown limit.
+#: Maximum total size of the `dedup_id`s that are remembered for their `dedup_window`. Each counts as its text plus
+#: 300 bytes. Not in `LIMITS`, because older nodes stop at an unknown limit.
 DEDUP_BYTES_MAX = 64 << 20
 
 #: Default `dedup_window`, as in SQS, and the longest allowed window.
 DEDUP_WINDOW_MS_DEFAULT = 300_000
 DEDUP_WINDOW_MS_MAX = 7 * 86_400_000
 
-#: Number of messages with the same `dedup_id` that an enqueue checks, newest first. Only a redrive or a move
-#: creates several. If all checked messages are expired or cancelled, the new message is accepted.
+#: After a redrive or a move, several messages can have the same `dedup_id`. An enqueue checks only this many, newest
+#: first. If they are all expired or cancelled, the new message is not treated as a duplicate.
 DEDUP_HOLDERS_CHECKED_MAX = 4
 
 #: Default limits for the number and size of the dead letters of a queue. The oldest are dropped first.
@@ -118,21 +118,21 @@ DEAD_TTL_MS_DEFAULT = 14 * 86_400_000
 IDLE_MS = 86_400_000
 FORGET_EVERY_MS = 3_600_000
 
-#: Maximum number of consumers whose names are recorded for their messages in flight (50 MB with 256-byte names).
+#: Maximum number of consumer names that are stored with in-flight messages (50 MB with 256-byte names).
 #: Further consumers still receive messages, but a peek does not show their names.
 CONSUMERS_MAX = 100_000
 
-#: Maximum number of deadlines, and of expired messages, that one log entry handles. The next entry continues.
+#: One log entry handles at most this many deadlines (e.g. visibility timeouts) and this many expired messages.
 DUE_PER_ENTRY_MAX = 2_000
 
 #: Maximum number of messages in one entry of a redrive, purge or delete. Further entries handle the rest.
 SWEEP_PER_ENTRY_MAX = 2_000
 
-# From log version `BOUNDED_SINCE` on, these stricter limits keep the work of one entry below 20 ms.
+# Stricter limits per log entry, which apply from version 8 of the log format. They keep an entry below 20 ms.
 
-#: Deadlines in an entry that only advances the time. Each takes up to 25 us (a move to a dead-letter queue).
+#: Deadlines handled by an entry without a command. The slowest kind, dead-lettering a message, takes 25 us.
 DUE_ALONE_MAX = 400
-#: Deadlines that are processed before the entry's command. This limit is lower because a client is waiting.
+#: Deadlines handled by an entry with a command. This limit is lower because a client waits for the command.
 DUE_BEFORE_COMMAND_MAX = 100
 #: Expired messages that are skipped to reach a live message: 6 us each.
 EXPIRED_PER_ENTRY_MAX = 1_000
@@ -141,7 +141,7 @@ SWEPT_PER_ENTRY_MAX = 1_000
 #: Idle queues that are deleted.
 FORGOTTEN_PER_ENTRY_MAX = 500
 
-#: Number of discarded containers (`QueueContents.garbage`, about 1,000 items each) that one entry frees.
+#: Deleted data is freed gradually. One entry frees this many containers, of about 1,000 items each.
 GARBAGE_PER_ENTRY = 8
 
 #: A dequeue of more messages than this does not share its log entry with other commands.

@@ -45,7 +45,7 @@ class List(Container):
         return elements
 
     def positions(self, element: bytes, *, reverse: bool = False, examined: int = 0) -> Iterator[int]:
-        """Yields the positions of an element. With `examined`, looks at only that many elements."""
+        """Yields the positions of an element. A nonzero `examined` limits how many elements are compared."""
         size = min(examined, self.count) if examined else self.count
         start = offset = self.count - size if reverse else 0
         offset += size if reverse else 0
@@ -105,7 +105,7 @@ def lmpop(staged: StagedChanges, arguments: Arguments) -> Any:
 
 
 def _sides(arguments: Arguments) -> tuple[bool, bool]:
-    """Returns whether a move takes from the left, and whether it adds to the left."""
+    """Returns `(pop from the left, push to the left)` for `LMOVE` or `RPOPLPUSH`."""
     if len(arguments) < 5:
         return False, True
     return choice(arguments[3], _SIDES), choice(arguments[4], _SIDES)
@@ -128,7 +128,7 @@ def lmove(staged: StagedChanges, arguments: Arguments) -> Any:
         return None
     target = source if arguments[1] == arguments[2] else List(staged, arguments[2])
     (element,) = source.peek(from_left, 1)
-    # Push first. A list that is rotated must not become empty, or it would lose its expiry.
+    # Push before popping. If source and target are the same list, popping first could empty it and lose its TTL.
     target.insert(0 if to_left else target.count, [element])
     source.pop(from_left, 1)
     return element

@@ -22,9 +22,9 @@ from mufakat_server.services.redis.session import ZADD_FLAGS
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
 
-#: The cost of a member with its score, relative to a plain string.
+#: When a command's work is counted, a member with its score costs as much as this many plain elements.
 SCORED_WEIGHT = 5
-#: If more than this many members are removed and fewer remain, the set is built again from the remaining members.
+#: Removing more than this many members rebuilds the set from the remaining members, if these are the minority.
 REBUILT_MIN = 1000
 
 _MEMBER_AT = len(BY_SCORE) + SCORE_BYTES
@@ -35,7 +35,7 @@ Scored = tuple[bytes, float]
 
 
 class SortedSet(Container):
-    """Each member has two elements. The first half of the elements is sorted by member, the second by score."""
+    """Stores each member twice in one ordered list: in the first half by member, in the second half by score."""
 
     __slots__ = ()
 
@@ -61,7 +61,7 @@ class SortedSet(Container):
         return _scored(self.read(self.size + start, self.size + stop, SCORED_WEIGHT)[0])
 
     def change(self, before: Iterable[Scored], after: Iterable[Scored]) -> None:
-        """Replaces the members in `before`, which have these scores now, with the members in `after`."""
+        """Removes the members in `before` and adds those in `after`. `before` must have the current scores."""
         changes, size = {**dict.fromkeys(_elements(before)), **_elements(after)}, self.size
         self.update({key: value for key, value in changes.items() if key >= BY_SCORE}, size, self.count)
         self.update({key: value for key, value in changes.items() if key < BY_SCORE}, 0, size)

@@ -101,7 +101,7 @@ def getset(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("getdel", 2, writes=True)
 def getdel(staged: StagedChanges, arguments: Arguments) -> Any:
     before = staged.get(arguments[1])
-    # Remove the key even if it is missing. A client that is computing a value for it then cannot store that value.
+    # Remove even a missing key. This stops a client that is computing the key's value from caching a stale result.
     staged.remove(arguments[1])
     return before
 

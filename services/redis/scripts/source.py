@@ -1,12 +1,13 @@
-"""Reads from the source of a Lua script how fast it can build long strings.
+"""Scans the source of a Lua script to estimate how quickly the script can build long strings.
 
-`limits.lua` interrupts a script more often if it has long literals or joins many strings in one instruction. Job
-queues send scripts with long comments and hundreds of `..`. With a cruder bound, they would run at half their speed.
+Long strings make instructions slow, so `limits.lua` checks the time limit more often for such a script. The estimate
+must be tight: job queue libraries send scripts with long comments and hundreds of `..` operators, and a crude
+estimate would halve their speed.
 """
 
 import re
 
-#: Names up to this length are not measured. A name is a string too, for example as the key of a table.
+#: Identifiers of at least this length count as string literals, because Lua uses them as strings, e.g. as table keys.
 SHORT_BYTES_MAX = 32
 
 _TOKEN = re.compile(
@@ -20,10 +21,10 @@ _TOKEN = re.compile(
 
 
 def bounds_of(text: bytes) -> tuple[int, int]:
-    """Returns two upper bounds for a script that compiles: the length of its longest literal, and the number of
-    strings that it joins in one instruction (0 if it joins none)."""
+    """Returns upper bounds for `(length of the longest literal, most strings concatenated in one instruction)`.
+    The second is 0 if the script concatenates nothing. The script must be valid Lua."""
     longest, joins, joins_max = SHORT_BYTES_MAX, 0, 0
-    # Lua compiles `a .. (b .. c)` to one instruction, so an expression in brackets continues the count around it.
+    # The count of `..` at each open bracket. Counting continues inside, because `a .. (b .. c)` is one instruction.
     around = [0]
     for token in _TOKEN.finditer(text):
         kind = token.lastgroup
