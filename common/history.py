@@ -13,8 +13,8 @@ INTERVAL_SECONDS = 5
 #: Number of intervals to keep (15 minutes).
 SAMPLES_MAX = 180
 
-#: A callback that is called at the end of each interval, with the seconds since the previous call. It returns a
-#: number or None for each of its columns. All callbacks together must take much less than a millisecond.
+#: A function that is called at the end of each interval, with the seconds since its previous call. It returns a
+#: number or None for each of its columns. All these functions together must take much less than a millisecond.
 Measure = Callable[[float], Sequence[float | None]]
 
 _INTERVAL_MS = INTERVAL_SECONDS * 1000
@@ -44,7 +44,7 @@ class History:
         self._columns.update((name, deque(maxlen=SAMPLES_MAX)) for name in names)
 
     def follow(self, take_sample: Callable[[float, int], None]) -> None:
-        """Calls `take_sample` after each sample, with the seconds and the intervals since the previous one."""
+        """Registers a callback for each sample. It gets the time since the previous sample: (seconds, intervals)."""
         self._followers.append(take_sample)
 
     def take_sample(self, now_ms: int) -> None:
@@ -81,9 +81,8 @@ class Rates:
 
 
 class Durations:
-    """A `Measure` that estimates the median and the 99th percentile, in milliseconds, from a histogram's `counts`.
-    Both are None for an interval without observations.
-    """
+    """A `Measure` that estimates the median and the 99th percentile, in milliseconds, of each interval.
+    `read` returns the bucket counts of a histogram. An interval without observations gives None."""
 
     def __init__(self, read: Callable[[], Sequence[int]]) -> None:
         self._read = read
@@ -96,7 +95,7 @@ class Durations:
 
 
 def _percentile_ms(counts: Sequence[int], quantile: float) -> float | None:
-    """Interpolates like Prometheus' `histogram_quantile`. Values above the last bound count as the last bound."""
+    """Interpolates like Prometheus' `histogram_quantile`. The result is at most the highest bucket bound."""
     wanted = quantile * sum(counts)
     if not wanted:
         return None

@@ -16,7 +16,7 @@ from typing import Any
 from mufakat_server.common.logs import get_logger
 
 CHECK_SECONDS = 5.0
-#: Number of rounds in the test handshake, which is enough to complete it.
+#: The test handshake runs this many rounds, which is enough for any handshake to complete.
 HANDSHAKE_ROUNDS_MAX = 8
 #: OpenSSL's X509_V_FLAG_NO_CHECK_TIME, which the `ssl` module does not define.
 _IGNORE_TIME = ssl.VerifyFlags(0x200000)
@@ -61,8 +61,8 @@ class Tls:
     """Holds the current server and client contexts.
 
     Args:
-        mutual_name: enables mutual TLS, and is the name that this node's certificate must contain. If empty, only
-            the server presents a certificate, and its names are not checked when it is loaded.
+        mutual_name: for mutual TLS, the name that this node's certificate must contain. If empty, only the server
+            presents a certificate, and a certificate with any name can be loaded.
 
     Raises:
         TlsError: a file is unusable.
@@ -144,7 +144,7 @@ def _load(files: TlsFiles, mutual_name: str, *, ignored: ssl.VerifyFlags = _NOTH
     # Debian's Python leaves the minimum version to the system configuration, and Debian 13 sets none.
     server.minimum_version = client.minimum_version = ssl.TLSVersion.TLSv1_2
     if files.ca:
-        # Turn off strict mode (default since Python 3.13). It rejects a CA from `openssl req -x509` (no key usage).
+        # Strict mode (the default since Python 3.13) rejects a CA made by `openssl req -x509`, so turn it off.
         server.verify_flags &= ~ssl.VERIFY_X509_STRICT
         client.verify_flags &= ~ssl.VERIFY_X509_STRICT
     _load_chain(server, files)

@@ -14,7 +14,7 @@ class Usage:
     __slots__ = ("_counted", "_counted_s", "_per_s", "id", "opened_s", "peer", "protocol", "requests", "user")
 
     def __init__(self, protocol: str, now_s: float) -> None:
-        #: An HTTP connection becomes `stream` or `sqs` with its first such request.
+        #: On an HTTP connection, this changes to "stream" with a WebSocket upgrade, or to "sqs" with an SQS request.
         self.protocol = protocol
         self.opened_s = self._counted_s = now_s
         #: The socket address of the client.
@@ -23,7 +23,7 @@ class Usage:
         self.user: str | None = None
         self.requests = self._counted = 0
         self._per_s: float | None = None
-        #: 0 until the connection is listed for the first time.
+        #: The id in the list of connections. It is 0 until the connection first appears in that list.
         self.id = 0
 
     @property
@@ -38,7 +38,7 @@ class Usage:
 
     @property
     def per_s(self) -> float:
-        """The last measured rate. Before the first measurement, all requests so far fall into one interval."""
+        """Requests per second, as last measured. Before the first measurement, an estimate from the count so far."""
         return self.requests / RATE_SECONDS if self._per_s is None else self._per_s
 
 
@@ -48,6 +48,6 @@ class OpenConnection(Protocol):
     usage: Usage
 
     def client_name(self) -> str:
-        """Returns the name or the library that the client has stated, or an empty string."""
+        """Returns the name that the client gave for itself or for its library, or an empty string."""
 
     def abort(self) -> None: ...

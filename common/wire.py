@@ -14,8 +14,8 @@ import msgspec
 #: Maximum size of a packed value. It fits a full AppendEntries, or one command with the largest request body.
 MESSAGE_BYTES_MAX = 8 << 20
 
-#: Maximum number of items in an array or map. A five-byte header can claim four billion items, and the decoder
-#: allocates memory for all of them in advance.
+#: Maximum number of items in an array or map. Without a limit, a five-byte header could claim four billion items,
+#: and the decoder would allocate memory for all of them in advance.
 ITEMS_MAX = 1 << 20
 
 #: A much faster `pack` without checks, for code that controls the types and sizes of its values. It also accepts
@@ -44,7 +44,7 @@ def pack(value: Any) -> bytes:
     if len(data) > MESSAGE_BYTES_MAX:
         raise WireError(f"packed value has {len(data)} bytes, over the limit of {MESSAGE_BYTES_MAX}")
     if len(data) > ITEMS_MAX:
-        # Data of this size may have more than `ITEMS_MAX` items. Fail now, before unreadable data reaches the disk.
+        # The value may have too many items for `unpack`. Test that now, so that unreadable data is never stored.
         unpack(data)
     return data
 

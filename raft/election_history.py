@@ -1,12 +1,12 @@
 """Records the recent elections of a Raft group, as this replica observed them.
 
-The core's state is sampled after each turn (one batch of work) of the driver, and compared with the previous
-sample. So the core does not depend on this module, but a state that begins and ends within one turn is not
-recorded. For example, a single-node group records no pre-vote.
+This module samples the Raft core's state after each batch of work, and compares it with the previous sample. The
+core therefore needs no hooks. The price is that a state is missed if it begins and ends within one batch. For
+example, a single-node group records no pre-vote.
 
 An election begins when this replica loses its leader, requests pre-votes, or casts a vote. It ends when an entry
-of the leader's term is known to be committed. Until then, failed rounds and further lost leaders are steps of the
-same election. Nothing is recorded if the old leader is back before this replica has requested pre-votes or voted.
+of the leader's term is known to be committed. Failed rounds and further lost leaders before that belong to the same
+election. Nothing is recorded if the old leader is back before this replica has requested pre-votes or voted.
 """
 
 from collections import deque
@@ -51,8 +51,8 @@ class ElectionRecord:
     began_ms: int
     #: `NO_NODE` if this replica knew no leader before the election.
     previous_leader: NodeId = NO_NODE
-    #: Time since the last contact with the previous leader. None if this replica was that leader, if leadership was
-    #: transferred, or if the new leader was already known when the loss was observed.
+    #: How long the previous leader had been silent when the election began. None if this replica was that leader, if
+    #: leadership was transferred, or if the first sign of the election was a message from the new leader.
     silence_ms: int | None = None
     steps: list[Step] = field(default_factory=list)
     steps_left_out: int = 0
@@ -106,7 +106,7 @@ class ElectionRecords:
         return found[-ELECTIONS_MAX:]
 
     def observe(self, now_ms: int) -> None:
-        """Samples the core's state and records the changes. Called at the end of each turn."""
+        """Samples the core's state and records the changes. Called after each batch of work."""
         state, election = self._state, self._election
         # Ignore `leader_lost` on a leader, because the flag stays set after this node has won the election.
         is_lost = election.leader_lost and state.role is not Role.LEADER
@@ -130,7 +130,7 @@ class ElectionRecords:
         if has_voted:
             self._open_record(now_ms).add(Step("vote", now_ms, now.term, now.vote))
         if now.leader != NO_NODE and leader_changed and self._open is not None:
-            # If no election is in progress, this replica has just started and found a leader. That is not recorded.
+            # `_open` is None if this replica has just started and found an existing leader, which is not an election.
             self._on_leader(self._open, now, now_ms)
 
     def _open_record(self, now_ms: int) -> ElectionRecord:

@@ -1,11 +1,11 @@
-"""Creates and compares group identities, which distinguish the separate histories of a Raft group's log.
+"""Creates and compares group identities. An identity shows whether the logs of two nodes have the same origin.
 
 A group gets an identity (`life` in the code) when it is created, and a new identity at each restore of a backup:
 
     r0006449c1d2e3f-9c0d1e77a1b2
 
 The parts are the kind (`g` for a new group, `r` for a restore), the creation time in microseconds since 1970, and
-random digits. Both numbers are hexadecimal. After a restore, the last eight digits are the checksum of the backup.
+random digits, all in hexadecimal. In an `r` identity, the last eight digits are the checksum of the backup.
 
 A backup can be restored twice, and disks from both restores can end up in one cluster. Their logs have a common
 prefix, followed by different entries with the same index and term. This breaks Raft's Log Matching property. So a

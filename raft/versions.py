@@ -3,14 +3,13 @@
 The log version is an integer. Each higher version allows more kinds of commands in the log. A group's version is
 part of its replicated state and never decreases. New kinds of commands are available only after an entry raises it:
 
-    all members report support for 2 ──the leader appends an entry──> pending ──applied──> version 2 is in force
+    all members support version 2 ──the leader appends an entry──> pending ──applied──> the group has version 2
 
-The version cannot rise while a member is disconnected or supports only a lower version. Once the entry is appended,
-a node that supports only a lower version is neither admitted nor promoted to voter.
+The version cannot rise while a member is disconnected or supports only a lower version. Once the entry for
+version 2 is appended, a node that supports only version 1 can neither join the group nor be promoted to voter.
 
-The leader checks the members' versions and appends the entry in one step, without an await. Likewise, it checks a
-new node's version and appends the configuration in one step. Otherwise an old node could be added while the version
-rises.
+An old node must not join while the version rises. So the leader never awaits between a version check and the append
+that depends on it. This applies both to raising the version and to adding a node.
 """
 
 from collections.abc import Callable
@@ -30,16 +29,16 @@ class Versions:
         self.known = FIRST_VERSION
         #: The version that the group's log began with.
         self.begins = FIRST_VERSION
-        #: Returns the version that this node's state machine has applied.
+        #: Returns the group's current version, according to the entries that this node has applied.
         self.in_force: Callable[[], int] = lambda: FIRST_VERSION
-        #: Returns the highest version that a member supports. Returns None if the member's disk was replaced, or if
-        #: the member is disconnected, because it may come back with an older release.
+        #: Returns the highest version that a member supports. Returns None for a disconnected member, because it
+        #: may come back with an older release. Also returns None if the member's disk was replaced.
         self.reported: Callable[[NodeId], int | None] = lambda member: None
         #: The term and version of this node's last proposal to raise the version.
         self._proposed: tuple[Term, int] = (0, FIRST_VERSION)
 
     def to_raise(self) -> int | None:
-        """Leader only: returns the version that all members support, if the group should be raised to it."""
+        """Leader only: returns the version to which the group can be raised now, or None."""
         if self._node.core.state.role is not Role.LEADER:
             return None
         lowest = self._known_to_all()
@@ -73,9 +72,10 @@ class Versions:
         return index
 
     def check(self, member: NodeId, known: int | None = None) -> None:
-        """Leader only: checks that `member`, which supports version `known`, may be admitted.
+        """Leader only: checks that the version of `member` is high enough for the group.
 
-        If `known` is None, uses the version that the member reported. If it reported none, the check succeeds.
+        `known` is the highest version that the member supports, by default the version that it reported. If no
+        version is available, the check succeeds.
 
         Raises:
             ConfigurationRefused: the member's version is too low. The message gives the required version.
@@ -102,8 +102,8 @@ class Versions:
         return frozenset(each for each in learners if (self.reported(each) or FIRST_VERSION) < needed)
 
     def _needed(self) -> int:
-        """Leader only: returns the version that a member must support, including a pending raise. Raises
-        ConfigurationBusy until all entries of earlier terms are applied, because they may raise the version."""
+        """Leader only: returns the version that members must support: the current version, or a pending higher one.
+        Raises ConfigurationBusy while entries of earlier terms are unapplied, because they may raise the version."""
         node = self._node
         if node.applier.applied_index < node.core.term_start_index:
             raise ConfigurationBusy("the leader has not applied the entries of earlier terms yet; try again")

@@ -1,4 +1,4 @@
-"""Pure functions for majority decisions (paper 5.2, 5.3). A group without voters cannot decide anything."""
+"""Pure functions for majority decisions (Raft paper 5.2, 5.3). A group without voters cannot decide anything."""
 
 from collections.abc import Mapping, Sequence
 from enum import Enum
@@ -13,15 +13,14 @@ class VoteResult(Enum):
 
 
 def quorum_size(voters: int) -> int:
-    """Returns the size of a majority: the smallest size at which any two sets of voters overlap."""
+    """Returns the size of a majority."""
     return voters // 2 + 1
 
 
 def quorum_value(values: Mapping[NodeId, int], voters: Sequence[NodeId]) -> int:
     """Returns the largest value that a quorum of `voters` has reached. A missing value counts as 0.
 
-    For match indexes, this is the highest index stored on a quorum. For acknowledged sequence numbers, it is the
-    latest confirmed round. For times, it is the last contact with a quorum.
+    Example: for three voters with the match indexes 9, 7 and 4, the result is 7, the highest index on a quorum.
     """
     if not voters:
         return 0

@@ -1,4 +1,4 @@
-"""Tracks the leader's pending reads and ReadIndex rounds. `raft.core.reads` explains the protocol."""
+"""Tracks the leader's pending reads (ReadIndex). In a *round*, a quorum confirms that this node still leads."""
 
 from collections import deque
 
@@ -9,8 +9,8 @@ ReadRequest = tuple[NodeId, int]
 
 #: Maximum number of concurrent rounds. Further reads wait and share the next round.
 ROUNDS_MAX = 64
-#: Minimum interval between the starts of overlapping rounds. On a fast network a round finishes sooner, so rounds
-#: do not overlap. Each round then serves all reads that arrived during the previous round.
+#: While a round is running, the next round starts at least this long after it. On a fast network a round takes less
+#: time, so rounds do not overlap. Each round then serves all reads that arrived during the previous round.
 ROUND_PAUSE_MS = 5
 
 
@@ -29,7 +29,7 @@ class ReadRounds:
 
     @property
     def due_ms(self) -> int | None:
-        """Time at which an overlapping round may start. None if no read waits, no round runs, or too many run."""
+        """When an overlapping round may start. None if no read is waiting, or if 0 or `ROUNDS_MAX` rounds run."""
         if not self._waiting or not 0 < len(self._rounds) < ROUNDS_MAX:
             return None
         return self._begun_ms + ROUND_PAUSE_MS

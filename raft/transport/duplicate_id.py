@@ -28,12 +28,12 @@ log = SparseLog(get_logger("raft.transport"))
 async def detect_duplicate_id(
     identity: Identity, tls: PeerTls | None = None, report: Callable[[str], None] = lambda reason: None
 ) -> None:
-    """Polls this node's configured address until this process itself responds. Calls `report` with the reason why
-    this node may be misconfigured, and with "" once the node has reached itself."""
+    """Polls this node's configured address until this process itself responds. If another node responds, calls
+    `report` with an error message. Once this process responds, calls `report("")` to clear the error."""
     endpoint = Endpoint(identity.node, peer_url(identity.address, identity.peer_port_offset), tls)
     headers = {**identity.request_headers(), BOOT_HEADER: identity.boot}
     timeout = aiohttp.ClientTimeout(total=ASK_TIMEOUT_S, connect=CONNECT_TIMEOUT_S)
-    # Use a new connection for each attempt, because the address may lead to this node by then.
+    # Use a new connection for each attempt, because a reused connection would keep reaching the same wrong node.
     connector = aiohttp.TCPConnector(force_close=True, ttl_dns_cache=0)
     async with aiohttp.ClientSession(headers=headers, timeout=timeout, connector=connector) as session:
         while not await _reaches_itself(session, endpoint, identity, report):  # noqa: ASYNC110 - no event tells of it

@@ -20,7 +20,7 @@ def check_role(token: Token | None, needed: Right) -> None:
 
 
 def check_names(token: Token, names: Iterable[str | None]) -> None:
-    """Raises a 403 `ApiError` if a name has none of the token's prefixes. None is a field that was omitted."""
+    """Raises a 403 `ApiError` unless each name starts with one of the token's prefixes. Skips names that are None."""
     for name in names:
         if name is not None and not name.startswith(token.prefixes):
             raise name_refused(token, name)
@@ -31,7 +31,7 @@ def name_refused(token: Token, name: str) -> ApiError:
 
 
 def out_of_bounds(token: Token, what: str) -> ApiError:
-    """Returns the error for something that a token with prefixes may not use."""
+    """Returns the 403 error for a token that is limited to name prefixes and therefore may not use `what`."""
     prefixes = " or ".join(f"`{prefix}`" for prefix in token.prefixes)
     detail = f"Your token is limited to names beginning with {prefixes}, so it cannot use {what}."
     return refused("forbidden", detail, prefixes=list(token.prefixes))

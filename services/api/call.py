@@ -7,8 +7,8 @@ Each protocol has a subclass (see `services.http`). If the client disconnects, t
 cancelled. The effect depends on what the operation is doing:
 
     `replicate`               the command continues without the client
-    `linearizable`            the read ends and leaves nothing behind
-    waiting, e.g. for a lock  the service proposes a cancellation until it is confirmed (`services/*/local/`)
+    `linearizable`            the read is abandoned
+    waiting, e.g. for a lock  the service proposes a command that cancels the wait, and retries until it is applied
     serving a cached value    cannot be cancelled, because it never awaits
 """
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
     from mufakat_server.services.node.context import NodeContext
 
-#: Maximum credit. Credit is the number of further events that a client allows the node to send.
+#: Maximum credit (flow control): the number of further events that a streaming client allows the node to send.
 CREDIT_MAX = 1_000_000
 
 _KEY = re.compile(r"[\x20-\x7e]{1,128}")
@@ -60,7 +60,7 @@ class Call(ABC):
 
     @property
     def prefixes(self) -> Prefixes:
-        """The beginnings of the names that the client may see."""
+        """The client may see only names (of keys, locks and queues) that start with one of these prefixes."""
         return ALL_NAMES if self.token is None else self.token.prefixes
 
     @property
@@ -88,7 +88,7 @@ class Call(ABC):
 
     @property
     def connection_state(self) -> dict[type, Any]:
-        """State that operations keep for the lifetime of the connection, by class. Plain HTTP keeps nothing."""
+        """A dict in which operations keep objects, by class, until the connection ends. Not kept over plain HTTP."""
         return {}
 
     def on_disconnect(self, do: Callable[[], None]) -> None:
@@ -111,7 +111,8 @@ class Call(ABC):
         if key is not None and not _KEY.fullmatch(key):
             raise bad_request("Idempotency-Key must be 1 to 128 printable ASCII characters")
         if key is not None and self.token is not None and self.token.is_limited:
-            # Teams choose their keys independently, so each has its own. A client's key has no control character.
+            # Tokens that are limited to name prefixes belong to different teams, which could choose the same key. So
+            # add the token's name. A client's own key cannot contain the separator.
             return f"{self.token.name}\1{key}"
         return key
 
@@ -128,7 +129,7 @@ class Call(ABC):
         If one request needs several commands, number them with `step`. Each step gets its own idempotency key.
 
         Raises:
-            NotKnownToAll: see `services.replicated.envelope`.
+            NotKnownToAll: the command needs a newer log format than some members support.
             RaftError: see `RaftNode.propose`.
             ApiError: 400, the idempotency key is invalid.
         """
@@ -137,9 +138,8 @@ class Call(ABC):
     def replicate_at(
         self, node: "RaftNode", command: Command, asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, dict[str, Any]]:
-        """Like `replicate`, but uses the given replica. If `command` is a modified form of the client's request
-        (for example with less wait time), pass the original as `asked`. Retries with the same idempotency key are
-        compared with the original."""
+        """Like `replicate`, but uses the given replica. If `command` differs from the client's request (for example
+        by a shorter wait time), pass the original as `asked`. A retry must match `asked`, not `command`."""
         if self.given_key is None:
             return propose(node, command, on_undelivered=self.on_undelivered)
         key = self.idempotency_key
@@ -154,8 +154,8 @@ class Call(ABC):
         return propose(self.node(), command)
 
     async def linearizable(self, group: str = "") -> Any:
-        """Returns the service's state machine after it has applied all writes acknowledged before this call. Read
-        from it before the next `await`.
+        """Waits until this node has applied all writes that were acknowledged before this call, and returns the
+        service's state machine. Read from it before the next `await`.
 
         Raises:
             RaftError: see `RaftNode.read_index`.

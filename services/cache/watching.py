@@ -3,10 +3,11 @@
 Each watch is one loop that sends its buffered changes and waits for more. A slow client blocks only its own loop.
 The events are:
 
-    ready     the watch reports all changes after this position in the log
-    write     a line changed; likewise delete, expire, evict, invalidate, and fill (another node cached the line)
+    ready     gives a position in the log; the watch reports all changes after that position
+    write     a line was written; delete, expire, evict and invalidate report the removal of a line
+    fill      a node read the line and may now cache it
     gap       changes were missed, so the client must read its keys again
-    end       this node is stopping or has no leader; a WebSocket stream then also gets the error
+    end       this node is stopping or has no leader; over a WebSocket, an error response follows
 """
 
 import asyncio
@@ -48,7 +49,7 @@ EVENTS: dict[str, type[Struct]] = {"ready": Ready, **dict.fromkeys(CAUSES, Chang
 
 
 async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Event], None]:
-    """Yields batches of events. An empty batch is a heartbeat. See `services.api.operation`.
+    """Yields batches of events. An empty batch is a heartbeat.
 
     Raises:
         ApiError: 400 for an invalid query. 429 if this node has too many watchers. 503, after all buffered events,
@@ -60,8 +61,8 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
     key = None if query.key is None else key_of(context, query.key)
     since = position_of(query.since)
     changes = context.parts[Changes]
-    # A resuming watch scans the history for about 1 ms, and many clients may reconnect at once. So it requests the
-    # whole budget of one event loop iteration, which makes such watches start one after another.
+    # With `since`, a watch first scans past changes for about 1 ms, and many clients may reconnect at once. To keep
+    # the node responsive, such a watch reserves all the work that watches may do in one event loop iteration.
     await changes.turns.wait(0 if since is None else EVENTS_PER_SLICE_MAX)
     watcher = changes.watch(key=key, prefix=query.prefix or "", since=since)
     checking = None
@@ -106,9 +107,9 @@ async def _is_current(call: Call) -> bool:
 
 
 async def _check_position(call: Call, watcher: Watcher) -> None:
-    """Sends a gap if the client's start position is not in the log, because this node would never reach it.
+    """Sends a gap if the start position is beyond the end of the log. The watch would otherwise stay silent.
 
-    The check is retried until there is a leader. The watch stays open, because no changes arrive without a leader.
+    The check needs a leader, so it is retried. No changes can be missed meanwhile: they need a leader, too.
     """
     while watcher.ended is None:
         if await _is_current(call):
@@ -117,8 +118,8 @@ async def _check_position(call: Call, watcher: Watcher) -> None:
 
 
 def position_of(text: str | None) -> Position | None:
-    """Parses `since`, which is an event id such as `124-0`, or a version (a log index). A version selects the
-    position after all changes of its entry. Raises `ApiError` (400) if the text is invalid."""
+    """Parses `since` into `(log index, change number)`. `124-0` means the first change of log entry 124, and `124`
+    means the last change of that entry. Raises `ApiError` (400) if the text is invalid."""
     if text is None:
         return None
     found = _POSITION.fullmatch(text)

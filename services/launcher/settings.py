@@ -49,7 +49,7 @@ OWN_VARIABLES = frozenset(
         "MUFAKAT_AUDIT_FILE",
     }
 )
-#: The id and the secret are stored separately from the other settings.
+#: The cluster id and the cluster secret are stored separately from the other settings.
 ID_VARIABLE = "MUFAKAT_CLUSTER_ID"
 SECRET_VARIABLE = "MUFAKAT_CLUSTER_SECRET"
 TOKENS_VARIABLE = "MUFAKAT_AUTH_TOKENS"
@@ -70,7 +70,8 @@ HIDDEN = "(set; not shown)"
 def settle(cluster: Cluster, environ: Mapping[str, str], path: Path) -> Cluster:
     """Returns the cluster with its effective settings. Raises Conflict if `environ` contradicts them.
 
-    `environ` can add settings only if the cluster has never run, or has run only under the old release fc3f489.
+    `environ` can add settings only before the first run of the cluster. A run under the old release fc3f489 does not
+    count, because that release saved no settings.
 
     Args:
         path: the file with the saved settings, for the error message.
@@ -93,7 +94,7 @@ def settle(cluster: Cluster, environ: Mapping[str, str], path: Path) -> Cluster:
 
 
 def assigned(assignments: Sequence[str], environ: Mapping[str, str]) -> dict[str, str]:
-    """Parses the arguments of `config set` into values by variable.
+    """Parses the arguments of `config set` into a dict from variable name to value.
 
     `VARIABLE=VALUE` gives a value, and `VARIABLE` alone takes it from `environ`. The prefix MUFAKAT_ is optional.
     """
@@ -129,7 +130,6 @@ def full_name(name: str) -> str:
 
 
 def cluster_id(text: str) -> str:
-    """Validates a cluster id that the user entered."""
     try:
         return parse_cluster_id(text)
     except ValueError as error:
@@ -137,7 +137,7 @@ def cluster_id(text: str) -> str:
 
 
 def rows(cluster: Cluster) -> list[tuple[str, str, str]]:
-    """Returns the variable, value and source of every setting."""
+    """Returns `(variable, value, source)` for every setting. The source is "default" or "cluster"."""
     found = []
     for variable, setting in SHARED.items():
         kept = cluster.settings.get(variable)

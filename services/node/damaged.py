@@ -1,12 +1,12 @@
 """Describes a Raft group that this node does not serve, because its stored data is damaged or too new.
 
-Damage is worse than the torn last write of a power failure: the node may have lost acknowledged entries or a vote.
-It must not vote, lead or serve in that group until an operator runs `mufakat repair`. Data that is too new is intact
-and must not be repaired: the node needs a newer release. In both cases the process keeps serving its other groups,
-and `/readyz` reports the problem with advice.
+An incomplete last write after a power failure does not count as damage. With damaged data, the node may have lost
+acknowledged entries or a vote. It must not vote, lead or serve in that group until an operator runs `mufakat repair`.
+Data that is too new is intact and must not be repaired: the node needs a newer release. In both cases the process
+keeps serving its other groups, and `/readyz` reports the problem with advice.
 
-The file RELEASE in the data directory has the highest log version that a node supported there, and the name of that
-node's release. An older release reads it to name the release that the operator must install.
+The file RELEASE in the data directory names the newest release that has run there, and the highest log version (log
+format) that this release supports. After a downgrade, the node uses it to tell the operator which release to install.
 """
 
 import re
@@ -63,7 +63,7 @@ class DamagedGroup:
 
 
 def note_release(data_dir: Path, known: int, release: str) -> None:
-    """Records the release that runs on a data directory, unless a release with a higher log version ran there."""
+    """Writes the file RELEASE, unless it already has a higher log version than `known`."""
     line = f"{known} {release}"
     noted = _noted_release(data_dir, REAL_FILES)
     if noted[0] <= known and noted != (known, release) and _RELEASE.fullmatch(line.encode()):

@@ -34,7 +34,7 @@ operations = Operations()
 
 
 class NoQuery(Struct):
-    """There are no parameters. Any that a load balancer or a browser adds are ignored."""
+    """This operation has no parameters. Parameters that a load balancer or a browser adds are ignored."""
 
 
 class GroupHealth(Struct, kw_only=True):
@@ -68,9 +68,9 @@ class Alive(Answer, kw_only=True):
 
 
 class ReadyNode(Answer, kw_only=True):
-    """Status 200 if, in every group, this node is a voter, knows a leader, is at most 1,000 entries behind the
-    leader's last known commit index, and is not receiving a snapshot. Otherwise 503 with `reasons`. After its
-    start, a node is ready only once it has applied everything that the group had committed by then."""
+    """Status 200 if this node is ready in every group, and otherwise 503 with `reasons`. A ready node is a voter,
+    knows a leader, is not receiving a snapshot, and is at most 1,000 entries behind the leader's last known commit
+    index. It has also applied everything that the group had committed when the node started."""
 
     id: str
 
@@ -97,12 +97,12 @@ class GroupStatus(GroupHealth, kw_only=True):
     uptime_s: float
     log_bytes: int
     snapshot_index: int
-    #: The group identity, once the group has one. It changes with each restore or recovery.
+    #: The group identity: a unique id of the group's data, which changes with each restore or recovery.
     life: str | None
     log_memory_bytes: int
     proposals_bytes: int
     membership: Literal["voter", "learner", "none"]
-    #: The group's log version (the features that all members support), and the highest one that this node supports.
+    #: `version` is the version of the group's log format. `known` is the highest version that this node supports.
     version: int
     known: int
     #: Number of committed entries that this node has not applied yet.
@@ -123,13 +123,13 @@ class Status(Answer, kw_only=True):
     """Members, roles, terms, indexes, sizes, uptime, version and `warnings`. `authentication` is true if tokens are
     required. `disk` has the `free_bytes` and `total_bytes` of the data directory's file system, measured a few
     seconds ago, or is null if they are unknown. `cluster` is as in `/health`. `pid` and `data_dir` describe the
-    node's process. Each group has `life` (the [group identity](membership.md), null until there is one),
-    `membership` (`voter`, `learner` or `none`), `lag` (committed entries that this node has not applied),
-    `disk_full`, `version` (the [log version](design.md#versions), which all members support) and `known` (the
-    highest log version that this node supports). `certificates` has the seconds until the [TLS](tls.md)
-    certificates for `clients` and `peers` expire. `redis` is the `host:port` of the Redis listener, or null if it
-    is disabled. `refused` describes the damage of each group whose data is damaged. `too_new` names the release to
-    install for each group whose data is from a newer release."""
+    node's process. `certificates` has the seconds until the [TLS](tls.md) certificates for `clients` and `peers`
+    expire. `redis` is the `host:port` of the Redis listener, or null if it is disabled. `refused` maps each group
+    with damaged data to the problem. `too_new` maps each group with data from a newer release to the release to
+    install. Each item of `groups` has these fields, among others. `life` is the [group identity](membership.md), or
+    null until there is one. `membership` is `voter`, `learner` or `none`. `lag` counts the committed entries that
+    this node has not applied. `disk_full` tells whether the disk is full. `version` is the group's
+    [log version](design.md#versions), and `known` is the highest log version that this node supports."""
 
     id: str
     node: str
@@ -232,8 +232,8 @@ def _reasons_not_ready(context: NodeContext) -> dict[str, str]:
     reasons = {group: "has not started yet" for group in context.settings.groups}
     for group, node in _nodes(context):
         reason = node.status().not_ready_reason
-        # If another node has the same id, report that error (`namesake`) instead. The usual reason may advise
-        # removing this member id, which would also remove the other node.
+        # `namesake` is the error message if another node has this node's id. It replaces the usual reason, which may
+        # advise removing this id from the group. That would also remove the other node.
         reasons[group] = reason and (context.namesake or reason)
     reasons.update((group, str(damage)) for group, damage in context.damaged.items())
     return {group: reason for group, reason in reasons.items() if reason}

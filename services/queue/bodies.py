@@ -268,8 +268,8 @@ def milliseconds(seconds: float | None) -> int:
 
 
 def times_of(request: NewMessage, wall_us: Callable[[], int], path: str = "") -> tuple[int, int]:
-    """Returns the delay and the TTL in milliseconds (0 for none). A `not_before` date is converted to a delay from
-    now. Raises ApiError 400 if a TTL is set and is not longer than the delay."""
+    """Returns `(delay_ms, ttl_ms)`, each 0 if not set. A `not_before` date is converted to a delay from now.
+    Raises ApiError 400 if a TTL is set and is not longer than the delay."""
     delay_ms, ttl_ms = milliseconds(request.delay), milliseconds(request.ttl)
     if request.not_before is not None:
         delay_ms = _delay_until(request.not_before, request.delay, wall_us() // 1000, path)
@@ -283,7 +283,7 @@ def times_of(request: NewMessage, wall_us: Callable[[], int], path: str = "") ->
 
 
 def more_of(request: NewMessage, name_bytes_max: int, path: str = "") -> More:
-    """Validates and returns the message group, `dedup_id` and headers of a message."""
+    """Validates the optional fields of a message. Returns `(group, dedup_id, until_done, headers)`."""
     if request.dedup is not None and request.dedup_id is None:
         raise bad_request(f"The field `{path}dedup` requires a `dedup_id`.")
     group, dedup_id = request.group, request.dedup_id
@@ -350,7 +350,7 @@ def enqueue_batch_of(body: EnqBatchBody, bounds: Bounds) -> EnqueueBatch:
 def _batch_of(
     items: list[EnqItem], field: str, queue_default: str, bounds: Bounds
 ) -> tuple[tuple[NewFields, ...], tuple[More, ...]]:
-    """Returns two tuples for an `EnqueueBatch`: the basic fields of each message, and its optional fields."""
+    """Returns the basic fields and the optional fields of each message. The second tuple is empty if unneeded."""
     messages: list[NewFields] = []
     more: list[More] = []
     for number, item in enumerate(items):

@@ -2,12 +2,12 @@
 
 A command takes one of three paths:
 
-    GET of a locally cached value   gets its reply at once, without a task
-    other commands on keys          run in a batch (`services.redis.batches`), without a task
-    all other commands              run in a task, which ends when no command is left
+    GET of a locally cached value   gets its reply at once, without an asyncio task
+    other commands on keys          run in a batch that is replicated as one log entry, usually without a task
+    all other commands              run in an asyncio task, which ends when no command is left
 
-To limit memory use, the connection stops reading while a command runs, and stops running commands while the client
-does not read its replies.
+Two rules limit memory use. While a command runs, the connection stops reading. While the client does not read its
+replies, the connection stops running commands.
 """
 
 import asyncio
@@ -35,9 +35,9 @@ from mufakat_server.services.redis.values import from_json
 
 #: Maximum number of reply bytes that are buffered before they are written.
 WRITTEN_BYTES_MAX = 64 * 1024
-#: Maximum number of commands and of reply bytes for one client before yielding to the event loop.
+#: A connection yields to the event loop after this many commands or this many reply bytes.
 COMMANDS_PER_TURN, BYTES_PER_TURN = 200, 32 * 1024
-#: While a client is blocked, the connection reads up to this many further bytes, to notice when the client leaves.
+#: During a blocking command such as `BLPOP`, up to this many further bytes are read, to notice a disconnect.
 BLOCKED_BYTES_MAX = 1 << 20
 
 TASK_NAME = "serve a client of Redis"
@@ -47,7 +47,6 @@ _GET = frozenset({b"GET", b"get"})
 log = SparseLog(get_logger("services.redis"))
 
 
-#: A command and its arguments.
 ClientCommand = tuple[Command, Arguments]
 
 
@@ -89,7 +88,7 @@ class RedisConnection(asyncio.Protocol):
         self._drained: asyncio.Future[None] | None = None
         #: The callback from `push_soon` that builds the next push message, or None.
         self._next_push: Callable[[], Any] | None = None
-        #: Set by `finish`.
+        #: Sends the last replies before a graceful close. None until `finish` is called.
         self._finisher: Finisher | None = None
         self.usage = Usage("redis", asyncio.get_running_loop().time())
 
@@ -129,7 +128,7 @@ class RedisConnection(asyncio.Protocol):
             self._close()
 
     def eof_received(self) -> bool:
-        """Keeps a half-closed connection open for the pending replies. This is not possible with TLS."""
+        """Returns True to keep the connection open for pending replies. A TLS connection cannot stay half open."""
         assert self.transport is not None
         self._is_eof = self._is_serving and self.transport.get_extra_info("ssl_object") is None
         self._end_wait()
@@ -182,7 +181,7 @@ class RedisConnection(asyncio.Protocol):
         return 0 if self.transport is None or self.transport.is_closing() else self.transport.get_write_buffer_size()
 
     def on_blocked(self) -> None:
-        """Keeps reading during a blocking command. A client that has left must not take an element."""
+        """Keeps reading during a blocking command, so that `BLPOP` pops nothing for a client that has left."""
         assert self.transport is not None and self.session is not None
         if self._is_eof or self._is_lost or self.session.is_ending or self._finisher is not None:
             self._end_wait()
@@ -217,8 +216,8 @@ class RedisConnection(asyncio.Protocol):
     def finish(self, *, may_continue: bool) -> asyncio.Future[None]:
         """Stops running commands, but keeps the connection open. The future completes after the last reply.
 
-        Later commands never run, so the client can safely send them to another node. With `may_continue`, a pipeline
-        or transaction that has begun runs to its end first.
+        The remaining commands never run, so the client can safely send them to another node. With `may_continue`, a
+        pipeline or transaction that has begun runs to its end first.
         """
         session, transport = self.session, self.transport
         assert session is not None and transport is not None
@@ -248,9 +247,10 @@ class RedisConnection(asyncio.Protocol):
         return "" if session is None else (session.name or session.library.get("LIB-NAME", b"")).decode()
 
     def progress(self) -> tuple[object, int] | None:
-        """Returns `(activity, counter)` for slow-client detection, or None if the server is not waiting for the
-        client. `activity` is "command" while the client must send the rest of a command, and "replies" while it
-        must read replies. The counter rises when the client makes progress."""
+        """Returns what the server expects from the client, or None. Used to detect slow clients.
+
+        The result is `("command", counter)` while the client must send the rest of a command, and
+        `("replies", counter)` while it must read replies. The counter rises when the client makes progress."""
         if self.transport is None or self.session is None:
             return None
         if self._drained is not None or self.transport.is_closing():
@@ -355,8 +355,8 @@ class RedisConnection(asyncio.Protocol):
         self._on_close(self)
 
     def _collect_batch(self, session: Session, first: Arguments) -> tuple[list[ClientCommand], Arguments | None]:
-        """Collects the commands from `first` on that can run in one batch. Returns them and the next command. The
-        list is empty if `first` must run by itself, for example because it only reads."""
+        """Collects a batch that starts with `first`. Returns `(batch, the command after the batch or None)`.
+        The batch is empty if `first` must run by itself, for example because it only reads."""
         batch: list[ClientCommand] = []
         if not session.can_write_directly:
             return batch, first
@@ -367,7 +367,7 @@ class RedisConnection(asyncio.Protocol):
             if command is None or command.on_session is not None or not command.takes(count) or count > KEYS_MAX:
                 break
             if command.subcommands is not None:
-                # Only `Session.answer` checks subcommands.
+                # A batch does not validate subcommands, so this command must run by itself.
                 break
             size += sum(map(len, following))
             if size > BYTES_PER_TURN if batch else command.is_read:
@@ -395,7 +395,7 @@ class RedisConnection(asyncio.Protocol):
         try:
             while not session.is_ending:
                 if self._replies:
-                    # Send the finished replies while the next command waits.
+                    # Send the finished replies as soon as the next command has to wait.
                     asyncio.get_running_loop().call_soon(self._write)
                 if batch:
                     batch = self._reply_all(session, batch, await session.run(batch))
@@ -436,7 +436,7 @@ class RedisConnection(asyncio.Protocol):
             self._reply(session, reply)
 
     def _reply_all(self, session: Session, batch: list[ClientCommand], outcomes: list[Any]) -> list[ClientCommand]:
-        """Buffers the replies for `outcomes`. Returns the commands that have no outcome yet."""
+        """Buffers a reply for each outcome (result or exception). Returns the commands that must still run."""
         done: Counter[str] = Counter()
         for (command, _), outcome in zip(batch, outcomes, strict=False):
             if isinstance(outcome, Exception):

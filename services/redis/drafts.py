@@ -1,4 +1,7 @@
-"""Tracks the uncommitted changes of one collection, so that a log entry holds these changes and not the value."""
+"""Tracks the uncommitted changes of a Redis collection, such as a list, so that a log entry need not hold all of it.
+
+Each change is a *splice*, `(start, stop, keys, values)`: new elements replace the positions from `start` to `stop`.
+"""
 
 from msgspec import Struct
 
@@ -7,16 +10,16 @@ from mufakat_server.services.cache.replicated.commands import Edit
 
 #: Approximate size of a splice in a log entry, and of each of its elements, without their contents.
 SPLICE_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES = 16, 4
-#: An edit with more than `REWRITTEN_SPLICES_MIN` splices has the whole value instead, if the value has at most this
-#: many elements per splice and this size. That is less work for the replicas.
+#: With very many splices, it is less work for the replicas if the log entry has the whole collection instead. This
+#: requires more than 500 splices, at most 25 elements per splice, and a collection of at most 2 MiB.
 REWRITTEN_SPLICES_MIN, REWRITTEN_PER_SPLICE_MAX, REWRITTEN_BYTES_MAX = 500, 25, 2 << 20
 
-#: The last splice, and the chain of the earlier splices.
+#: A linked list of splices, newest first.
 _Chain = tuple[Splice, "_Chain"] | None
 
 
 class Draft(Struct, frozen=True):
-    """A collection, and the splices that produce it from the stored value of the key `base`."""
+    """A changed collection (`value`), and the splices that turn the stored value of the key `base` into it."""
 
     value: Collection
     #: None if the splices start from an empty collection.
@@ -26,17 +29,17 @@ class Draft(Struct, frozen=True):
     size: int = SPLICE_OVERHEAD_BYTES
 
     def __len__(self) -> int:
-        """Returns the bytes that the draft takes in a log entry, like the length of any other value."""
+        """Returns the size in a log entry, in bytes. Callers can thus measure a draft like a `bytes` value."""
         return self.size
 
     def after(self, splice: Splice, value: Collection) -> "Draft":
-        """Returns the draft with one more splice, which resulted in `value`."""
+        """Returns a new draft with `splice` added. `value` is the collection after that splice."""
         size = SPLICE_OVERHEAD_BYTES + ELEMENT_OVERHEAD_BYTES * len(splice[2]) + size_of(splice[2], splice[3])
         return Draft(value, self.base, (splice, self.chain), self.splices + 1, self.size + size)
 
     def edit(self, name: str) -> Edit:
-        """Returns the draft as part of a log entry. Merges consecutive splices that touch each other, so that a batch
-        of pushes or pops costs every replica only one splice."""
+        """Converts the draft to an `Edit` of the key `name`, for a log entry. Merges consecutive splices whose ranges
+        touch or overlap, so that many pushes or pops become one splice."""
         newest_first, chain = [], self.chain
         while chain is not None:
             newest_first.append(chain[0])

@@ -1,8 +1,8 @@
 """Implements the checks of `WATCH` for transactions.
 
-The log entry of `EXEC` compares the version of each watched key. That is not enough for a missing key, which may be
-created and removed again. So this node looks for writes of such keys in each log entry that it applies. The state
-machine checks the entries that this node had not applied when `EXEC` ran (`services.cache.replicated.removals`).
+When `EXEC` is applied, the state machine compares the version of each watched key. A missing key has version 0, even
+if it was created and removed after `WATCH`. To detect such writes, this module observes the entries that this node
+applies until `EXEC` runs. The state machine checks the later entries (`services.cache.replicated.removals`).
 """
 
 from collections.abc import Callable, Iterable
@@ -20,7 +20,7 @@ from mufakat_server.services.redis.staging import StagedChanges
 class Watch:
     #: The version of each key when the client began to watch it; 0 if it did not exist.
     versions: dict[str, int] = field(default_factory=dict)
-    #: True if a missing key was written after the watch began.
+    #: True if a key that was missing at `WATCH` has been written since.
     is_dirty: bool = False
 
 
@@ -28,7 +28,7 @@ class Watches:
     def __init__(self, node: RaftNode) -> None:
         self._node = node
         self._by_missing_key: dict[str, set[Watch]] = {}
-        #: Functions that cancel the event subscriptions, which exist only while a missing key is watched.
+        #: Functions that unsubscribe from the node's events. Empty while no missing key is watched.
         self._unsubscribe: list[Callable[[], None]] = []
 
     def add(self, watch: Watch, key: str, version: int) -> None:
@@ -53,7 +53,7 @@ class Watches:
             self._unsubscribe.pop()()
 
     def is_unchanged(self, watch: Watch, staged: StagedChanges) -> bool:
-        """Returns whether all watched keys are unchanged. If so, the commit of `staged` checks this again."""
+        """Returns whether all watched keys are unchanged. The check is repeated when `staged` is committed."""
         if watch.is_dirty or any(staged.version(key) != version for key, version in watch.versions.items()):
             return False
         if not all(watch.versions.values()):

@@ -4,9 +4,8 @@
     Process     one operating system process, with its callbacks, timers and clock. It can be frozen and killed.
 
 A process runs its callbacks in rounds, like the iterations of a real loop. A little time passes between two rounds,
-so data from other processes can arrive. A callback belongs to the process in whose context it was created. The
-objects of a killed process are kept alive until the simulation ends, so that their `finally` blocks do not run.
-"True time" is the time of the simulation. The clock of a process can drift from it.
+so data from other processes can arrive. A callback belongs to the process that created it (tracked with
+`contextvars`). "True time" is the time of the simulation. The clock of a process can drift from it.
 
 The loop is deterministic: the same calls in the same order give the same run. No order depends on a memory address
 or a hash.
@@ -109,7 +108,7 @@ class Process:
         self.tasks: dict[asyncio.Task[Any], None] = {}
         #: Callbacks that run when the process is killed.
         self.on_death: list[Callable[[], None]] = []
-        #: Keeps the objects of a killed process alive, so that their cleanup code does not run.
+        #: The objects of a killed process. If they were garbage collected, their `finally` blocks would run.
         self._remains: list[Any] = []
 
     def time(self) -> float:
@@ -117,7 +116,7 @@ class Process:
         return self.clock.monotonic_us(self.loop.now_us) / 1_000_000
 
     def now_ms(self) -> int:
-        """Returns the clock for Raft elections and leases. It stands still during `WorldLoop.skip`."""
+        """Returns the clock for Raft elections and leases. It omits idle time that `WorldLoop.skip` jumped over."""
         return (self.clock.boottime_us(self.loop.now_us) - self.loop.skipped_us) // 1000
 
     def call_soon(self, callback: Callable[..., Any], *arguments: Any) -> asyncio.Handle:
@@ -127,7 +126,6 @@ class Process:
         return handle
 
     def start(self, work: Coroutine[Any, Any, Result], name: str) -> asyncio.Task[Result]:
-        """Runs `work` as a task of this process."""
         return self.context.run(lambda: self.loop.create_task(work, name=name))
 
     def add(self, handle: asyncio.Handle) -> None:
@@ -202,8 +200,7 @@ class Process:
 
 
 class WorldLoop(asyncio.AbstractEventLoop):
-    """The event loop of a simulation. `network` and `run_on_thread` must be set before sockets or threads are used.
-    """
+    """The event loop of a simulation. Set `network` before using sockets, and `run_on_thread` before threads."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -211,7 +208,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         self.now_us = 0
         #: The part of `now_us` that was idle time and was skipped (`services.simulation.skipping`).
         self.skipped_us = 0
-        #: The deadline of the current `run_while`.
+        #: The true time at which the current `run_while` gives up.
         self.until_us: int | None = None
         #: Number of callbacks that have run.
         self.events = 0
@@ -224,7 +221,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         self.unhandled: list[tuple[str, dict[str, Any]]] = []
         #: Provides connections and listeners (`transports.Sockets`).
         self.network: Any = None
-        #: Runs a call on a thread of a process: (process, call, future).
+        #: Given `(process, call, future)`, runs `call` on a simulated thread and puts its result into `future`.
         self.run_on_thread: Callable[[Process, Callable[[], Any], asyncio.Future[Any]], None] | None = None
         self.after_round: Callable[[Process], None] = lambda process: None
         #: Runs the code that belongs to no simulated computer, such as the test itself and its fault injection.
@@ -232,7 +229,6 @@ class WorldLoop(asyncio.AbstractEventLoop):
 
     @property
     def process(self) -> Process:
-        """The process that is currently running."""
         return _process.get() or self.environment
 
     # Events of the simulation
@@ -253,12 +249,10 @@ class WorldLoop(asyncio.AbstractEventLoop):
         return Process(self, name, clock or ComputerClock())
 
     def run_for(self, duration_us: int) -> None:
-        """Runs the simulation for a duration of true time."""
         self.run_while(lambda: True, duration_us)
 
     def run_while(self, condition: Callable[[], bool], limit_us: int | None = None) -> bool:
-        """Runs events while `condition()` is true, checking after each event. Returns False if the time limit is
-        reached."""
+        """Runs one event after another while `condition()` is true. Returns False if `limit_us` passes first."""
         if events._get_running_loop() is not None:
             raise RuntimeError(
                 "only the test itself can advance time: make the test a plain function, and use await in a coroutine"
@@ -293,11 +287,11 @@ class WorldLoop(asyncio.AbstractEventLoop):
                 yield at_us, arguments[0]
 
     def skip(self, by_us: int, is_postponed: Callable[[Timer], bool]) -> None:
-        """Advances the time without running events. Timers that match `is_postponed` are postponed by the same
-        amount. Other timers that are now overdue fire next."""
+        """Advances the time without running events. A timer is postponed by `by_us` if `is_postponed` returns True
+        for it. The other timers keep their times, so they fire next if they are now overdue."""
         self.now_us += by_us
         self.skipped_us += by_us
-        # Drop cancelled timers. A long timeout for each message would otherwise make every later skip slower.
+        # Drop cancelled timers. Otherwise cancelled long timeouts would pile up and slow down every later skip.
         self._queue[:] = [event for event in self._queue if event[2] != self._on_due or event[3][0].is_awaited()]
         #: The timers to postpone. `reschedule_timers` can queue a timer twice, so collect them by id.
         late: dict[int, Timer] = {}
@@ -380,7 +374,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         return timer
 
     def _timer_handle_cancelled(self, timer: asyncio.TimerHandle) -> None:
-        """Called by asyncio for each cancelled timer. The timer stays in the queue until it is due, or a skip."""
+        """Called by asyncio for each cancelled timer. The timer stays queued until it is due or `skip` drops it."""
 
     def create_future(self) -> asyncio.Future[Any]:
         return WorldFuture(loop=self)

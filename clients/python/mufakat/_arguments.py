@@ -143,6 +143,6 @@ def ssl_context_for(ca: str | os.PathLike[str] | None) -> ssl.SSLContext | None:
         named = "`ca`" if ca else CA_VARIABLE
         why = error.strerror if isinstance(error, FileNotFoundError | PermissionError) else "no certificate found"
         raise ValueError(f"{named} names {os.fspath(path)}, which cannot be used: {why}.") from None
-    # Turn off the strict mode of Python 3.13+. It rejects a CA from `openssl req -x509` (no key usage extension).
+    # The strict mode of Python 3.13+ rejects a CA made by `openssl req -x509`, which lacks the key usage extension.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context

@@ -68,7 +68,7 @@ class Body:
 
     def stop(self) -> None:
         """Cancels the body."""
-        # Use a callback. If the body cancelled its own task, the error might only be raised after the block.
+        # The body itself may call `stop`. A direct `cancel` could then take effect at an await after the block.
         self._task.get_loop().call_soon(self._cancel)
 
     def _cancel(self) -> None:
@@ -79,7 +79,8 @@ class Body:
     def end(self, error: BaseException | None) -> bool:
         """Marks the end of the body. Must be called on exit, before the first await.
 
-        Returns True if `stop` caused `error` and no other cancellation is pending. Returns False in any other task.
+        Returns True if `error` is the cancellation from `stop`, and nobody else has cancelled the task. Always
+        returns False if the caller is not the task that entered the block.
         """
         self._has_ended = True
         if not self._is_stopped:

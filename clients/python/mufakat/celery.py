@@ -4,9 +4,9 @@
 
     app = Celery("tasks", broker="mufakat://a:8000,b:8000//")
 
-Importing this module registers `mufakat://` with kombu, Celery's messaging library. Task queues are queues of the
-cluster (`_celery_prefetch`). All programs share the bindings of exchanges (`_celery_routing`). Transient messages
-(broadcasts, replies and results) are stored in the cache (`_celery_transient`).
+Importing this module registers `mufakat://` with kombu, Celery's messaging library. Each task queue is a queue in the
+cluster. The bindings of exchanges are shared by all programs. *Transient* messages (broadcasts, replies and results)
+do not use queues, and are stored in the cluster's cache instead.
 
 Tasks wait in the cluster, not in a worker. A task with an `eta` is delivered when it is due, and a worker never
 holds more messages than Celery's prefetch limit.
@@ -51,10 +51,10 @@ TRANSPORT_ALIASES["mufakat"] = "mufakat.celery:Transport"
 
 #: Default of `visibility_timeout`: the time after which the tasks of a dead worker are redelivered.
 VISIBILITY_SECONDS = 30.0
-#: The longest delay and TTL that the cluster accepts. The Celery worker enforces a later `eta` or expiry.
+#: The longest delay and TTL that the cluster accepts. Beyond that, the Celery worker enforces `eta` and expiry.
 TASK_SECONDS_MAX = 366 * 86_400.0
 
-#: A task is dropped if less than this time lies between its `eta` and its expiry. Nodes count in milliseconds.
+#: A task is dropped if it expires less than this long after its `eta`. Nodes measure time only in milliseconds.
 SOON_SECONDS = 0.001
 #: Expected maximum difference between the clocks of a sender and a node.
 SKEW_SECONDS_MAX = 60.0
@@ -238,9 +238,9 @@ class Channel(RoutingChannel):
         # The exclusive queue of a crashed program is never deleted, so its messages must expire.
         if ttl is None and (is_exclusive or properties.get("delivery_mode") == TRANSIENT):
             ttl = delay + TRANSIENT_SECONDS
-        # Send the `eta` as a date, because a delay does not count down while the cluster is down. But a node
-        # rejects a date that, by its own clock, is beyond `ttl` or the maximum delay. So send a delay if the date
-        # is near either.
+        # Prefer to send the `eta` as a date, because a delay does not count down while the cluster is down. But a
+        # node rejects a date that is beyond `ttl` or the maximum delay, and its clock may differ from ours. So send
+        # a delay if the date is close to one of these limits.
         has_date = 0 < delay < min(ttl or inf, TASK_SECONDS_MAX) - SKEW_SECONDS_MAX
         self._transport.site.queue(self._transport.prefix + queue).send(
             message,
@@ -252,8 +252,8 @@ class Channel(RoutingChannel):
 
 
 class Transport(virtual.Transport):
-    """The kombu transport for `mufakat://`. Its options are `visibility_timeout`, in seconds, `token`, and
-    `name_prefix`, which precedes the names of all queues and keys in the cluster."""
+    """The kombu transport for `mufakat://`. It has three options: `visibility_timeout` (in seconds), `token`, and
+    `name_prefix` (a prefix for the names of all queues and keys in the cluster)."""
 
     Channel = Channel
 
@@ -283,9 +283,9 @@ class Transport(virtual.Transport):
         self.prefix: str = more.get("name_prefix", "")
         #: Unacknowledged messages by delivery tag.
         self.taken: dict[str, Taken] = {}
-        #: Makes delivery tags unique. A message can be delivered again, and a broadcast to several queues.
+        #: Makes delivery tags unique. A message id repeats in a redelivery, or in a broadcast to several queues.
         self._tag_numbers = count(1)
-        #: The mailboxes by queue and fanout exchange.
+        #: The readers of transient messages, by `(queue, its fanout exchange or None)`.
         self._mailboxes: dict[tuple[str, str | None], Mailbox] = {}
         self._listening: dict[str, Future[None]] = {}
         self._transients: SimpleQueue[TransientMessage] = SimpleQueue()
@@ -314,7 +314,7 @@ class Transport(virtual.Transport):
         return with_token(address, token if include_password else mask) if token else address
 
     def establish_connection(self) -> Any:
-        """Connects to a node. Without this check, Celery would report a connection for any address.
+        """Checks that a node can be reached. Otherwise Celery would report a connection even for a wrong address.
 
         Raises:
             Unavailable: no node can be reached.
@@ -330,7 +330,7 @@ class Transport(virtual.Transport):
         super().close_connection(connection)
         for queue in tuple(self._listening):
             self.stop_listening(queue)
-        # Do not create the client only to close it. That can send a request to check the token.
+        # Skip `declared` if it was never used. Accessing it would create a client, which can send a request.
         if "declared" in vars(self):
             self.declared.close()
         if self._waker is not None:
@@ -355,7 +355,7 @@ class Transport(virtual.Transport):
         loop.add_reader(self._open_waker(), self.on_readable, connection)
 
     def on_readable(self, connection: Any, loop: Any = None) -> None:
-        """Delivers one message per call, so that a worker that runs tasks inline notices a shutdown between tasks."""
+        """Delivers only one message. A worker that runs tasks in its event loop can then stop between tasks."""
         with suppress(TimeoutError):
             self.drain_events(connection, timeout=0)
             self.wake()

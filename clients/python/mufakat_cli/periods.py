@@ -1,15 +1,15 @@
 """Decides to which period a call of `lock run --once` or `lock acquire --period` belongs.
 
-Each lock stores only the name of its last done period, such as `2026-12-20`. That is not enough near the start of a
-period: a daily job may start at 23:50 on one host and at 00:05 on another, and must still run only once. So the
-time of the first attempt in each period is recorded, too. A call within a margin (2 hours for a day) of that
-attempt belongs to the same period.
+These commands run a job once per period, such as a day. When the job succeeds, its lock stores the period as *done*,
+under a name such as `2026-12-20`. The names match those of older releases and of programs that use `period=`.
 
-A job for midnight may also start at 00:05 on Monday and then at 23:50 on Monday. The second call is *early*: it
-counts for Tuesday, because the first attempt was about one day ago and no call came in between.
+The name is not enough near midnight: a daily job may start at 23:50 on one host and at 00:05 on another, and must
+still run only once. So the time of the first attempt in each period is recorded, too. A call within a margin
+(2 hours for a day) of that attempt belongs to the same period. The record is a second lock, `KEY:first-attempt`,
+which stores the time in place of a period name.
 
-Period names are plain dates, so they match those of older releases and of programs that use `period=`. The time of
-the first attempt is stored in a second lock, `KEY:first-attempt`: the timestamp is used as its period name.
+A job that is scheduled for midnight may also start at 00:05 on Monday and next at 23:50 on Monday. The second call
+is *early*: it counts for Tuesday, because the first attempt was about one day ago and no call came in between.
 """
 
 import re
@@ -45,7 +45,7 @@ UNITS = {
     "week": Unit("%G-W%V", timedelta(hours=2), timedelta(weeks=1)),
     "month": Unit("%Y-%m", timedelta(hours=2), None),
 }
-#: A longer key is hashed in the name of the second lock, so that this name stays within the cluster's limit.
+#: A key longer than this is replaced by its hash in `KEY:first-attempt`, because the cluster limits name lengths.
 KEY_BYTES_MAX = 200
 #: Time to live of the second lock, and the longest wait for it.
 RECORD_SECONDS = 2.0
@@ -61,13 +61,12 @@ class Attempt(NamedTuple):
     at: datetime
     #: True if the attempt came before the start of its period.
     is_early: bool = False
-    #: True if another call for this period came later than the margin. The job is then started repeatedly, not once
-    #: per period, so none of its calls counts as early.
+    #: True if another call for this period came more than the margin after this attempt. This shows that the job is
+    #: started many times per period, for example every hour for a daily job. No later call then counts as early.
     is_polled: bool = False
 
 
 def now() -> datetime:
-    """Returns the current time of this host."""
     return datetime.now(UTC)
 
 
@@ -88,8 +87,8 @@ def period_of(given: str | None, start: str | None) -> "Period | None":
 
 
 def _wall(unit: str, moment: datetime) -> datetime:
-    """Returns the time on the clock that the periods follow."""
-    # Hours use UTC, because one local hour occurs twice in autumn.
+    """Converts `moment` to local time, or to UTC if the unit is "hour". The result has no time zone."""
+    # Hours use UTC, because a local hour occurs twice when daylight saving time ends.
     return moment.astimezone(UTC if unit == "hour" else None).replace(tzinfo=None)
 
 
@@ -117,10 +116,10 @@ class Period:
         self.name = name
 
     async def choose(self, client: "Client", key: str) -> None:
-        """Call this before the lock is requested. It may change `name`."""
+        """Chooses the period of this call, which may change `name`. Call this before the lock is requested."""
 
     async def confirm(self, client: "Client", key: str) -> bool:
-        """Call this while the lock is held for `name`, before the work starts.
+        """Checks `name` again. Call this after the lock is granted, before the job starts.
 
         Returns:
             False if `name` has changed. The caller then releases the lock and acquires it again.
@@ -128,7 +127,7 @@ class Period:
         return True
 
     async def explain_skip(self, client: "Client", key: str) -> str | None:
-        """Call this if `name` is already done. Returns an explanation if the skip may surprise the user."""
+        """Explains why the job is skipped, or returns None for an ordinary skip. Call this if `name` is done."""
         return None
 
 
@@ -147,8 +146,8 @@ class ClockPeriod(Period):
         self._length = UNITS[unit].length or timedelta(days=monthrange(wall.year, wall.month)[1])
 
     async def choose(self, client: "Client", key: str) -> None:
-        # An early call must switch to the next period now. With the name of the current period, which is done, the
-        # cluster would reject the lock request, and `confirm` would never run.
+        # An early call must switch to the next period here, and not in `confirm`. The current period is done, so the
+        # cluster would reject a lock request for it, and `confirm` would never run.
         if self._soon != self._own:
             self.name = self._decide(await _done_period(client, key), await _read(client, key))
 
@@ -184,8 +183,8 @@ class ClockPeriod(Period):
     def _decide(self, done: str, first: Attempt | None) -> str:
         """Returns the name of the period that this call counts for."""
         if done == self._soon:
-            # The next period is already done, so skip this call. A lock stores only one done period. A run for the
-            # current period would overwrite it, and the job of the next period would run twice.
+            # The next period is already done, so skip this call. A lock stores only one done period. A run now would
+            # replace the next period with the current period there, and the next period's job would run twice.
             return done
         if first is None:
             return self._own
@@ -217,7 +216,7 @@ async def _read(client: "Client", key: str) -> Attempt | None:
     """Returns the recorded attempt, or None if there is no valid record."""
     from mufakat import Refused
 
-    # Ignore a rejection: a node with a low limit on name length does not accept the key of the second lock.
+    # Ignore a rejection: `KEY:first-attempt` may be too long for a node with a low limit on name length.
     with suppress(Refused, ValueError):
         text = await _done_period(client, _record_key(key))
         return Attempt(datetime.strptime(text.partition(" ")[0], _TIME_FORMAT), _EARLY in text, _POLLED in text)

@@ -1,7 +1,7 @@
 """Runs a command while a lock is held (`lock run`), or for each message of a queue (`queue run`).
 
     waiting for the lock ──granted──> the command runs ──it exits──> its exit code
-     ├──the period is done──> 0        │
+     ├──already run (--once)──> 0      │
      └──a signal──> cancelled          ├──a signal──> forwarded to the command
                                        └──the lock is lost──> SIGTERM, and SIGKILL five seconds later
 
@@ -11,7 +11,8 @@
                           └──this process must exit──> SIGTERM, and the message is requeued immediately
 
 This process exits only after its commands have exited. If `lock run` is killed, its helper process (`guard`) kills
-the command. `queue run` fetches each message with a separate request, so it keeps the message if the node stops.
+the command. `queue run` fetches each message with a separate request. The message is thus not tied to a connection,
+and is not requeued if the node that delivered it stops.
 """
 
 import asyncio
@@ -46,7 +47,6 @@ from mufakat_cli.guarded import Guarded
 from mufakat_cli.output import as_text, note, seconds, visible
 from mufakat_cli.periods import Period
 
-#: Time between SIGTERM and SIGKILL.
 KILL_SECONDS = 5.0
 #: A notice is printed after waiting this long for a lock.
 NOTICE_SECONDS = 1.0
@@ -56,7 +56,7 @@ TAKE_SECONDS = 20.0
 TAKE_SECONDS_MIN = 1.0
 
 #: Exit codes of `lock run` itself. Like those of timeout(1) and env(1), they rarely collide with the exit codes of
-#: a command. `guard` defines 126 and 127.
+#: a command. 126 and 127 mean that the command could not be started (see `guard`).
 LOST, NOT_FREE, NOT_ASKED = 123, 124, 125
 
 
@@ -81,7 +81,7 @@ async def end(process: asyncio.subprocess.Process) -> None:
 def add_signal_handlers(numbers: Iterable[signal.Signals], on_signal: Callable[[signal.Signals], None]) -> None:
     """Installs `on_signal` as the handler of each signal that is not ignored."""
     for number in numbers:
-        # nohup(1), and a shell that runs a job with `&`, ignore signals on purpose. The command must inherit that.
+        # `nohup` and a shell's `&` ignore some signals on purpose. With a handler, the command would not ignore them.
         if signal.getsignal(number) is not signal.SIG_IGN:
             asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
 
@@ -90,8 +90,9 @@ class LockedCommand:
     """Runs a command while a lock is held. An instance is used once.
 
     Args:
-        lock_with: creates the lock for a given wait time and the current name of `period`.
+        lock_with: creates the lock, given the seconds to wait. It uses the name that `period` has at that moment.
         wait: seconds to wait for the lock; None means no limit.
+        period: with `--once`, the period (such as today) in which the command may succeed only once.
     """
 
     def __init__(
@@ -128,7 +129,7 @@ class LockedCommand:
         lock = self._lock_with(self._wait)
         try:
             async with client:
-                # Fail early on a wrong address. The lock request would retry for its whole wait, maybe an hour.
+                # Fail early on a wrong address. The lock request would keep retrying for all of `wait` seconds.
                 await client.ask("lock.status", {"key": lock.keys[0]}, changes=False)
                 if self._period is not None:
                     await self._period.choose(client, lock.key)
@@ -176,7 +177,7 @@ class LockedCommand:
 
     def _forward_signal(self, guarded: Guarded, number: int) -> None:
         is_from_terminal = number != signal.SIGTERM and not self._leads_a_group and _is_in_foreground()
-        # Do not repeat a signal from the terminal, which a running command has already received.
+        # The terminal also sends its signals to a running command. Do not send them a second time.
         if not is_from_terminal or not guarded.has_started:
             guarded.send_signal(number)
         elif self._was_signalled:
@@ -223,7 +224,7 @@ class Worker:
         self._concurrency = concurrency
         self._idle_s = idle_s
         self._working: set[asyncio.Task[None]] = set()
-        #: Ids of messages that failed in their last attempt. Tracked only with `idle_s`, for the exit code.
+        #: Ids of messages whose latest attempt failed. They affect only the exit code after `idle_s`.
         self._failed: set[str] = set()
         self._idle_since_s = time.monotonic()
         #: True if the last request for a message failed because the cluster was unavailable.
@@ -277,7 +278,7 @@ class Worker:
                 continue
             left_s = self._idle_left_s()
             if self._working:
-                # The worker is not idle while a command runs. Wait even with `--idle 0`, to avoid a busy loop.
+                # A command is running, so the worker cannot exit yet. With `--idle 0`, this would be a busy loop.
                 left_s = max(left_s, TAKE_SECONDS_MIN)
             message = await self._take(queue, min(left_s, TAKE_SECONDS))
             if message is not None:
@@ -294,8 +295,8 @@ class Worker:
         """Returns a message, or None if no message arrives in time.
 
         Raises:
-            Unavailable, Overloaded: the cluster cannot deliver, `idle_s` is set, and no command is running. In the
-                other cases, the error is printed once and the worker keeps trying.
+            Unavailable, Overloaded: the cluster cannot deliver messages. Raised only if `idle_s` is set and no
+                command is running. Otherwise the error is printed once and the worker keeps trying.
         """
         try:
             message = await queue.take(wait=wait_s)

@@ -36,8 +36,8 @@ _MEANT_AS_JSON = rf"""(?xs)
         (?= {_GAP}*+ (?: [\],}}] | \Z ) )
       | [\[\]}},] | {_GAP}
     )*+"""
-#: Matches input that starts like a JSON object, unless it is a template. The rest may then contain any mistake,
-#: such as nested quotes or an unquoted `18:00`.
+#: Matches input that starts like a JSON object (`{"name":`), whatever mistakes follow, such as an unquoted `18:00`.
+#: A template (input with `{{`, `{%`, `${` or `<%`) does not match.
 _BEGUN_AS_JSON = re.compile(
     r"""(?xs) \s* \{ \s* (?:
         ["“] [^"”\n]* ["”]
@@ -45,13 +45,14 @@ _BEGUN_AS_JSON = re.compile(
       | [\w$-]+ "                                             # or the first one
     ) \s* : (?! .* (?: \{[{%] | \$\{ | <% ) )"""
 )
-#: Matches stray characters after a complete value. Other trailing text is allowed, for example one value per line.
+#: Matches trailing text that makes a JSON value a mistake: extra commas or closing brackets, or a comment. With
+#: other trailing text, such as a second JSON value, the whole input is stored as text.
 _LEFT_OVER = re.compile(rb"[\s,\]}]*+(?:\Z|//|/\*|#)")
 _MALFORMED = re.compile(r"JSON is malformed: (.*) \(byte (\d+)\)")
 
 
 class Seconds(click.ParamType):  # type: ignore[type-arg]  # not generic before click 8.5
-    """A finite duration in seconds, at most `most`. With `above`, 0 is not allowed."""
+    """A finite duration in seconds, at most `most`. If `above` is true, it must be above 0."""
 
     name = "seconds"
 
@@ -72,7 +73,7 @@ class Seconds(click.ParamType):  # type: ignore[type-arg]  # not generic before 
 
 
 def command_of(words: tuple[str, ...]) -> tuple[str, ...]:
-    """Returns the command without a leading `--`. Raises `click.UsageError` if it is missing, or on Windows."""
+    """Returns the command without a leading `--`. Raises `click.UsageError` if there is no command, or on Windows."""
     words = words[words[:1] == ("--",) :]
     if not words:
         raise click.UsageError("Give the command to run after `--`.")
@@ -118,7 +119,7 @@ def value_of(given: str, *, is_text: bool = False) -> "str | Raw":
 def _json_mistake(text: str, error: str, *, is_json_file: bool) -> str:
     """Describes the decoder's `error` if the text was meant as JSON. Returns an empty string for plain text.
 
-    Plain text in a `.json` file (`is_json_file`) is an error, too. It may be the result of a failed download.
+    A `.json` file (`is_json_file`) with plain text counts as a mistake, because it may come from a failed download.
     """
     data, wrong = text.encode(), "it ends too early"
     if match := _MALFORMED.fullmatch(error):
@@ -152,7 +153,7 @@ def _read(given: str) -> str:
 
 
 def _text_of(file: IO[bytes], name: str) -> str:
-    """Returns the text of a file without one trailing newline, similar to $(...) in a shell."""
+    """Returns the text of a file. Removes one trailing newline, similar to $(...) in a shell."""
     data = file.read(BYTES_MAX + 1)
     if len(data) > BYTES_MAX:
         raise click.BadParameter(f"{name} has more than {BYTES_MAX >> 20} MiB; the limit for a value is 1 MiB.")

@@ -2,8 +2,8 @@
 
 A command reads lines (keys with their values) through `_live`, so it never sees an expired or invalidated line. It
 changes lines only through the methods of `services.cache.replicated.store`. Each command ends by adding one
-`ResultKeys` event to `context.events`. The leader uses this event to withhold (delay) the response while a node may
-still serve an older value of the command's keys.
+`ResultKeys` event to `context.events`. Nodes cache values, so a node may still serve an old value of the command's
+keys. The event makes the leader delay the response until no node can do so.
 """
 
 import re
@@ -46,12 +46,12 @@ INTEGER_MAX = 2**63 - 1
 
 #: Event topic: one `ResultKeys` for each command.
 RESULT_TOPIC = "cache.answer"
-#: Event topic: `(index, nodes that may have cached any line)` for each `Barrier`.
+#: Event topic: `(index, nodes that may cache any line)` for each `Barrier`, a command that changes no line.
 BARRIER_TOPIC = "cache.barrier"
-#: The response to a `Barrier` is withheld under this special key. Real keys cannot contain control characters.
+#: A `Barrier` has no key, so its `ResultKeys` event uses this key. Real keys cannot contain control characters.
 BARRIER_KEY = "\1"
 
-#: Commands that give the writing node the MESI state M (modified).
+#: Commands that give the writing node the state M (modified) of the MESI cache coherence protocol.
 WRITES = (Put, PutMany, Commit, Incr)
 
 SINGLE_KEY_COMMANDS = (Put, Fill, Delete, Incr)
@@ -63,14 +63,14 @@ _EVICTION_BEHIND = {
     "detail": "The cache is removing old lines to make room for large ones; try again in a moment.",
 }
 
-#: `(key, value, expires_at, tags, is_pinned)` of a line that a commit writes.
+#: `(key, value, expires_at, tags, is_pinned)` of a line that a `Commit` (the atomic write of Redis commands) stores.
 Written = tuple[str, bytes | Collection, int | None, tuple[str, ...], bool]
 
 #: `detail` of the error for too many pinned lines (lines that are never evicted).
 _PINNED_FULL = "Keys that are never evicted fill their half of this limit; delete some of them, or raise the limit."
 #: The log version from which a line without an expiry can be pinned.
 PINNED_FOREVER_SINCE = 8
-#: A splice costs this many units of `context.work`, plus one unit per `ELEMENTS_PER_WORK` elements.
+#: The cost of a splice (an edit of a Redis collection): `SPLICE_WORK`, plus 1 per `ELEMENTS_PER_WORK` elements.
 SPLICE_WORK, ELEMENTS_PER_WORK = 2, 32
 
 _INTEGER = re.compile(rb"-?(0|[1-9][0-9]{0,18})")
@@ -98,8 +98,7 @@ class CacheMachine(LineStore):
         }
 
     def apply(self, context: ApplyContext, command: Any) -> dict[str, Any]:
-        """Applies one command and returns its result. `val` in a result is the value of a line. The result of
-        `FillMany` has one result per key in `items`."""
+        """Applies one command and returns its result."""
         handler = self._handlers[type(command)]
         keys = keys_of(command)
         self._sweep(context, len(keys))
@@ -123,7 +122,8 @@ class CacheMachine(LineStore):
         return kept
 
     def advance(self, context: ApplyContext, command: Any = None) -> None:
-        """Advances cluster time and frees expired and invalidated lines. With `command`, frees as many as `apply`."""
+        """Advances cluster time and frees expired and invalidated lines. If `command` is given, frees only as many
+        lines as applying that command would."""
         self._sweep(context, SWEPT_PER_ENTRY_MAX if command is None else len(keys_of(command)))
 
     # Writing
@@ -190,9 +190,9 @@ class CacheMachine(LineStore):
         for text in command.scripts:
             self.scripts.load(text)
         answer = self._commit(context, command)
-        # Add the time. If the result arrives late, the sender needs the time to find the keys that have expired.
+        # If the result arrives late, the sending node uses this time to find the keys that have expired since.
         answer["time_ms"] = context.time_ms
-        # Store the result without `state`, so that a retry does not give the sender's node the MESI state M again.
+        # Store the result for retries, but without `state`. A retry writes nothing, so its node must not get state M.
         kept = {name: value for name, value in answer.items() if name not in ("state", "found")}
         self._last_commits.keep(command.sender, command.number, kept)
         context.events.append((COMMITTED_TOPIC, Committed(command.sender, answer.get("key", ""), command.claims)))
@@ -330,8 +330,8 @@ class CacheMachine(LineStore):
         return {"hit": True, "val": line.value, "state": state, "version": line.version, "source": "fill"}
 
     def _lease(self, context: ApplyContext, command: Fill, absent: dict[str, Any]) -> dict[str, Any]:
-        """Grants the fill lease (the right to compute the value) of a missing key. Reports `filling` if another
-        caller has the lease. A requester that already has the lease gets it again (`FillLease.belongs_to`)."""
+        """Grants the fill lease of a missing key: the right to compute its value. If another caller has the lease,
+        the result has `filling` instead. A caller that already has the lease gets it again."""
         leases = self._fill_leases
         asker, claim = intern(command.asker), command.claim or ""
         lease = leases.of(command.key, context.time_ms)
@@ -362,10 +362,9 @@ class CacheMachine(LineStore):
         return {"ok": True}
 
     def _may_fill(self, context: ApplyContext, key: str, token: int, tags: tuple[str, ...]) -> bool:
-        """Returns whether the lease `token` permits the write.
+        """Returns whether the fill lease `token` permits a write with these tags.
 
-        If one of the tags was invalidated in the meantime, ends the lease so that another caller computes the
-        value.
+        If a tag was invalidated since the lease was granted, the computed value may be stale. The lease then ends.
         """
         if self._fill_leases.may_fill(key, token, tags, context.time_ms):
             return True
@@ -375,7 +374,7 @@ class CacheMachine(LineStore):
 
 
 def keys_of(command: Any) -> tuple[str, ...]:
-    """Returns the keys whose old values delay the response to a command. Tags and barriers have special keys."""
+    """Returns the keys for the command's `ResultKeys` event. A tag or a `Barrier` is represented by a special key."""
     if isinstance(command, SINGLE_KEY_COMMANDS):
         return (command.key,)
     if isinstance(command, PutMany):
@@ -388,7 +387,7 @@ def keys_of(command: Any) -> tuple[str, ...]:
         return (tag_key(command.tag),)
     if isinstance(command, Barrier):
         return (BARRIER_KEY,)
-    # The other commands need not wait, because their results reveal nothing about any line.
+    # The responses to other commands need no delay, because they reveal nothing about any line.
     return ()
 
 

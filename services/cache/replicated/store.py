@@ -1,19 +1,19 @@
 """Stores the cache lines (keys with their values) and their indexes: LRU order, deadlines, byte count and tags.
 
-A line's directory lists its holders, the nodes that may cache it. Every change of a line goes through `_write`,
-`_touch` or `_drop`. They keep the indexes consistent and add a `Transition` to `context.events`. Lines are
-immutable, so a copy of the references is a point-in-time snapshot.
+Each line has a *directory*: its *holders* (the nodes that may cache it) and their MESI cache coherence states.
+Every change of a line goes through `_write`, `_touch` or `_drop`, which update the indexes and emit a `Transition`
+event. Lines are immutable, so a copy of the references is a point-in-time snapshot.
 
-Eviction removes the line that was least recently written or filled (read through the log). Reads from a node's own
-memory do not count as use. Lines that must not be evicted have their own table (`PinnedLines`).
+Eviction removes the least recently used line. Only a write or a *fill* (a read through the Raft log) counts as use.
+A read that a node serves from its own memory does not. *Pinned* lines are never evicted and have their own table.
 
 A line is dead as soon as it expires or one of its tags is invalidated, and no later command sees it. `_sweep` frees
 dead lines later, at most `SWEPT_PER_ENTRY_MAX` at a time, so that a million dead lines do not block the node.
 
 The store is limited by line count and by bytes. Replicas must evict the same lines, so these limits are replicated
-(`services.replicated.limits`). One large value may displace more small lines than one entry may evict. Later
-entries then continue the eviction. Meanwhile the store may exceed its limit by 1/16, plus the size of one entry.
-Further writes are rejected (`_is_eviction_behind`).
+(`services.replicated.limits`). One log entry may evict only a limited number of lines, which may not make room for a
+large value. Later entries then continue the eviction. If the store meanwhile exceeds a limit by more than 1/16, new
+writes are rejected (`_is_eviction_behind`).
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -51,22 +51,22 @@ from mufakat_server.services.cache.replicated.tags import Tags
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: Maximum number of items that one entry sweeps, per kind: expired lines, invalidated lines, expired leases.
+#: One log entry sweeps (frees) at most this many expired lines, and as many invalidated lines and expired leases.
 SWEPT_PER_ENTRY_MAX = 1000
-#: Number of items that a command sweeps for each of its keys. This is more than the command adds, so sweeping keeps
-#: up. It is also small enough that responses stay fast after a million lines have expired.
+#: A command sweeps this many items for each of its keys. It thus frees items faster than it adds them, and still
+#: responds quickly after a million lines have expired.
 SWEPT_PER_KEY = 16
-#: Maximum evictions per entry. An entry writes at most as many lines, so eviction keeps up with the line count.
+#: Maximum evictions per entry. No entry writes more lines than this, so an entry can evict as many lines as it adds.
 EVICTED_PER_ENTRY_MAX = 1000
-#: Work budget of one entry, in steps of about 4 us. Sweeping stops when the entry has used `SWEEP_STEPS_MAX`, and
-#: eviction at `STEPS_MAX`. The command's own writes use steps, too, but always complete. Before log version 8 (the
-#: version of the log format), there is no budget.
+#: Work budget of one entry, in *steps*. A step is about 4 us, such as the change of one line. Sweeping stops after
+#: `SWEEP_STEPS_MAX` steps, and eviction after `STEPS_MAX`. The command's own writes count, too, but are never cut
+#: short. Before log version 8 (the version of the log format), there is no budget.
 SWEEP_STEPS_MAX, STEPS_MAX = 1_000, 2_500
-#: Adding or removing 2 tags costs one step. Adding or removing 8 tags costs one unit of `context.work`, a separate
-#: count by which the node decides when to yield to the event loop.
+#: The number of added or removed tags that cost one step, and the number that cost one unit of `context.work`.
+#: `context.work` is not part of the budget. It only tells the node when to yield to the event loop.
 TAGS_PER_STEP, TAGS_PER_WORK = 2, 8
-#: Maximum number of lines that a tag invalidation inspects for an exact count (a few ms). `COUNTED_PER_ENTRY_MAX`
-#: applies before log version 8, and `COUNTED_MAX` from that version on.
+#: A tag invalidation returns an exact count only if the tag has at most `COUNTED_MAX` lines (a few ms of work).
+#: Before log version 8, the limit is `COUNTED_PER_ENTRY_MAX`.
 COUNTED_PER_ENTRY_MAX, COUNTED_MAX = 10_000, 2_000
 #: Number of inspected lines that cost one unit of `context.work`.
 COUNTED_PER_WORK = 16
@@ -82,7 +82,7 @@ INVALIDATED_TOPIC = "cache.tag"
 #: Event topic: a key whose fill lease (a caller's right to compute the missing value) has ended, for any reason.
 LEASE_ENDED_TOPIC = "cache.lease"
 
-#: Event topic: a `FillLease` that was granted, for the first time or again.
+#: Event topic: a `FillLease` that was granted. A retried request can be granted the same lease again.
 LEASE_GRANTED_TOPIC = "cache.lease_told"
 
 _LEASE_TABLES = frozenset({"lease", "invalidated", "forgotten"})
@@ -91,12 +91,12 @@ _LEASE_TABLES = frozenset({"lease", "invalidated", "forgotten"})
 class LineStore:
     """Stores the cache lines and the fill leases of missing keys."""
 
-    #: The bytes that a line and a distinct tag count against `bytes_max`.
+    #: How many bytes each line, and each distinct tag, counts against the limit `bytes_max`.
     _bytes_of: Callable[[Line], int] = staticmethod(attrgetter("counted_bytes"))
     _tag_bytes = TAG_OVERHEAD_BYTES
 
     def __init__(self, **limits: int) -> None:
-        """Only tests pass `limits`, because all nodes of a group must have the same limits."""
+        """`limits` is only for tests. Real limits come from the log, so that all replicas agree."""
         self.limits = Limits(LIMITS)
         self.limits.set(limits.items())
         self._limit = self.limits.in_force
@@ -211,7 +211,7 @@ class LineStore:
         *,
         is_pinned: bool = False,
     ) -> None:
-        """Writes `value` and gives `node` state M. `line` is the current line, or None if the key is missing."""
+        """Writes `value`, and gives `node` the MESI state M (modified). `line` is the key's current line, or None."""
         recent = None if key in self._pinned.by_key else line
         if line is None:
             before, version_before = self._directories.empty, 0
@@ -249,7 +249,7 @@ class LineStore:
             self._end_lease(context, key)
 
     def _touch(self, context: ApplyContext, line: Line, node: str) -> Line:
-        """Records a fill of the line by `node`. Returns the updated line."""
+        """Records that `node` has read the line through the log and is now a holder. Returns the updated line."""
         recent, key, version, before = line, line.key, line.version, line.directory
         after = before.after_fill(node)
         line = Line(key, line.value, version, context.index, line.expires_at, line.sweep_at, after, line.tags)
@@ -306,14 +306,14 @@ class LineStore:
         holders = self._holders(keys)
         self._tags.invalidate(tag, context.index)
         self._fill_leases.on_invalidated(tag, context.index)
-        # Emit the event even if no line has the tag, so that the leader delays the response. A node may still serve
-        # a tagged line that was just replaced or removed.
+        # The event makes the leader delay the response while a node may still serve a line with this tag. Emit it
+        # even if the store has no such line: a node may still cache a line that was just replaced or removed.
         context.events.append((INVALIDATED_TOPIC, Invalidated(tag, context.index, holders, lines)))
         self._sweep_dead(context, SWEPT_PER_ENTRY_MAX)
         return lines
 
     def _count(self, context: ApplyContext, keys: KeySet, *, exact: bool) -> int:
-        """Counts the lines of `keys`. With `exact`, omits dead lines, unless there are too many keys to inspect."""
+        """Returns the number of `keys`. With `exact`, leaves out dead lines if there are few enough keys to check."""
         counted_max = COUNTED_MAX if context.version >= BOUNDED_SINCE else COUNTED_PER_ENTRY_MAX
         if not exact or len(keys) > counted_max:
             return len(keys)
@@ -335,9 +335,9 @@ class LineStore:
     def _evict(self, context: ApplyContext) -> None:
         """Evicts lines in LRU order until the store is within its limits or the entry's budget is used up.
 
-        Never evicts the newest line or a pinned line. Even with no steps left, eviction continues until it has
-        removed as many lines as the entry added. Otherwise a few clients with large writes could overfill the
-        store, and the writes of all other clients would be rejected.
+        Never evicts the newest line or a pinned line. An entry that has no steps left still evicts as many lines as
+        it added. Otherwise a few clients whose writes use up all steps could overfill the store, and the writes of
+        all other clients would be rejected.
         """
         while self._is_over():
             self._is_spent = not self._evictable or self._steps_left <= 0
@@ -357,13 +357,13 @@ class LineStore:
         return is_over and evictable > 1
 
     def _is_eviction_behind(self) -> bool:
-        """Returns whether eviction is too far behind to accept writes. Call this only if `_is_spent` is true."""
-        # Before log version 8 (unlimited steps), eviction keeps up with the line count, so no margin is needed.
+        """Returns whether the store is so overfull that writes must be rejected. Call this only if `_is_spent`."""
+        # Before log version 8, steps are unlimited. Only the bytes can then stay over their limit, not the lines.
         spare_lines = 0 if self._steps_left == inf else self._limit["lines_max"] // OVERSHOOT_DIVISOR
         return self._is_over(self._limit["bytes_max"] // OVERSHOOT_DIVISOR, spare_lines)
 
     def _emit(self, context: ApplyContext, transition: Transition, tags: int = 0) -> None:
-        """Adds the transition to `context.events` and charges its work. `tags` counts the added or removed tags."""
+        """Adds the transition to `context.events` and counts its cost. `tags` is the number of changed tags."""
         context.work += 1 + tags // TAGS_PER_WORK
         self._steps_left -= 1 + tags // TAGS_PER_STEP
         events = context.events
@@ -388,7 +388,7 @@ class LineStore:
         return line
 
     def has(self, key: str) -> bool:
-        """Returns whether `key` has a line, even a dead one. A read of a dead line must go through the log."""
+        """Returns whether `key` has a line, even a dead one. If so, a miss must be confirmed through the log."""
         return self._row(key) is not None
 
     def is_pinned(self, key: str) -> bool:
@@ -410,7 +410,7 @@ class LineStore:
         return self._fill_leases.of(key, self._time_ms)
 
     def fill_leases_of(self, asker: str) -> list[FillLease]:
-        """Returns the leases that the node process `asker` got and has not returned. Scans all leases."""
+        """Returns the fill leases that `asker` (the id of a node's process) has now. Scans all leases."""
         return [lease for lease in self._fill_leases.by_key.values() if lease.grant_index_of(asker) is not None]
 
     def count_by_state(self, node: str) -> dict[State, int]:
@@ -457,8 +457,8 @@ class LineStore:
         self._restore_orders(lines, dead)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """Does nothing. After a backup is restored, old versions and lease tokens must not be issued again. These
-        numbers are log indexes, and restoring a backup already skips log indexes."""
+        """Does nothing. Other services skip numbers here, so that none is issued again after a backup is restored.
+        The cache's versions and lease tokens are log indexes, which the restore itself skips."""
 
     def _without_head(self, records: Iterator[list[Any]], dead: list[tuple[str, int]]) -> Iterator[list[Any]]:
         """Yields the rows that `decode_lines` reads. Adds "dead" rows to `dead`. Loads all other rows."""
@@ -481,7 +481,7 @@ class LineStore:
     def _restore_orders(self, lines: list[Line], dead: list[tuple[str, int]]) -> None:
         """Rebuilds the LRU order, the deadlines and the tags. `lines` are the lines that are not pinned.
 
-        An entry handles its keys in sorted order, so sorting by `(index, key)` reproduces the original order.
+        A log entry handles its keys in sorted order. So sorting by log index, then by key, restores the order.
         """
         for line in sorted_in_runs(lines, key=lambda line: (line.touched, line.key)):
             self._lines.put(line, None)

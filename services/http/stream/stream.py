@@ -7,7 +7,7 @@ A request ends in one of these ways:
     `$cancel`             a response with status 499
     disconnect            the request is cancelled, as when an HTTP client disconnects
 
-Each event uses one unit of credit, which the client grants with `$credit`. The module knows no specific operations.
+Flow control: a request may send only as many events as the client has allowed with `$credit` (its *credit*).
 """
 
 import asyncio
@@ -82,7 +82,7 @@ class CreditBody(CancelBody, forbid_unknown_fields=True):
 
 
 class StreamCall(Call):
-    """The `Call` for a stream request. The origin of the client was already checked during the handshake."""
+    """The `Call` for a stream request. It skips the same-origin check, which the WebSocket handshake has done."""
 
     __slots__ = ("_asked", "_stream", "credit", "is_over")
 
@@ -161,7 +161,7 @@ class Stream:
     Args:
         socket: a prepared WebSocket.
         token: the access token from the handshake.
-        find: returns the operation that the stream names, or raises `ApiError`.
+        find: returns the operation for a name in a request, or raises `ApiError`.
         asked_from: the address of the client.
     """
 
@@ -187,7 +187,7 @@ class Stream:
         self.kept: dict[type, Any] = {}
         #: Callbacks to run after the client disconnects.
         self._on_disconnect: list[Callable[[], None]] = []
-        #: Set while frames are being read. This timeout has no deadline until `leave` sets one to stop the reading.
+        #: Lets `leave` interrupt the loop that reads frames, by making this timeout expire. None outside that loop.
         self._listening: asyncio.Timeout | None = None
         self._pinging: asyncio.TimerHandle
 
@@ -265,7 +265,7 @@ class Stream:
             self._abort()
 
     async def _end(self) -> None:
-        """Cleans up a closed stream. Cancels its requests, then runs the undo hooks and the disconnect callbacks."""
+        """Cancels the requests of a closed stream, undoes those with unsent responses, and runs `_on_disconnect`."""
         tasks = tuple(self._tasks.values())
         async for task in in_batches(tasks):
             task.cancel()
@@ -286,7 +286,7 @@ class Stream:
     # Requests
 
     async def _begin_all(self, requests: list[StreamRequest]) -> None:
-        """Starts the requests of a frame. Raises `ApiError` before it starts any if a request id is not unique."""
+        """Starts the requests of a frame. If a request id is not unique, starts none and raises `ApiError`."""
         ids = {asked.id for asked in requests}
         if len(ids) < len(requests) or not self._tasks.keys().isdisjoint(ids):
             ((twice, _),) = Counter([*self._tasks, *(asked.id for asked in requests)]).most_common(1)
@@ -313,7 +313,7 @@ class Stream:
         """Handles `$cancel` and `$credit`. Raises `ApiError` for an invalid request."""
         if asked.operation == CANCEL:
             of = decode_body(bytes(asked.body), CancelBody).of
-            # Cancel in the next loop iteration. A task that is cancelled before it starts would send no 499.
+            # Let the target task start first. If it were cancelled before it starts, it would never send its 499.
             asyncio.get_running_loop().call_soon(self._cancel, of)
             exists = of in self._tasks
         elif asked.operation == CREDIT:

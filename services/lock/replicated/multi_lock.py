@@ -1,9 +1,10 @@
 """Implements `AcquireMany`, which grants several locks to one owner atomically.
 
-A request that must wait joins the wait lists of all its locks in one log entry. Two such requests therefore have
-the same order in every list, and cannot block each other mutually. A later request overtakes only to avoid a
-deadlock (`reordering`). A request is granted when it is first in every list and conflicts with no holder. It then
-has one hold (grant) per key, each renewed and released separately. Cancelling the request ends all its holds.
+Each lock has a wait list. A request that must wait joins the lists of all its locks in one log entry. Any two such
+requests are therefore in the same order in every list, so they never wait for each other. The order changes only to
+avoid a deadlock. A request is granted when it is first in every list and conflicts with no current holder. The owner
+then has one *hold* (a granted lock) per key, and renews and releases each hold separately. Cancelling the request
+ends all its holds.
 """
 
 from mufakat_server.raft.state_machine import ApplyContext
@@ -23,7 +24,7 @@ class MultiLock(Waiters):
         tables, asked = self._tables, new_waiter(context, command)
         waiters = asked.per_key()
         for each in waiters:
-            # Remove expired items from all keys before reading any lock: cleaning one key may change another lock.
+            # `_lock` removes expired holds and waiters. That can change other locks, so do it for all keys first.
             self._lock(context, each.key)
         locks = [tables.locks.get(each.key) for each in waiters]
         held = [self._hold_in(lock, asked.owner) for lock in locks if lock is not None]
@@ -51,8 +52,8 @@ class MultiLock(Waiters):
         return answer
 
     def _wait_for_all(self, context: ApplyContext, command: AcquireMany, asked: Waiter, holds: list[Hold]) -> Answer:
-        """Adds the request to all its wait lists. Rejects it as a deadlock if the owner holds one of the locks, or
-        already waits for one of them in a different request (other locks or other modes)."""
+        """Adds the request to all its wait lists. Rejects it as a deadlock if the owner holds one of the locks. Does
+        the same if the owner already waits for one of them in a request for other locks or other modes."""
         for each in asked.per_key():
             waiter = self._live_waiter(context, each.key, each.owner)
             if waiter is not None and self._is_same(waiter, asked):
@@ -69,7 +70,7 @@ class MultiLock(Waiters):
     def _repeat_many(self, context: ApplyContext, command: AcquireMany, stored: Answer) -> Answer | None:
         """Returns the result for a retried `AcquireMany`, whose first result was `stored`.
 
-        Returns None if the command must run again. The result is `not_held` if one of the granted locks has ended.
+        Returns None if the command must run again. Returns `not_held` if a granted lock was released or has expired.
         """
         asked = new_waiter(context, command)
         if stored.get("waiting"):

@@ -1,4 +1,4 @@
-"""Runs a command that processes a whole queue (a sweep) and may need several log entries."""
+"""Runs a sweep: a command, such as a purge, that processes a whole queue and may need several log entries."""
 
 from typing import Any
 
@@ -8,11 +8,11 @@ from mufakat_server.services.api.call import Call
 
 
 async def run_sweep(call: Call, command: Any, counted: str) -> dict[str, Any]:
-    """Proposes `command` until it is finished. Returns the last result, with `result[counted]` summed over all
-    steps.
+    """Proposes `command` repeatedly until it has processed the whole queue. Returns the last result, in which the
+    field named `counted` (such as "purged") is the total of all proposals.
 
-    If the request has an idempotency key, each step gets its own key. A retry therefore replays the results of the
-    finished steps and then continues.
+    If the request has an idempotency key, each proposal gets its own key. A retry therefore gets the stored results
+    of the finished proposals and then continues.
     """
     count = step = 0
     while True:

@@ -2,9 +2,10 @@
 
 `Receive` is a `Dequeue` with the rules of Amazon SQS. These are its differences:
 
-- With `several`, it empties one message group before it starts the next, so a consumer blocks few message groups.
-  For the messages a1, b1, a2, b2, a `Dequeue` of two returns a1 and b1, and a `Receive` returns a1 and a2.
-- The default limit of messages in flight is higher. A long poll keeps waiting at that limit.
+- The flag `several` allows several messages of one message group in a batch. A `Receive` then empties one group
+  before it starts the next, so a consumer blocks few groups. Example: groups a and b have the messages a1, b1, a2,
+  b2. A `Dequeue` of two messages returns a1 and b1, and a `Receive` returns a1 and a2.
+- The default limit of messages in flight is higher. At that limit, a long poll waits instead of failing.
 - A retry with the same idempotency key restarts the visibility timeout (`renew`).
 - The result has `received_ms` and `due_ms`, the start and the end of the visibility timeout in cluster time.
 """
@@ -69,11 +70,11 @@ class Dequeuer:
     def renew(
         self, context: ApplyContext, command: Receive, kept: Answer, current: list[tuple[Answer, Message]]
     ) -> bool:
-        """Restarts the visibility timeout for a retry. `kept` is the stored result, and `current` has those of its
-        deliveries that are still in flight.
+        """Restarts the visibility timeouts for a retried `Receive`. `kept` is the result of the first attempt.
+        `current` has `(delivery, message)` for each of its messages that is still in flight.
 
-        Returns False if the retry counts as a new `Receive`: the result is empty, too large for the retry or too old,
-        or one of its deliveries has ended. A part of a batch is never repeated, because it could skip a message.
+        Returns False if `kept` cannot be returned again: it is empty, too old or above `command.max`, or one of its
+        deliveries has ended. The retry then runs as a new `Receive`, because a partial batch could skip a message.
         """
         is_whole_batch = 0 < len(current) == len(kept["messages"]) <= command.max
         if not is_whole_batch or context.time_ms - kept["received_ms"] >= RECEIVE_RETRY_MS:
@@ -81,7 +82,7 @@ class Dequeuer:
         queue = self._store.queues[command.queue]
         due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
         for delivery, message in current:
-            # Keep a later deadline. The consumer has extended the delivery and relies on it.
+            # Never shorten a timeout. The consumer may have extended it and relies on the later deadline.
             if due_ms > message.due_ms:
                 self._store.extend(queue, int(delivery["msg_id"]), message, due_ms)
         context.spend(len(current))
