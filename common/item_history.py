@@ -1,7 +1,7 @@
-"""Keeps the last 15 minutes of single items, such as queues or locks, at the intervals of `common.history`.
+"""Keeps 15 minutes of metrics for individual items, such as one queue or one lock, with a sample every 5 seconds.
 
-Clients can create millions of items, so only two bounded sets are recorded: the items that the service selects, and
-the items that somebody has asked for recently.
+Clients can create millions of items, so only two bounded sets are recorded. The service (queue or lock) may *select*
+some items itself. An item is also recorded if a user has recently *requested* its history.
 """
 
 from array import array
@@ -12,7 +12,7 @@ from math import isnan, nan
 
 from mufakat_server.common.history import SAMPLES_MAX
 
-#: Number of items per service that are recorded on request. Another one replaces the least recently requested item.
+#: Maximum number of requested items per service. Above it, the least recently requested item is dropped.
 REQUESTED_MAX = 32
 #: The recording of a requested item ends after this time without a request.
 REQUESTED_SECONDS = 86_400
@@ -22,10 +22,10 @@ class ItemHistory:
     """The samples of one service's items.
 
     Args:
-        gauges: the names of the columns that are reported as they were read.
-        counters: the names of the columns that are read as totals and reported as rates per second.
+        gauges: the names of the metrics that are reported unchanged.
+        counters: the names of the metrics that are read as totals and reported as rates per second.
         read: returns the gauges and then the counters of an item.
-        is_current: returns False while the node replays its log, which would look like a burst of requests.
+        is_current: returns False while the node replays its log. Samples from a replay would show false peaks.
         selected: returns the items to record without a request. Their number must be limited.
         on_requested: called with all requested items whenever they change.
     """
@@ -50,7 +50,7 @@ class ItemHistory:
         self._now_s = 0.0
 
     def request(self, name: str) -> dict[str, list[float | None]]:
-        """Returns the columns of an item, oldest value first, and records the item from now on."""
+        """Returns the values of each metric of an item, oldest first. Records the item from now on."""
         is_new = name not in self._requested
         self._requested[name] = self._now_s
         self._requested.move_to_end(name)
@@ -61,7 +61,7 @@ class ItemHistory:
         return self._columns(self._samples.get(name, ()))
 
     def take_sample(self, seconds: float, intervals: int) -> None:
-        """Samples all recorded items. Records a gap if several intervals have passed. See `History.follow`."""
+        """Samples all recorded items. The arguments are the time since the last call. Missed intervals are a gap."""
         self._now_s += seconds
         for name in [name for name, at_s in self._requested.items() if self._now_s - at_s > REQUESTED_SECONDS]:
             del self._requested[name]

@@ -15,7 +15,7 @@ import structlog
 
 from mufakat_server.common.log_file import LogFile, LogStream
 
-#: `SparseLog` writes at most one line per event and `kind` in this interval.
+#: The rate-limited logger `SparseLog` writes a repeated event at most once in this interval.
 SPARSE_SECONDS = 10.0
 #: Maximum number of (event, kind) pairs that `SparseLog` tracks. At this number, it forgets all of them.
 SPARSE_KINDS_MAX = 256
@@ -71,7 +71,7 @@ def configure_logs(
 
 
 def configure_audit_log(file: str, *, file_bytes_max: int, **fields: Any) -> None:
-    """Sends the audit log to `file`, always as JSON and whatever the level of the other logs is.
+    """Sends the audit log to `file`, always as JSON. The level of the other logs does not affect it.
 
     Raises:
         OSError: the file cannot be opened.
@@ -118,20 +118,19 @@ def get_logger(name: str) -> Any:
 
 class SparseLog:
     """A rate-limited logger for events that clients or peers can trigger at will.
-    It writes one line of each kind per `SPARSE_SECONDS`, with the number of suppressed lines in `left_out`.
-    """
+    It writes each (event, kind) pair at most once per `SPARSE_SECONDS`. `kind` is any label, such as a peer's name.
+    The field `left_out` of a line is the number of lines that were suppressed before it."""
 
     def __init__(self, logger: Any, clock: Callable[[], float] = monotonic) -> None:
         self._logger = logger
         self._clock = clock
-        #: For each event and kind: the earliest time of the next line, and the number of suppressed lines.
+        #: (event, kind) -> (the earliest time of the next line, the number of suppressed lines).
         self._kinds: dict[tuple[str, str], tuple[float, int]] = {}
 
     def info(self, event: str, kind: str = "", **fields: Any) -> None:
         self._log(self._logger.info, event, kind, fields)
 
     def warning(self, event: str, kind: str = "", **fields: Any) -> None:
-        """Logs `event`, unless it was logged recently with the same `kind`."""
         self._log(self._logger.warning, event, kind, fields)
 
     def error(self, event: str, kind: str = "", **fields: Any) -> None:

@@ -1,11 +1,11 @@
 """Holds the cluster id, which a node sends to its peers and compares with their ids.
 
-    unknown ──the settings or the data directory have an id──> known
-       └──this node's leader sends an id──> known, and saved in the data directory
+A node reads the id from its settings or its data directory. If neither has an id, the node learns it from its
+leader and saves it in the data directory.
 
 Without the id, two clusters with the same node names and secret would accept each other's messages. So a node
 ignores the requests and replies of a peer with a different id. If either node has no id, this check is
-skipped. All groups of a node share the id, and a known id never changes.
+skipped. All Raft groups of a node share the id, and a known id never changes.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class ClusterId:
         return bool(self.id and peer_id and self.id != peer_id)
 
     def maybe_learn(self, peer_id: str) -> bool:
-        """Adopts the id and returns True if this node had no id. Pass only an id from the authenticated leader."""
+        """Adopts `peer_id` and returns True if this node had no id. The peer must be the authenticated leader."""
         if self.id or not peer_id:
             return False
         try:
@@ -66,7 +66,7 @@ class ClusterId:
         try:
             await asyncio.to_thread(self._keep, self.id)
         except OSError as error:
-            # Not fatal: after a restart, the settings or the leader supply the id again. The disk may be full.
+            # The disk may be full. Continue: after a restart, the settings or the leader supply the id again.
             self._sparse_log.warning("could not save the cluster id", error=str(error))
             return False
         self._is_kept = True

@@ -25,11 +25,11 @@ class NodeConfig:
     #: command may exceed the byte limit.
     proposals_max: int = 10_000
     proposals_bytes_max: int = 64 << 20
-    #: A snapshot is taken when the entries since the last snapshot reach one of these limits. `snapshot_work`
-    #: limits the cost of applying them (about 10 us per unit), so that a restart replays the log in a few seconds.
+    #: A snapshot is taken when the entries since the last snapshot reach one of these limits. `snapshot_work` is
+    #: their CPU cost, in units of about 10 us. It keeps the replay after a restart short. A large state raises it.
     snapshot_entries: int = 100_000
     snapshot_bytes: int = 64 << 20
     snapshot_work: int = 500_000
-    #: Limits on the entries and their memory that are retained after a snapshot, for followers that lag.
+    #: After a snapshot, some entries are kept for followers that lag. These are their maximum number and memory.
     snapshot_retain_entries: int = 5_000
     snapshot_retain_bytes_max: int = 32 << 20

@@ -14,7 +14,7 @@ def _ignore(*_: object) -> None:
 class Observers:
     """The callbacks run on the event loop for every matching message, so they must be fast."""
 
-    #: `(op, seconds)`: a request got its reply.
+    #: `(name of the RPC, seconds)`: a request got its reply after this time.
     rpc: Callable[[str, float], None] = _ignore
     #: `(peer, seconds)`: a heartbeat got its reply by WebSocket. This time does not include a disk write.
     round_trip: Callable[[NodeId, float], None] = _ignore

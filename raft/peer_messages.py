@@ -1,5 +1,5 @@
-"""Defines the peer messages outside the core: forwarded commands, snapshot chunks and membership changes. See
-`raft.transport.codec` for the encoding and `raft.transport.limits` for the size limits."""
+"""Defines the peer messages that the Raft algorithm (the *core*) does not handle: forwarded commands, snapshot chunks
+and membership changes. `raft.transport.codec` has the encoding, and `raft.transport.limits` the size limits."""
 
 from dataclasses import dataclass
 from typing import Protocol
@@ -21,10 +21,10 @@ REFUSED_OVERLOADED = "overloaded"
 
 
 class Forward(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=10):
-    """Commands that a follower asks the leader to propose. `batch` is unique across restarts of the sender.
+    """Commands that a follower asks the leader to propose. `batch` is an id that is unique across restarts.
 
-    A message without commands asks the leader to report immediately when the existing entries are committed,
-    because clients of the sender are waiting for them.
+    An empty `commands` has a special meaning: the follower's clients wait for entries that are already in the log.
+    The leader should then send the new commit index as soon as these entries are committed.
     """
 
     sender: NodeId
@@ -44,7 +44,7 @@ class ForwardReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=T
     refused: str = ""
 
 
-#: The one-way messages of `Transport.send`.
+#: The messages that `Transport.send` accepts. The caller does not wait for a reply.
 PeerMessage = Message | Forward | ForwardReply
 
 
@@ -82,7 +82,7 @@ class MemberChange(Struct, frozen=True, array_like=True, forbid_unknown_fields=T
     member: NodeId
     #: The client address, `host:port`. The peer port is derived from it.
     address: str = ""
-    #: The id of the member's data directory. Set only for `BIND`.
+    #: The id of the member's data directory. Set only for the action "bind", which records this id.
     incarnation: str = ""
 
 
@@ -102,7 +102,7 @@ class Transport(Protocol):
         """Queues a message without blocking. Returns False if the message was definitely not sent."""
 
     def flush(self) -> None:
-        """Sends the queued messages. One call covers all messages of a turn."""
+        """Sends the queued messages. Call it once after a series of `send` calls."""
 
     def is_connected(self, peer: NodeId) -> bool: ...
 

@@ -1,8 +1,8 @@
 """Logs changes of a replica's state: the current leader, and whether the disk is full.
 
 The current state is periodically compared with the last logged state, and only a difference is logged. Messages of
-one kind are rate-limited, so a flapping network or disk cannot flood the log. The next message reports the state at
-that time, and a message about the leader also reports the number of changes that were skipped.
+one kind are rate-limited, so a flapping network or disk cannot flood the log. After a pause, only the latest state
+is logged. A message about the leader also says how many leader changes were skipped.
 """
 
 
@@ -17,7 +17,7 @@ from mufakat_server.raft.status import why_no_leader
 LEADER_PAUSE_MS = 1_000
 #: Minimum interval between "disk is full" messages. The recovery is logged immediately.
 FULL_PAUSE_MS = int(SPARSE_SECONDS * 1000)
-#: Minimum interval between checks. A check in every turn would cost more than a slightly late message is worth.
+#: Minimum interval between checks. Checking after every Raft event would waste CPU time.
 CHECK_INTERVAL_MS = 20
 #: A warning is logged if the group has no leader for this many election timeouts.
 ELECTIONS_MAX = 4
@@ -42,7 +42,7 @@ class StateLog:
         self._leaderless_ms_max = ELECTIONS_MAX * node.core.config.election_timeout_max_ms
         #: The last logged leader and term, or None if the last message was the warning that there is no leader.
         self._logged_leader: tuple[NodeId, Term] | None = (NO_NODE, 0)
-        #: The core's `leader_changes` at the time of that message.
+        #: The total number of leader changes when a leader was last logged.
         self._logged_changes = 0
         self._leader_due_ms = node.now_ms()
         #: The time since which this replica has known no leader, or None while it knows a leader.
@@ -52,7 +52,7 @@ class StateLog:
         self._full_due_ms = node.now_ms()
 
     def observe(self, now_ms: int) -> None:
-        """Logs the changes since the last call. Called at the end of a turn, at `due_ms` or later."""
+        """Logs the changes since the last call. The node calls it after handling events, once `due_ms` has passed."""
         self.due_ms = now_ms + CHECK_INTERVAL_MS
         state = self._node.core.state
         if state.leader == NO_NODE:

@@ -1,23 +1,24 @@
 """Implements read leases, which let a node serve cached values without sending a message, as in Chubby.
 
 A *response* goes to a client. A *reply* is a follower's answer to AppendEntries. The response to a write is
-*withheld* until every node that caches the old value has applied the write or has an expired lease. Then the
-response is *released*: a node that has applied the write may send it. AppendEntries tells the followers which
-responses are released. docs/coherence.md has the safety argument. Leases are enabled only if `lease_ms` > 0.
+*withheld* until every node that caches the old value has applied the write or has an expired lease. Then the leader
+*releases* the response, and tells the followers in AppendEntries. Any node that has applied the write may now send
+the response. docs/coherence.md has the safety argument. Leases are enabled only if the setting `lease_ms` is > 0.
 
-    L   the lease duration: the leader's `lease_ms`, but at most the value in the committed configuration
+    L   the lease duration: the smaller of the leader's `lease_ms` and `lease_ms` in the committed Raft configuration
     Q   the send time of the leader's latest round of AppendEntries that a quorum has acknowledged
     M   the time of the leader's second-last heartbeat
 
 1. Every lease, including the leader's own, ends by both of these times:
    - Q + L, so that a leader that has lost its quorum cannot extend leases (rule 7 relies on this);
-   - M + 2L, which limits how long a node can serve without knowing an entry that was committed after M.
+   - M + 2L, which limits how long a node can serve old values because it lacks an entry committed after M.
 2. A follower sends reply number k at time s on its clock, and the leader receives it at time R on its own clock.
-   - The leader's next message grants (k, d). The duration d is L, shortened so that R + d obeys rule 1.
-   - The follower serves until s + d. The leader assumes R + d(1 + drift), which is later, because s is before R.
+   - The leader's next message grants a lease of duration d for reply k. d is L, or less if rule 1 limits R + d.
+   - The follower serves until s + d. The leader waits until R + d(1 + drift). That is later, as s is before R.
    - The follower never reuses k, even after a restart, so it cannot start the lease from the wrong reply.
-3. Nodes may have different `lease_ms` settings, because a new leader waits for the duration in the configuration. A
-   leader raises that duration before it grants longer leases, and lowers it only after those have expired.
+3. Nodes may have different `lease_ms` settings. The duration in the configuration bounds all leases: a leader
+   raises it before granting longer leases, and lowers it only after they have expired. So a new leader knows how
+   long it must wait for the leases of earlier leaders (rule 7).
 4. Only members of the committed configuration get a lease, because a new leader might not know about other nodes. A
    member must first apply that configuration.
 5. If the response to an entry was released because a node's lease expired, the node must apply that entry before it
@@ -42,17 +43,17 @@ def longest_ms(raft: Server) -> int:
 
 
 def _longest_ms(raft: Server, agreed: Configuration) -> int:
-    """Returns L(1 + drift), plus 2 ms for clock rounding. L is the larger of the configuration's value and this
-    node's setting, because an older release granted leases without writing their duration to the configuration."""
+    """Returns L(1 + drift), plus 2 ms for clock rounding. Here L is the configuration's value, or this node's
+    setting if that is larger. An older release granted leases without recording L in the configuration."""
     lease_ms = max(raft.config.lease_ms, agreed.lease_ms)
     return lease_ms + lease_ms * raft.config.lease_drift_percent // 100 + 2
 
 
 def removal_unknown_ms(raft: Server) -> int:
-    """Returns how long another node with a valid lease may remain unaware of an entry that this node has applied.
+    """Returns how long another node may still serve a cached value after this node has applied its removal.
 
-    If the other node lacks the entry, the entry was committed after M (rule 6). That node's lease ends by M + 2L
-    (rule 1), so at most 2L from now on the leader's clock. The third L is a margin for clock drift.
+    If the other node has a lease but lacks the removal, the removal was committed after M (rule 6). The lease ends
+    by M + 2L (rule 1), which is at most 2L from now. The result is 3L, to leave a margin for clock drift.
     """
     return 3 * _longest_ms(raft, raft.configurations.at(raft.applied_index))
 
@@ -104,7 +105,7 @@ def is_valid(raft: Server, now_ms: int) -> bool:
     if raft.applied_index < max(raft.term_start_index, raft.leases.needed_index(raft.id)):
         return False
     if now_ms >= raft.leases.leader_until_ms:
-        # The cached expiry time stays safe until it passes, because peers cannot revoke their acknowledgements.
+        # Recompute the expiry time only after it has passed. It cannot move back: peers never revoke a reply.
         raft.leases.leader_until_ms = _own_until_ms(raft)
     return now_ms < raft.leases.leader_until_ms
 
@@ -114,7 +115,7 @@ def known_until_ms(raft: Server, now_ms: int) -> int:
     if not is_valid(raft, now_ms):
         return 0
     until_ms = raft.leases.valid_until_ms
-    # The lease that this node got as a follower has expired. `is_valid` was True, so it has a lease as leader.
+    # `until_ms` ends the lease that this node got as a follower. After that time, its valid lease is a leader's.
     return until_ms if now_ms < until_ms else raft.leases.leader_until_ms
 
 

@@ -73,7 +73,7 @@ class RaftCore(Server):
     def propose(self, commands: Sequence[bytes], now_ms: int, asker: NodeId = NO_NODE) -> Index:
         """Appends one entry per command in the current term, and returns the first index.
 
-        If a follower forwarded the commands, pass its id as `asker`. It is then notified of the commit immediately.
+        If a follower forwarded the commands, pass its id as `asker`. That follower learns of the commit at once.
 
         Raises:
             NotLeading, TransferInProgress, TooMuchUncommitted, FollowerBehind: nothing was appended.
@@ -89,7 +89,7 @@ class RaftCore(Server):
         return first
 
     def hurry_commit(self, peer: NodeId) -> None:
-        """Leader: notifies `peer` as soon as the entries now in the log commit, because clients there are waiting."""
+        """Leader: sends `peer` the commit index as soon as the current entries commit. Its clients wait for them."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.want_commit(self.log.last_index, self.now_ms)
@@ -106,8 +106,8 @@ class RaftCore(Server):
         return reconfiguration.propose(self, configuration)
 
     def read(self, context: int, now_ms: int) -> None:
-        """Requests a linearizable read index. A later `Ready` has a `ReadState` with this `context`, unless a
-        message is lost. Contexts must be unique across restarts of the node."""
+        """Requests a linearizable read index. `context` is a request id that must be unique across restarts. A later
+        `Ready` has the result, a `ReadState` with the same `context`, unless a message is lost."""
         self.now_ms = max(self.now_ms, now_ms)
         reads.read(self, context)
 
@@ -165,14 +165,14 @@ class RaftCore(Server):
             self.send(messages.Applied(self.id, self.state.leader, self.state.term, 0, index))
 
     def publish_release(self, release: Release, wants: frozenset[NodeId]) -> None:
-        """Leader: lets clients get the responses to entries up to `release[0]`, except the indexes in `release[1]`.
-        The exceptions wait for the nodes in `wants`, which may still have the old values cached
-        (`raft.core.leases`)."""
+        """Leader: announces which write responses may be sent to clients. `release` is `(index, exceptions)`: all
+        entries up to `index`, except those listed. The exceptions wait for the nodes in `wants`, which may still
+        serve the old values from their caches (`raft.core.leases`)."""
         self.leases.publish(release, wants)
 
     def take_committed(self) -> tuple[Entry, ...]:
-        """Returns the next committed entries to apply, without waiting for `take_ready`. A driver that applies them
-        first can call `publish_release` in time for the messages of the next `Ready`."""
+        """Returns the next committed entries to apply, without waiting for `take_ready`. If the driver applies them
+        first and calls `publish_release`, the messages of the next `Ready` already carry that announcement."""
         return self.log.take_committed(
             entries_max=self.config.committed_entries_max, bytes_max=self.config.committed_bytes_max
         )
@@ -205,8 +205,8 @@ class RaftCore(Server):
         self.leases.on_stalled()
 
     def admit(self, term: Term, vote: NodeId, now_ms: int) -> None:
-        """Lets an empty node join in `term` as if it had already voted for `vote`. This prevents a second vote in
-        one term, because a previous node with the same id may have voted before it lost its disk."""
+        """Lets an empty node join in `term` as if it had already voted for `vote`. The node may have voted in this
+        term and then lost its disk. It must not vote a second time."""
         self.now_ms = max(self.now_ms, now_ms)
         assert self.state.hard_state == HardState() and not self.log.last_index, "only an empty node is admitted"
         if term:
@@ -231,14 +231,14 @@ class RaftCore(Server):
         return cluster_time.estimate(self, now_ms)
 
     def time_entry_due_ms(self, due_ms: int) -> int:
-        """Leader: returns the cluster time at which to append an entry for a timer that is due at `due_ms`. For a
-        distant timer the result is earlier, because a restart of all nodes loses the time since the last entry."""
+        """Leader: returns the cluster time at which to append an entry for a timer that is due at `due_ms`. A distant
+        timer also needs entries in between: if all nodes restart, cluster time resumes from the last entry."""
         return min(due_ms, self.log.last_time_ms + self.config.time_entry_ms)
 
     def is_time_proposed(self, due_ms: int, applied_index: Index) -> bool:
-        """Returns True if an unapplied entry already advances cluster time to `due_ms`, so no ADVANCE entry is
-        needed. Without this check, a slow group could get one ADVANCE entry per tick without bound, because the
-        size limits do not count empty entries."""
+        """Returns True if an unapplied entry already advances cluster time to `due_ms`, so `propose_advance` is not
+        needed. Without this check, a slow group could append an entry on every tick. The size limits would not stop
+        that, because these entries are empty."""
         return self.log.last_index > applied_index and self.log.last_time_ms >= due_ms
 
     @property
@@ -270,7 +270,7 @@ class RaftCore(Server):
         if self.state.role is Role.LEADER:
             if self.reads.count and reads.maybe_start_round(self):
                 replication.broadcast_heartbeat(self)
-                # Check the round now, because a leader that is the only voter gets no reply that would confirm it.
+                # Check for a quorum now. A leader that is the only voter gets no reply that would trigger the check.
                 reads.on_ack(self)
             replication.flush(self)
             if self.retiring:
@@ -294,7 +294,7 @@ class RaftCore(Server):
             self.leases.on_new_term()
         self.state.become_follower(term, leader)
         if was is Role.FOLLOWER:
-            # Keep the timer: a vote request with a higher term must not delay our election (hashicorp 30f065a).
+            # Keep the election timer: a higher-term vote request must not delay our election (hashicorp 30f065a).
             return
         if was is Role.LEADER:
             reads.reject_all(self)
@@ -373,8 +373,8 @@ class RaftCore(Server):
         return True
 
     def _on_log_durable(self, written: Persist) -> None:
-        """Advances the durable index, but not over entries that a later write replaces. Comparing index and term is
-        not enough, because later pending writes can replace an entry and then restore it."""
+        """Advances the durable index, but stops before entries that a pending write will overwrite. Comparing index
+        and term with the log would miss one case: a pending write replaces an entry, and a later one restores it."""
         if written.entries:
             index = written.entries[-1].index
         elif written.snapshot is not None:

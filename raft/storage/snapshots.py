@@ -1,8 +1,8 @@
 """Saves, receives and deletes the snapshot files of one data directory. The latest two are kept.
 
 A file is written under a temporary name, synced and renamed, and then the directory is synced. So a `.snapshot`
-file is always complete, unless the disk damaged it later. A snapshot takes effect only when a log record references
-it. Snapshots that are newer than the referenced one are deleted when the directory is opened.
+file is always complete, unless the disk damaged it later. A snapshot takes effect only when a record in the
+write-ahead log refers to it. A newer snapshot without such a record is deleted when the directory is opened.
 
 A leader sends a snapshot as the raw bytes of its file. The follower stores them in a `.part` file named after the
 snapshot's id. So an interrupted transfer can resume, even after a restart, and chunks of two snapshots never mix.
@@ -32,7 +32,7 @@ from mufakat_server.raft.storage.snapshot_file import (
 SNAPSHOT_SUFFIX = ".snapshot"
 #: Suffix of a partially received snapshot.
 PART_SUFFIX = ".part"
-#: Suffix of a damaged snapshot that an older one replaced. The file is kept only for inspection.
+#: Suffix of a damaged snapshot. The node uses an older snapshot instead, and keeps this file only for inspection.
 DAMAGED_SUFFIX = ".damaged"
 
 #: The latest snapshot is kept, plus one older snapshot as a fallback.
@@ -119,7 +119,7 @@ class Snapshots:
         return inspect(self._files, self.path(meta))
 
     def open_reader(self, meta: SnapshotMeta) -> SnapshotReader:
-        """Verifies a snapshot, so that damaged data is never sent, and opens it. Raises CorruptSnapshot."""
+        """Opens a snapshot for sending. Verifies it first, and raises CorruptSnapshot if it is damaged."""
         info = self.inspect(meta)
         return SnapshotReader(self._files.open_readonly(info.path), info)
 
@@ -191,7 +191,7 @@ class Snapshots:
         return self._part.size
 
     def finish(self, snapshot_id: str) -> SnapshotMeta:
-        """Verifies the received file and durably makes it a snapshot. A RESET record in the log later activates it.
+        """Verifies the received file and renames it durably. The snapshot takes effect when the log refers to it.
 
         Raises:
             RejectedChunk: the data is incomplete, or it failed verification and was deleted.

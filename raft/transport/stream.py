@@ -5,7 +5,7 @@ that there is no task or queue between the socket and the Raft groups. Frames ar
 synchronously.
 
     1 byte   FINAL and the opcode (`kind`)
-    1 byte   MASKED if a mask follows, and the payload size. 126 or 127: the size is in the next 2 or 8 bytes.
+    1 byte   the MASKED bit and the payload size. A size of 126 or 127 means that 2 or 8 bytes of size follow.
     4 bytes  the mask, in all frames from the side that connected
     ...      the payload
 
@@ -29,7 +29,7 @@ from struct import Struct
 from mufakat_server.common.keepalive import unacknowledged_bytes
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
 
-#: A stream counts as broken if sent data is not acknowledged for this long, or for the election timeout if longer.
+#: A stream is broken if sent data stays unacknowledged for this long. A longer election timeout replaces this value.
 SILENCE_MS = 1_000
 #: Interval between pings of the writing side. The stream is closed if a delivered ping gets no pong for this long.
 PING_SECONDS = 5.0
@@ -74,9 +74,9 @@ class Stream(asyncio.Protocol):
         #: Completes when the connection is closed. The result is the error, or None.
         self.ended: asyncio.Future[BaseException | None] = self._loop.create_future()
         self._is_ping_answered = True
-        #: Bytes written since the last ping. If more bytes than this are unacknowledged, the ping is still in
-        #: transit. The next two fields hold `in_transit` and `unsent` from the previous call of `_ping`.
+        #: Bytes written since the last ping. If even more bytes are unacknowledged, the ping is still on its way.
         self._bytes_after_ping = 0
+        #: At the previous call of `_ping`: whether the ping had not arrived yet, and the size of the write buffer.
         self._was_ping_in_transit = False
         self._unsent_then = 0
         self._pinging = self._loop.call_later(PING_SECONDS, self._ping) if is_initiator else None
@@ -147,9 +147,8 @@ class Stream(asyncio.Protocol):
             self.close()
 
     def _ping(self) -> None:
-        """Sends a ping, or aborts the connection if the last ping has no pong. Aborts only if that ping had already
-        arrived at the previous call, and the write buffer has not changed since. Otherwise the link may just be
-        slow."""
+        """Sends the next ping, or aborts the connection if a pong is overdue. To tolerate a slow link, a pong is
+        overdue only if the ping reached the peer an interval ago and the write buffer's size has not changed."""
         unsent, before = self.unsent_bytes, self._unsent_then
         queued = unsent + unacknowledged_bytes(self._transport.get_extra_info("socket"))
         in_transit, was_in_transit = queued > self._bytes_after_ping, self._was_ping_in_transit

@@ -48,12 +48,12 @@ class Path(NamedTuple):
     path: str
     #: Alternative paths of the same operation.
     aliases: tuple[str, ...] = ()
-    #: Paths that other systems use for this operation. A request to one gets a 404 that suggests `path`.
+    #: Paths that users may try because other products have them. The response is a 404 that suggests `path`.
     elsewhere: tuple[str, ...] = ()
 
 
 def get(path: str) -> Path:
-    """Returns a GET route, for a read-only operation. The fields of the body are passed as query parameters."""
+    """Returns a GET route, for a read-only operation. The client passes the request fields as query parameters."""
     return Path(GET, path)
 
 
@@ -61,7 +61,7 @@ def post(path: str, *aliases: str, elsewhere: tuple[str, ...] = ()) -> Path:
     return Path(POST, path, aliases, elsewhere)
 
 
-#: Marks an operation that is available only on the WebSocket stream.
+#: The `Path` of an operation that has no HTTP route and is available only over a WebSocket.
 BY_STREAM = Path("", "")
 
 
@@ -103,7 +103,7 @@ class Operation:
     kind: Kind
     #: The struct with the fields of the request body or the query.
     body: type[Struct]
-    #: The possible response structs. For a streaming operation, `events` maps each event name to its struct.
+    #: `answers` has the possible response structs. A streaming operation has `events` instead: event name -> struct.
     answers: tuple[type, ...]
     events: Mapping[str, type[Struct]]
     #: The media types of responses that are not JSON.

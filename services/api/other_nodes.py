@@ -1,4 +1,4 @@
-"""Finds the addresses of other nodes, and of the groups that they host."""
+"""Finds the addresses of other nodes. A node may host only some of the Raft groups (lock, queue, cache)."""
 
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def site_of(settings: Settings) -> Mapping[str, tuple[str, ...]]:
-    """Returns the client addresses of each group: from the setting `site`, or else the addresses of `cluster`."""
+    """Maps each group to its client addresses. The setting `site` overrides the default: all nodes of `cluster`."""
     members = tuple(settings.address_of(node) for node in settings.cluster)
     return {**dict.fromkeys(settings.groups, members), **settings.site}
 

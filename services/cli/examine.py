@@ -13,7 +13,7 @@ from mufakat_server.services.replicated.versions import KNOWN, UnknownVersion, c
 
 
 def examine(directory: Path) -> list[Finding]:
-    """Returns the problems of a node's data directory or of a group's folder."""
+    """Returns the problems of a node's data directory, or of one Raft group's folder in it."""
     with reading_under(directory):
         found = found_in(directory)
         verifications = [verify(each) for each in found.groups]
@@ -49,6 +49,6 @@ def _too_new(verification: Verification) -> UnknownFormat | UnknownVersion | Non
     except UnknownVersion as error:
         return error
     except (ValueError, TypeError, LookupError):
-        # The checksums are correct, but the snapshot names no log version.
+        # The snapshot is intact but states no format version, so nothing shows that a newer release wrote it.
         return None
     return None

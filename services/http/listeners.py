@@ -23,7 +23,7 @@ logger = get_logger("services.http.listeners")
 
 
 def connection_quotas(settings: Settings, open_files_max: int) -> descriptors.ConnectionQuotas:
-    """Divides the limit of open files among connections. Warns if fewer than `connections_max` clients fit."""
+    """Divides the available file descriptors among the ports. Warns if fewer than `connections_max` clients fit."""
     quotas = descriptors.divide_limit(open_files_max, settings.connections_max, ports=2 if settings.redis_port else 1)
     if quotas.clients < settings.connections_max:
         logger.warning(
@@ -53,8 +53,7 @@ def client_runner(
     **options: Any,
 ) -> ListenerRunner:
     """Returns the runner for the client port. It cancels a handler when its client disconnects.
-    `spare_paths` are served even above the connection limit, and `plain_paths` even without TLS on a TLS port.
-    """
+    The URL paths in `spare_paths` are served even above the connection limit. Those in `plain_paths` need no TLS."""
     settings = app[CONTEXT].settings
     limits = Limits(
         connections_max=quotas.clients,
@@ -74,10 +73,10 @@ def client_runner(
 
 
 async def _close_idle_connections(runner: ListenerRunner, _: web.Application) -> None:
-    """Closes the connections that wait for a request. Must be the first step of the application's shutdown.
+    """Closes the idle keep-alive connections. Must be the first shutdown handler of the application.
 
-    aiohttp has just cancelled their wait and now discards their input, but closes them only after the last step. A
-    request on such a connection would get no response while the node hands over its leadership.
+    aiohttp already ignores new requests on these connections, but closes them only after the last shutdown handler.
+    A client that sent a request would hang while the node hands over its leadership.
     """
     assert runner.server is not None
     for connection in runner.server.connections:
@@ -88,7 +87,7 @@ async def _close_idle_connections(runner: ListenerRunner, _: web.Application) ->
 def peer_runner(
     app: web.Application, peers_app: web.Application, quotas: descriptors.ConnectionQuotas, **options: Any
 ) -> ListenerRunner:
-    """Returns the runner for the peer port. One address may use all connections, as all peers may share a host."""
+    """Returns the runner for the peer port. It has no lower limit per IP address: all peers may run on one host."""
     limits = Limits(connections_max=quotas.peers, connections_per_address_max=quotas.peers)
     return _runner(app, peers_app, "peers", limits, **options)
 
@@ -149,7 +148,7 @@ async def listen_to(
 
 
 def _cannot_listen(host: str, port: int, error: OSError) -> CannotListen:
-    # Build a new message that names the address once. The original message has it only for some errors.
+    # Only some OS errors include the address in their text. Build a new text that names it exactly once.
     number = None if isinstance(error, socket.gaierror) else error.errno
     why = os.strerror(number) if number else error.strerror or str(error)
     failure = CannotListen(error.errno, f"cannot listen on {join_address(host, port)}: {why}")

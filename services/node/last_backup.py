@@ -1,7 +1,7 @@
 """Records when this node last sent a complete backup of a group, in the file LAST_BACKUP of the group's folder.
 
-The file only informs operators. No release needs it to start, and releases that do not know it ignore it. It is
-next to the group's log, so it disappears when that data is restored or moved aside.
+The file only informs operators. A node starts without it, and older releases ignore it. It is stored next to the
+log of the Raft group, so it disappears when the group's data is restored from a backup or moved aside.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from mufakat_server.raft.storage.incarnation import read_line, write_line
 from mufakat_server.services.node.context import NodeContext
 
 FILE_NAME = "LAST_BACKUP"
-#: The content: the time of the backup's state, in milliseconds since 1970.
+#: The content of the file: the Unix time, in milliseconds, at which the backup was taken.
 _TIME = re.compile(rb"[0-9]{1,15}")
 
 logger = get_logger("services.node.last_backup")

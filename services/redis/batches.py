@@ -1,17 +1,18 @@
 """Runs the Redis commands of all clients of a node in batches, and replicates each batch as one log entry.
 
-    waiting ──run on one StagedChanges──> one commit ──applied──> reply
-       ^                                     │
-       └──── another node changed a key ─────┘
+    waiting ──run, with buffered writes──> one commit ──applied──> reply
+       ^                                      │
+       └──── another node changed a key ──────┘
 
-This is optimistic concurrency control. Commands read this node's replica, which may be stale. The commit is a log
-entry with the batch's changes and the versions of all keys that the commands read. If a version has changed, the
-commit fails and the commands run again. A `Sender` replicates one commit at a time.
+This is optimistic concurrency control. Commands read this node's replica, which may be stale, and buffer their
+writes in a `StagedChanges`. The *commit* is a log entry with these writes and the versions of all keys that were
+read. If a version has changed, the commit fails and the commands run again. Each `Sender` sends one commit at a time.
 
-A command waits if it reads a key that a pending commit of this node changes. Commands on other keys may overtake
-it. So clients of the same node never conflict. `services.redis.retry_priority` prevents starvation between nodes.
+A command waits if it reads a key that a pending commit of this node changes. Clients of the same node therefore
+never conflict. Commands on other keys need not wait. `RetryPriority` prevents starvation between nodes.
 
-A command that takes too long for a batch runs alone and with pauses (`services.redis.long_runs`), one at a time.
+A command that is too slow for a batch gets a *long run*: it runs alone, and pauses regularly so that it does not
+block the node. After a conflict, it *claims* its keys: it asks the other nodes not to change them.
 """
 
 import asyncio
@@ -77,11 +78,11 @@ class Batches:
         self._waiting: dict[Request, None] = {}
         self._builder = BatchBuilder()
         seed = context.environment.random.getrandbits(31)
-        #: A paused script occupies its interpreter, so long runs have their own.
+        #: A paused Lua script occupies its interpreter, so long runs have a separate interpreter.
         self._interpreter, self._long_interpreter = Interpreter(seed), Interpreter(seed + 1)
-        #: The request that has its long run now.
+        #: The request whose long run is in progress. There is at most one.
         self._long_request: Request | None = None
-        #: Held by the long run of a command that needs no batch.
+        #: Lets only one long run of `read` proceed at a time.
         self._long_read = asyncio.Lock()
         #: Local script cache, used while a group member runs a release that does not replicate scripts.
         self._scripts = Scripts()
@@ -119,8 +120,8 @@ class Batches:
             return await staged.long_run.run(partial(run, staged)), staged.versions
 
     def peek(self, call: RedisCall, database: int, *, is_current: bool) -> StagedChanges:
-        """Returns a view of this node's replica, whose changes are never committed. Pass `is_current` right after a
-        linearizable read."""
+        """Returns a view of this node's replica. Writes to the view are never committed. Set `is_current` only right
+        after a linearizable read. It allows commands that list keys, such as `KEYS`."""
         staged = self._stage(None, is_partial=not is_current)
         staged.call, staged.database = call, database
         return staged
@@ -214,7 +215,7 @@ class Batches:
             self._waiting.clear()
 
     async def _catch_up(self) -> None:
-        """Waits until this node has applied all entries that were committed when the `_behind` requests arrived."""
+        """Waits until the replica is current, for the requests that must not run on stale data (such as `KEYS`)."""
         behind, self._builder.behind = self._builder.behind, []
         failure = None
         try:
@@ -236,8 +237,8 @@ class Batches:
 
     def _run(self, sender: Sender) -> tuple[StagedChanges, list[Request]]:
         """Runs as many waiting commands as fit into one batch."""
-        # A long run waits only for pending commits and earlier long runs. Its keys and the keys that other nodes have
-        # claimed are reserved: later commands must not keep them busy.
+        # `busy` keys are changed by pending commits. `reserved` keys belong to a long run, here or on another node.
+        # Later commands must leave reserved keys alone. Otherwise they could delay the long run forever.
         busy = {name for each in self._senders if each is not sender for name in each.changing}
         reserved = self._priority.claimed()
         if self._long_request is not None:
@@ -261,7 +262,7 @@ class Batches:
         return staged, batch
 
     async def _run_long(self, sender: Sender, request: Request) -> tuple[StagedChanges, list[Request]]:
-        """Runs the first command of a request with pauses. The batch is empty if the request cannot be committed."""
+        """Runs a request's first command as a long run. The returned batch is empty if there is nothing to commit."""
         names, rows = request.long_names, dict[str, Row | None]()
         assert names is not None, "the request needs a long run"
 
@@ -277,7 +278,7 @@ class Batches:
                 if (line and line.version) != (row and row.version):
                     raise _Conflict
 
-        # Count the sender as large, so that commands on other keys do not wait for it.
+        # Count this run as a large commit. As a small one, it would use up `COMMITS_MAX` and delay other commands.
         self._long_request = request
         self._large += 1
         self._start()
@@ -315,7 +316,7 @@ class Batches:
             return None
         read = [versions for request in batch for versions in request.versions]
         versions = {name: version for each in read for name, version in each.items() if version != CHANGED}
-        # Only a commit ends the claims of a long run.
+        # A long run that has claimed keys must commit even if it wrote nothing, because the commit releases them.
         has_claims = staged.long_run is not None and batch[0].losses
         if not (staged.changes or staged.messages or has_claims or (staged.loaded and sender.is_known)):
             if all(map(self._is_current, batch)):
@@ -327,8 +328,8 @@ class Batches:
                     request.has_read = True
                 return None
         sent_ms = self._node.now_ms()
-        # `PUBLISH` has counted the subscribers in this node's replica. After a failed commit, the replica is known to
-        # be current, so a retry need not compete with a stream of new subscriptions.
+        # `PUBLISH` has counted the subscribers in this node's replica, so the commit fails if they have changed. A
+        # retry skips this check: the replica is current by then, and new subscriptions could fail every retry.
         checks_count = staged.messages and not all(request.losses for request in batch)
         answer = await sender.send(versions, staged, subscriptions if checks_count else None)
         if answer["ok"]:

@@ -1,10 +1,10 @@
 """Delivers published messages to the subscribers of this node.
 
 A message is part of a log entry, so all subscribers of the cluster get the messages in the same order. As in Redis, a
-subscriber misses no message while it stays connected. The node disconnects a subscriber if that cannot be kept: the
-subscriber reads too slowly, the node installs a snapshot, or the node has no leader.
+subscriber misses no message while it stays connected. If the node cannot guarantee this, it disconnects the
+subscriber. That happens if the subscriber reads too slowly, or if the node installs a snapshot or has no leader.
 
-The channels of Redis Sentinel are local. They announce failovers, so they must work without a leader.
+The messages of Redis Sentinel bypass the log. They announce failovers, so they must work without a leader.
 """
 
 import asyncio
@@ -30,16 +30,16 @@ from mufakat_server.services.redis.session import Session
 
 #: Maximum length of a channel or pattern, and maximum number of patterns per client.
 NAME_BYTES_MAX, CLIENT_PATTERNS_MAX = 1024, 100
-#: Maximum number and total length of a node's distinct patterns. A message is compared with all without a pause.
+#: Maximum number and total length of a node's distinct patterns. Matching a message against them blocks the node.
 PATTERNS_MAX, PATTERNS_BYTES_MAX = 1000, 48 << 10
 #: Maximum bytes that wait for one subscriber (as in Redis), and for all subscribers of the node.
 SUBSCRIBER_BYTES_MAX, SUBSCRIBERS_BYTES_MAX = 32 << 20, 256 << 20
 #: Maximum memory of the messages that were applied but not distributed yet, and the overhead of one message.
 QUEUED_BYTES_MAX, MESSAGE_OVERHEAD_BYTES = 64 << 20, 200
-#: Work for one iteration of the event loop: deliveries and compared patterns, and writes to sockets. A delivery or
-#: write counts once more for each `COUNTED_BYTES`.
+#: Maximum deliveries and socket writes per iteration of the event loop. Matching one pattern counts as a delivery.
+#: A large delivery or write counts once more for each `COUNTED_BYTES` of its size.
 DELIVERIES_PER_TURN, WRITES_PER_TURN, COUNTED_BYTES = 2_000, 200, 16 << 10
-#: Comparing this many pairs of bytes of patterns and channels counts as one delivery.
+#: Long patterns cost extra: (pattern length * channel length) / `COUNTED_PAIRS` deliveries.
 COUNTED_PAIRS = 2_000
 
 SWITCHED, DOWN, UP = b"+switch-master", b"+sdown", b"-sdown"
@@ -56,7 +56,8 @@ _SENTINEL_PATTERNS = SENTINEL_CHANNELS | {b"[-+]sdown", b"[-+]odown"}
 #: Some libraries subscribe to the Sentinel channels with this pattern, and need it most when there is no leader.
 ALL = b"*"
 
-#: Key events reach only the channels and patterns with this prefix, because no setting turns them off.
+#: Keyspace notifications (*key events*) are always on. So that a subscriber of `*` is not flooded with them, they
+#: reach only the channels and patterns with this prefix.
 KEY_EVENTS_PREFIX = b"__key"
 _KEY_EVENT = -1
 _KEY_EVENTS = {"expire": b"expired", "delete": b"del", "invalidate": b"del", "evict": b"evicted"}
@@ -76,14 +77,14 @@ class Channels:
         self._registry = registry
         #: Kind -> channel or pattern -> subscribers.
         self._subscribers: dict[int, dict[bytes, dict[Session, None]]] = {CHANNEL: {}, PATTERN: {}, SHARD: {}}
-        #: Messages in log order, and the futures of `catch_up`.
+        #: Messages in log order. A future in the queue completes when all messages before it are delivered.
         self._queue: deque[Message | asyncio.Future[None]] = deque()
         self._queued_bytes = 0
         self._is_delivering = False
-        #: The unsent bytes of each subscriber that had some after its last message, and their sum.
+        #: The unsent bytes of each subscriber, as last measured (omitted if 0), and their sum.
         self._backlogs: dict[Session, int] = {}
         self._backlog_bytes = 0
-        #: Number of subscriptions to key events, and the function that cancels the node's event subscription.
+        #: Number of subscriptions to key events. While there are any, `_ignore_keys()` stops listening for changes.
         self._key_subscriptions = 0
         self._ignore_keys: Callable[[], None] | None = None
         self._node.subscribe(MESSAGES_TOPIC, self._enqueue)
@@ -128,7 +129,7 @@ class Channels:
 
     async def catch_up(self) -> bool:
         """Waits until all messages that were published before this call are delivered. Returns False if this node
-        has no leader. Change subscriptions next, without an `await`."""
+        has no leader. The caller must then change its subscriptions without an `await` in between."""
         try:
             await self._context.wait_started(GROUP)
             await self._node.read_index()
@@ -260,7 +261,7 @@ class Channels:
         session.connection.abort()
 
     def _disconnect_all(self, why: str, but: bytes | None = None) -> None:
-        """Disconnects the clients that have a subscription other than a Sentinel channel or the pattern `but`."""
+        """Disconnects all subscribers, except those that use only Sentinel channels and the pattern `but`."""
         rows = [(kind, *row) for kind, table in self._subscribers.items() for row in table.items()]
         others = [sessions for kind, name, sessions in rows if not is_local(kind, name) and name != but]
         for session in {session: None for sessions in others for session in sessions}:
@@ -268,7 +269,7 @@ class Channels:
 
 
 def _is_visible(message: Message, prefixes: tuple[bytes, ...]) -> bool:
-    """Returns True if a client whose token has these prefixes may receive the message."""
+    """Returns True if a client may receive the message. Its access token restricts it to these name prefixes."""
     kind, channel, payload = message
     if kind != _KEY_EVENT:
         return channel.startswith(prefixes) or channel in SENTINEL_CHANNELS

@@ -1,4 +1,4 @@
-"""Opens the Redis port on a node that hosts the cache, and closes it in the order that clients need.
+"""Opens the Redis port on a node that hosts the cache. At shutdown, redirects the clients before closing the port.
 
 If the port is unavailable, the node logs a warning and keeps running, because its other protocols still work.
 """
@@ -17,7 +17,7 @@ logger = get_logger("services.redis.port")
 
 
 class RedisPort:
-    """Does nothing on a node that has no Redis port."""
+    """The Redis port of this node. It stays closed if it is disabled or the node does not host the cache."""
 
     def __init__(self, context: NodeContext, quotas: ConnectionQuotas) -> None:
         self._context = context

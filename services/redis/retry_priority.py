@@ -1,11 +1,11 @@
 """Prevents starvation when several nodes change the same key.
 
-A node replicates Redis writes as a commit, which fails if another node changed one of its keys. The node retries,
-but nodes closer to the leader would always win again. So when a failed commit appears in the log, its sender (the
-object that sent it) gets priority: other nodes delay their commits on that key until the retry succeeds. This
-affects only fairness; the version checks of each commit protect the data.
+A node replicates Redis writes as a *commit*: a log entry that fails if another node has changed one of its keys. A
+node that is far from the leader could lose every retry to closer nodes. So the *sender* of a failed commit (the
+object that proposed it) gets priority: other nodes delay their commits on that key until its retry succeeds.
+Priority affects only fairness. The version checks of each commit protect the data.
 
-A long run (`services.redis.long_runs`) needs more time and has many keys. After a conflict, it claims them all.
+A slow command (`services.redis.long_runs`) that has failed *claims* its keys: it gets a longer priority for them all.
 """
 
 import asyncio
@@ -15,7 +15,7 @@ from contextlib import suppress
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.cache.replicated.last_commits import COMMITTED_TOPIC, Committed
 
-#: Maximum time that the other nodes wait. The node with priority may have died, or may no longer need the key.
+#: Maximum duration of a priority and of a claim. The sender may have died, or may no longer need the key.
 PRIORITY_SECONDS_MAX, CLAIM_SECONDS_MAX = 0.05, 2.0
 
 
@@ -24,7 +24,7 @@ class RetryPriority:
 
     def __init__(self, node: RaftNode, own_prefix: str, on_released: Callable[[], None]) -> None:
         self._on_released = on_released
-        #: The keys that senders of other nodes have claimed, and the timer that ends each claim.
+        #: Sender on another node -> (the keys that it has claimed, the timer that ends the claim).
         self._claims: dict[str, tuple[tuple[str, ...], asyncio.TimerHandle]] = {}
         #: The prefix of the ids of this node's senders.
         self._own_prefix = own_prefix
@@ -35,7 +35,7 @@ class RetryPriority:
         node.subscribe(COMMITTED_TOPIC, self._on_committed)
 
     def claimed(self) -> set[str]:
-        """Returns the keys that other nodes have claimed. Leave them out of batches, because `wait` would be long."""
+        """Returns the keys that other nodes have claimed. A batch that used one would block in `wait` for long."""
         return {key for keys, _ in self._claims.values() for key in keys} if self._claims else set()
 
     async def wait(self, names: Set[str]) -> bool:
@@ -49,8 +49,8 @@ class RetryPriority:
         return has_waited
 
     def _ends(self, names: Set[str]) -> float | None:
-        """Returns the time at which another node's priority for one of these keys ends, or None if there is no such
-        priority. Priorities count in order of failure: this node ignores those that began after its own failure."""
+        """Returns the time until which this node must wait to use these keys, or None if it need not wait. If several
+        senders have priority, the one that failed first wins. It may be a sender of this node."""
         if self._failed:
             now = asyncio.get_running_loop().time()
             for sender, (keys, until) in self._failed.items():

@@ -1,9 +1,9 @@
 """Proposes cancellations for disconnected clients, and retries each cancellation until it is applied.
 
-A cancellation undoes a request whose client has disconnected, such as a wait for a lock. It is a normal command, so
-it can fail without a leader or have an unknown outcome. Retrying is safe, because cancellations are idempotent. One
-entry holds many cancellations, so thousands of disconnects during a leader change need only a few entries. A node
-that stops proposes its pending cancellations before it exits.
+A cancellation undoes a request whose client has disconnected, such as a waiting lock request. Like any Raft command,
+it can fail or have an unknown outcome. Retrying is safe, because cancellations are idempotent. One log entry holds
+many cancellations, so thousands of disconnects during a leader change need only a few entries. A node that stops
+proposes its pending cancellations before it exits.
 """
 
 import asyncio
@@ -35,8 +35,7 @@ class Cancellations(Generic[Item]):
 
     Args:
         command_of: builds the command that cancels several items.
-        version0_of: builds the command for one item, while the group follows the rules of the old release
-            `fc3f489`.
+        version0_of: builds the command for one item. Used until a cluster of the old release `fc3f489` is upgraded.
         background: runs the tasks that outlive a request.
         size_of: how much an item counts against `CANCELLED_PER_ENTRY_MAX`. An item is never split over two entries.
     """
@@ -87,7 +86,7 @@ class Cancellations(Generic[Item]):
         try:
             await self._cancel_all()
         finally:
-            # Clear this here. A done callback would run later, and until then `add` would not start a new task.
+            # Do not use a done callback for this. It would run later, and an `add` in between would start no task.
             self._running = None
 
     def _oldest(self, size_max: int) -> list[tuple[Hashable, Item]]:

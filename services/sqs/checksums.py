@@ -13,7 +13,7 @@ def md5_of_text(text: str) -> str:
 
 
 def md5_of_attributes(attributes: Mapping[str, MessageAttributeValue]) -> str:
-    """Returns the checksum of a message's attributes. They are sorted by name, and each field follows its length."""
+    """Returns the checksum of a message's attributes. They are hashed in name order, with length-prefixed fields."""
     sum_ = md5(usedforsecurity=False)
     for name, value in sorted(attributes.items()):
         kind = _BINARY if value.binary_value else _TEXT

@@ -1,7 +1,7 @@
-"""Implements idempotency keys with the rules of log version 0 (the old release `fc3f489`).
+"""Implements idempotency keys with the rules of the old release `fc3f489`, which are called log version 0.
 
-That release looks up a key before it advances the time. Only log entries with a key remove expired keys, and they
-remove all of them at once. Responses of any size are stored; only their number is limited.
+That release looks up a key before it advances the state machine's clock. It removes expired keys only when it applies
+an entry that has a key, and then removes them all. It limits the number of stored responses, but not their size.
 """
 
 from collections.abc import Callable
@@ -44,8 +44,8 @@ class Version0Table(IdempotencyTable):
             self.forget(next(iter(self._rows)))
 
     def settle(self, waiter: str, answer: dict[str, Any]) -> None:
-        """Stores the final result of a waiting lock request under its idempotency keys, or removes the keys if it
-        was cancelled. A cancellation after that does not remove the keys."""
+        """Stores the final result of a lock request that had to wait, under its idempotency keys. If the result is
+        "cancelled", removes the keys instead. Later calls for the same request do nothing."""
         for key in self._waiters.pop(waiter, ()):
             row = self._rows[key]._replace(waiter=None)
             self._put(key, row)

@@ -1,4 +1,4 @@
-"""Implements the lock state machine with the rules of log version 0 (the old release `fc3f489`).
+"""Implements the lock state machine with the rules of the old release `fc3f489`, which are called log version 0.
 
 A *hold* is a lock that was granted to an owner. A *waiter* is an entry in the wait list of a lock. The differences
 from the current rules are:
@@ -6,7 +6,7 @@ from the current rules are:
 - Each request is a separate waiter, even if its owner already waits for the key. When one request is granted, the
   owner's other requests for that key in the same or a weaker mode are granted, too.
 - If a request is cancelled after its grant, the hold ends, unless the owner has requested the lock again.
-- One log entry removes all expired holds and waiters, without a limit.
+- One log entry removes all expired holds and waiters, however many there are.
 """
 
 from collections.abc import Iterator
@@ -23,7 +23,7 @@ from mufakat_server.services.lock.replicated.tables import LockTables
 from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome, granted
 from mufakat_server.services.lock.replicated.waiters import new_waiter, refuse_deadlock
 
-#: The format version of the snapshot records, and the number of fields of a hold and of a waiter in them.
+#: The snapshot format of `fc3f489`: its version, the number of fields per hold, and the number of fields per waiter.
 SNAPSHOT_VERSION, HOLD_FIELDS, WAITER_FIELDS = 1, 7, 9
 #: Result fields that `fc3f489` does not have.
 LATER = frozenset({"cycle_length", "more"})
@@ -59,10 +59,10 @@ class Version0LockMachine(LockMachine):
     def __init__(self) -> None:
         super().__init__()
         self._tables = Version0Tables()
-        # Disable `bytes_max`, which `fc3f489` lacks. Copying the limits is safe: version 0 never changes them.
+        # `fc3f489` has no `bytes_max` limit. This copy of the limits cannot get stale: they are fixed in version 0.
         self._limit = {**self._limit, "bytes_max": maxsize}
         #: Maps a waiter id to the ids of its retries with the same `Idempotency-Key`, which get the same result.
-        #: This is not replicated: it matters only on the node at which the client waits.
+        #: This map is not replicated state. Only the node to which the client is connected needs it.
         self._again: dict[str, list[str]] = {}
 
     def _sweep(self, context: ApplyContext, swept_max: int) -> None:
@@ -164,7 +164,7 @@ class Version0LockMachine(LockMachine):
         return hold
 
     def _notify(self, context: ApplyContext, waiter: Waiter, listeners: tuple[Listener, ...], answer: Answer) -> None:
-        """Emits the result for the waiter's only request and for its retries."""
+        """Emits the result for the waiter's request and for the retries of that request."""
         for id in (waiter.id, *self._again.pop(waiter.id, ())):
             context.events.append((OUTCOME_TOPIC, WaitOutcome(id, waiter.key, waiter.owner, answer)))
         context.decided.append((waiter.id, answer))
@@ -173,12 +173,12 @@ class Version0LockMachine(LockMachine):
         return waiter in self._tables.waiters
 
     def hand_over(self, context: ApplyContext, to: LockMachine) -> None:
-        """Moves all state into `to`, which has the current rules. Holds stay even if they exceed a current limit."""
+        """Moves all state into `to`, a machine with the current rules. Keeps holds even if they exceed its limits."""
         waiting = list(self._tables.waiters.values())
         for waiter in waiting:
             self._tables.remove_waiter(waiter)
             for id in self._again.pop(waiter.id, ()):
-                # Report the retry as cancelled. Its node then proposes it again, and it joins the original waiter.
+                # Report the retry as cancelled, so that its node proposes it again. `to` then adds it to the waiter.
                 context.events.append((OUTCOME_TOPIC, WaitOutcome(id, waiter.key, waiter.owner, cancelled())))
         tables = to.take_over(self._tables)
         for waiter in waiting:

@@ -1,12 +1,12 @@
-"""Stores kombu's bindings in the queue group, where all programs can read them.
+"""Stores the exchange bindings of kombu (Celery's messaging library) in the cluster, where all programs see them.
 
-Each binding is a label of the empty queue `kombu.bindings.1.EXCHANGE`. Labels are as durable as messages, a `client`
-token may write them, and the cluster never deletes a queue that has labels. The labels of one queue have a size
-limit, so a large exchange continues on further pages: `kombu.bindings.2.EXCHANGE`, and so on. In the
-cluster, the `prefix` of the functions precedes the names of pages and queues. Bindings store queues without it.
+Each binding is a *label* (a name and a value) on the empty queue `kombu.bindings.1.EXCHANGE`. Labels are as durable
+as messages, writing them needs no admin token, and the cluster never deletes a queue that has labels. Such a queue
+is a *page*. Its labels have a size limit, so a large exchange continues on `kombu.bindings.2.EXCHANGE`, and so on.
+The argument `prefix` is prepended to all queue names in the cluster, but not to the queue name inside a binding.
 
-The name of a label is a hash of its value, which includes the end of the lease. A renewal therefore creates a new
-label, and a program that removes an expired label cannot remove the renewed one.
+A binding may have a *lease*: it expires unless it is renewed. The name of a label is a hash of its value, including
+the expiry time. So a renewal creates a new label, which is safe from a program that is removing the expired label.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ import mufakat
 
 #: Maximum number of bindings of one exchange. Each message to the exchange reads all of them.
 BINDINGS_PER_EXCHANGE_MAX = 5_000
-#: A page of this size gets no further binding. A node allows 128 KiB, which leaves room for concurrent writers.
+#: A page of this size is full. It is below the node's limit of 128 KiB, to leave room for concurrent writers.
 PAGE_BYTES_MAX = 96 << 10
 #: Bytes that a node counts for each label, in addition to its name and value.
 LABEL_OVERHEAD_BYTES = 200
 #: A longer exchange name is replaced by its hash, so that the name of the page stays a valid queue name.
 EXCHANGE_BYTES_MAX = 200
-#: Maximum page size of `queue.list`.
+#: Maximum number of queues in one response of `queue.list`.
 LIST_MAX = 1_000
 
 PAGE_PREFIX = "kombu.bindings."
-#: The label of a page that has a following page.
+#: A page has a label with this name if another page follows.
 CONTINUED = "continued"
 
 #: The labels of each page, by the name of its queue.
@@ -46,9 +46,10 @@ Pages = dict[str, dict[str, str]]
 class Binding(msgspec.Struct, frozen=True, omit_defaults=True):
     """A rule that routes the messages of an exchange to a queue."""
 
-    #: The type of the exchange. A sender that has declared nothing needs it.
+    #: The type of the exchange. It is stored for publishers that have not declared the exchange themselves.
     type: str
-    #: The routing key or topic pattern, and the queue. Both are empty for a fanout exchange, which uses the cache.
+    #: The routing key or topic pattern, and the queue. Both are empty for a fanout exchange, because its messages
+    #: go through the cluster's cache and not through queues.
     key: str = ""
     queue: str = ""
     #: The connection that owns the queue, if the queue is exclusive.
@@ -81,7 +82,7 @@ class Entry(NamedTuple):
 
 
 async def read(client: mufakat.Client, prefix: str, exchange: str) -> Pages:
-    """Returns the pages of an exchange, with a linearizable read. Returns no page if the node has no labels."""
+    """Returns the pages of an exchange, with a linearizable read. Returns {} if the node lacks label support."""
     pages: Pages = {}
     for number in count(1):
         page = _page_name(prefix, exchange, number)
@@ -121,7 +122,7 @@ def copies_in(pages: Pages, binding: Binding) -> list[Entry]:
 
 
 async def write(client: mufakat.Client, prefix: str, exchange: str, pages: Pages, binding: Binding) -> None:
-    """Stores a binding in place of its copies, and removes the expired bindings of the exchange.
+    """Stores a binding, and removes its older versions (`copies_in`) and the expired bindings of the exchange.
 
     Raises:
         ChannelError: the exchange has `BINDINGS_PER_EXCHANGE_MAX` bindings.
@@ -153,7 +154,7 @@ async def remove(client: mufakat.Client, entries: Iterable[Entry]) -> None:
 
 
 async def clear(client: mufakat.Client, pages: Pages) -> None:
-    """Removes all labels of an exchange. The last page comes first, so that a retry finds the remaining pages."""
+    """Removes all labels of an exchange. Starts at the last page, so that a retry can still find the others."""
     for page, labels in reversed(pages.items()):
         if labels:
             await client.ask("queue.config", {"queue": page, "labels": dict.fromkeys(labels)})

@@ -1,6 +1,6 @@
 """Converts between application values and their JSON form.
 
-The caller that computes a value gets it in the same form as the callers that read it from the cluster.
+The result of a cached function is converted to JSON and back, so that a cache miss returns the same form as a hit.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ _analysis_lock = Lock()
 
 @lru_cache(1_000)
 def _analyze(type: Any) -> None:
-    """Makes msgspec analyze a type under a lock. It can crash if two threads analyze a new type at the same time."""
+    """Makes msgspec analyze a type, under a lock. msgspec can crash if two threads analyze a new type at once."""
     with _analysis_lock:
         msgspec.json.Decoder(type)
 

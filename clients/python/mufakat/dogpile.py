@@ -34,9 +34,9 @@ from mufakat.locks import Held
 PREFIX = "dogpile:"
 #: Longer keys are hashed, because the cluster accepts keys of at most 256 bytes.
 KEY_BYTES_MAX = 200
-#: Placeholder that is stored while a missing value is computed. Without it, a concurrent deletion would not change
-#: the key's version, and the outdated result would be stored. The text is dogpile's serialized `NO_VALUE`, so older
-#: releases of this library see a miss.
+#: Placeholder that is stored while a missing value is computed. The result is stored only if the key's version is
+#: unchanged. Deleting a missing key changes no version, so without the placeholder a deletion would go unnoticed.
+#: The text is dogpile's serialized `NO_VALUE`, so older releases of this library see a miss.
 BEGUN = '{"ct": 0, "v": 0}|cdogpile.cache.api\nNO_VALUE\n.'
 #: TTL of the placeholder.
 BEGUN_SECONDS = 86_400.0
@@ -64,7 +64,7 @@ class MufakatBackend(BytesBackend):
         atexit.register(self._close)
         self._ttl = arguments.get("ttl")
         self._lock_ttl = float(arguments.get("lock_ttl", LOCK_SECONDS))
-        #: The values being computed in this process. They tell a computed result apart from an explicit write.
+        #: The computations in this process. If a thread writes a key that it is computing, the write is the result.
         self._computing: list[_Computing] = []
 
     def get_mutex(self, key: str) -> CacheMutex:
@@ -143,7 +143,7 @@ class MufakatBackend(BytesBackend):
 
 
 class _BriefCache(Cache):
-    """A cache that uses the short timeout of the circuit breaker."""
+    """A cache whose requests fail fast during an outage, because they go through the client's circuit breaker."""
 
     async def _ask(self, operation: str, body: Mapping[str, Any], *, changes: bool = True) -> dict[str, Any]:
         return await self._client.cache_breaker.ask(operation, body, changes=changes)
@@ -218,10 +218,10 @@ class _Mutex(CacheMutex):
         """Acquires the lock and records the key's version. Raises `LockTimeout` if another caller holds the lock."""
         client, key = self._client, PREFIX + self._name
         if not client.cache_breaker.is_available or key in client.refused_values:
-            # The value will not be stored, so skip the lock. Other callers would wait for nothing.
+            # The cache is down or has recently refused this value. Skip the lock: waiting for it would gain nothing.
             return
         try:
-            # Test the node with a quick request. A slow `acquire` proves nothing, because it may wait for a holder.
+            # Detect an outage with a quick request first. `acquire` may also be slow because the lock is taken.
             await client.lock_breaker.ask("lock.status", {"key": key}, changes=False)
             lock = client.lock(key, ttl=self._ttl, wait=None if wait else 0)
             begun.held = await client.lock_breaker.run(lock.acquire())

@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 
     from mufakat import Client, MufakatError
 
-#: The server package registers two functions in this entry point group. `here` returns a `ConnectionInfo` for the
-#: cluster on this host, or None. `examine` checks a data directory for `mufakat doctor`.
+#: The entry point group in which the server package registers two functions. The function `here` returns the
+#: `ConnectionInfo` of the cluster on this host, or None. `examine` checks a data directory for `mufakat doctor`.
 GROUP = "mufakat.clusters"
-#: Timeout of a request, in addition to its `wait`. It is long enough for an election.
+#: Timeout of a request. It covers an election. If the request asks to wait, as for a lock, that time is added.
 TIMEOUT_SECONDS = 5.0
 #: Maximum number of rows in one request.
 PAGE_MAX = 1_000
@@ -171,7 +171,7 @@ class Cluster:
     def read_pages(
         self, operation: str, rows: str, limit: int, *, page_max: int | None = None, **fields: Any
     ) -> dict[str, Any]:
-        """Reads pages until it has `limit` rows, and merges them into one response. `next` is the cursor for more."""
+        """Reads up to `limit` rows, page by page, and merges the pages. `rows` names the field that has the rows."""
         found: list[Any] = []
         after = fields.pop("after", None)
         while True:

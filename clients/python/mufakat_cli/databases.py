@@ -16,7 +16,7 @@ _BYTES = "surrogateescape"
 
 
 def escaped(database: int, key: str) -> str:
-    """Returns the escaped name of a key or a prefix, in which `%FF` means a byte."""
+    """Returns the escaped name of a key or key prefix. In `key`, a sequence such as `%FF` stands for one byte."""
     return f"{ESCAPE}{database}:{quote(unquote(key, errors=_BYTES), _UNQUOTED, errors=_BYTES)}"
 
 
@@ -29,7 +29,7 @@ def name_in(database: int | None, key: str) -> str:
 
 
 def readable(name: str) -> tuple[str, int | None]:
-    """Returns the key and the database that `name_in` converts to `name`."""
+    """Returns `(key, database)` for showing a cache key to the user. This is the inverse of `name_in`."""
     if not name.startswith(ESCAPE):
         return name, None
     database, _, key = name[1:].partition(":")

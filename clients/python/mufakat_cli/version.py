@@ -4,7 +4,7 @@
     1.2.0.post20261220122745+g6ca47b461      a later commit: the release, the commit time (UTC), the commit hash
 
 A later commit has a higher version, so pip upgrades to it, and `mufakat status` can distinguish nodes of different
-commits. This needs neither tags nor a commit count, which a shallow clone does not have.
+commits. The scheme uses no git tags and no commit count, because a shallow clone lacks them.
 
 Code that runs from a clone reports the commit that is checked out now. An installed package reports the version
 that was built. Both setup.py files use this module. To build without git, pass the version in:
@@ -18,12 +18,12 @@ import time
 from collections.abc import Mapping
 from pathlib import Path
 
-#: The latest release. Later commits are post-releases of it. `make release` sets this value and the next.
+#: The latest release. Later commits are post-releases of it. `make release` sets it and `RELEASE_SECONDS`.
 RELEASE = "0.1.0"
-#: The commit time of that release, or 0. It identifies the release commit, which cannot contain its own hash.
+#: The commit time of that release, or 0. The time identifies the commit, because a commit cannot contain its hash.
 RELEASE_SECONDS = 0
 
-#: Environment variable that overrides the version. Used where git is unavailable, as in an image or its build.
+#: Environment variable that overrides the version. Used where git is unavailable, as in a container image.
 VARIABLE = "MUFAKAT_VERSION"
 
 #: `git archive` replaces this with the commit time and hash (see .gitattributes).
@@ -35,7 +35,7 @@ _PKG_INFO = "PKG-INFO"
 COMMIT_LENGTH = 9
 GIT_SECONDS_MAX = 5.0
 
-#: The path of this file in a clone, and the root of the clone if this file is in one.
+#: `_HERE` is the path of this file within the repository. `CLONE` is the root folder, if this code runs from a clone.
 _HERE = "clients/python/mufakat_cli/version.py"
 CLONE = Path(__file__).absolute().parent.parent.parent.parent
 
@@ -74,7 +74,7 @@ def _checked_out(clone: Path) -> str:
         return ""
     # Drop the GIT_ variables, because in a git hook they point to another repository.
     environ = {name: text for name, text in os.environ.items() if not name.startswith("GIT_")}
-    # Trust the clone even if another user owns it, as in a container that mounts it. We already run its code.
+    # Trust the clone even if another user owns it, as in a container that mounts it. Its code is running anyway.
     trust = ("-c", "safe.directory=*")
     command = ("git", "-C", str(clone), *trust, "log", "-1", "--no-show-signature", "--format=%ct %H")
     try:

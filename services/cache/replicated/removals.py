@@ -1,9 +1,9 @@
 """Records recently removed keys, to support Redis's `WATCH` on a missing key.
 
 A missing key always has version 0, so its version does not show whether the key was created and removed after
-`WATCH`. The client's node checks for this in the log entries that it has applied when `EXEC` arrives. This table is
-needed only for the entries between that point and the entry of `EXEC`. If the table has already forgotten some of
-these entries, the commit fails and the node runs the transaction again.
+`WATCH`. When `EXEC` arrives, the client's node checks the log entries that it has applied so far. More entries may
+be applied before the transaction's own entry, and this table covers them. If the table has already forgotten some
+of these entries, the transaction's entry fails, and the node runs the transaction again.
 """
 
 from collections.abc import Iterator
@@ -12,16 +12,17 @@ from zlib import crc32
 
 #: The table has two dicts (generations). When `_recent` has this many keys, it replaces `_older`.
 GENERATION_KEYS_MAX = 1024
-#: The log version from which removals are recorded.
+#: Removals are recorded only if the Raft log has at least this format version.
 REMOVALS_SINCE = 8
-#: Event topic: a key that one commit both created and removed. It was never stored, so there is no `Transition`.
+#: Topic of the event for a key that one transaction both created and removed. No other event reports such a key.
 TRANSIENT_TOPIC = "cache.transient"
 
 
 class Removals:
-    """Maps the checksum of each removed key to the key's last version. Checksums save memory for long keys."""
+    """Maps the checksum of each removed key to the key's last version. A version is the log index of a write."""
 
     def __init__(self) -> None:
+        #: Checksums are used because long keys would take more memory.
         self._recent: dict[int, int] = {}
         self._older: dict[int, int] = {}
         #: The highest version among the removed keys that the table has forgotten.

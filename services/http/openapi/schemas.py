@@ -23,8 +23,8 @@ _INTEGER_FORMAT = "int64"
 #: Matches Markdown links. They are removed, because they point to docs that a node does not serve.
 _LINK = re.compile(r"\[([^]]+)\]\([^)]+\)")
 
-#: Matches an escaped name; see `services.cache.databases`. It cannot express that a key of database 0 has such a name
-#: only if the key is not valid text.
+#: Matches the *escaped name* of a Redis key that is binary or not in database 0 (`services.cache.databases`). The
+#: pattern is slightly too lax: it also matches an escaped text key of database 0, which the server rejects.
 _ESCAPED_NAME = r"^\u0010(1[0-5]|[0-9]):([ -$&-~]|%([0189A-F][0-9A-F]|25|7F))*$"
 #: The request fields of the cache that contain keys.
 _CACHE_KEY_FIELDS = ("key", "keys", "delete", "if_versions")
@@ -35,8 +35,8 @@ _RESPONSE_FIELD_DOCS = {
     "cache.val": "The value: any JSON. A Redis collection is an object with its `$type`, its `length` and its first "
     "`items`, at most 1,000. Writing that object back replaces the collection with a `string`.",
 }
-#: Descriptions of request fields, keyed by `field` or `service.field`. A struct may describe its field, too. The
-#: struct's text is then appended to the text from this table, so it should not repeat it.
+#: Descriptions of request fields, keyed by `field` or `service.field`. If a struct has its own description of the
+#: field, that description is appended to the text from this table.
 _FIELD_DOCS = {
     "add": "The server to add as a member",
     "address": "The client address of the server, as `host:port`",
@@ -113,7 +113,7 @@ class Schemas:
 
 
 def name_of(kind: type[Struct]) -> str:
-    """Returns the struct's name in the document, such as `LockAcquireBody`. Generated clients use these names."""
+    """Returns the struct's OpenAPI schema name, such as `LockAcquireBody`. Generated clients use these names."""
     service = _service(kind)
     family = "" if service == "api" else service.capitalize()
     return kind.__name__ if kind.__name__.startswith(family) else f"{family}{kind.__name__}"
@@ -194,7 +194,7 @@ def _request_schema(kind: type[Struct], schema: Schema) -> Schema:
 
 
 def _allow_escaped_names(field: Schema) -> None:
-    """Extends the pattern of a field that is a key, an optional key, a list of keys or a mapping from keys."""
+    """Lets a field accept escaped names, too. The field holds a key, an optional key, or a list or map of keys."""
     key = field.get("items") or field.get("propertyNames") or field.get("anyOf", [field])[0]
     key["pattern"] += f"|{_ESCAPED_NAME}"
 
@@ -216,8 +216,7 @@ def _rules(kind: type[Struct], properties: Mapping[str, Schema]) -> Iterator[Sch
 
 
 def _given(properties: Mapping[str, Schema], name: str) -> Schema:
-    """Returns a schema that matches if the field is set. Null, false and "" count as unset, except in a `Raw`
-    field."""
+    """Returns a schema that matches if the field is set. Null, false and "" count as set only in a `Raw` field."""
     schema = properties[name]
     if schema.get("type") == "boolean":
         return {"required": [name], "properties": {name: {"const": True}}}
@@ -229,7 +228,7 @@ def _given(properties: Mapping[str, Schema], name: str) -> Schema:
 
 
 def _response_schema(kind: type[Struct], schema: Schema) -> Schema:
-    """Returns the schema of a response. Fields with a default are required, too, unless the default is UNSET."""
+    """Returns the schema of a response. Every field is required, unless its default is UNSET (it may be omitted)."""
     schema["required"] = []
     for field in msgspec.structs.fields(kind):
         shown = schema["properties"][field.encode_name]
@@ -277,12 +276,12 @@ def aliases_in(kind: type[Struct]) -> dict[str, str]:
 
 
 def choices_in(kind: type[Struct]) -> tuple[tuple[str, ...], ...]:
-    """Returns the sets of fields that exclude each other, such as `("key", "name")`: aliases, and `kind.ONE_OF`."""
+    """Returns the sets of fields that exclude each other: each field with its alias, and `kind.ONE_OF`."""
     return (*((word, alias) for alias, word in aliases_in(kind).items()), *getattr(kind, "ONE_OF", ()))
 
 
 def is_ignored(kind: type[Struct], field: Any) -> bool:
-    """Returns True for an optional `Raw` field that is not in `choices_in`. Such a field is accepted but ignored."""
+    """Returns True if the server accepts but ignores the field: it is optional, `Raw`, and excludes no other."""
     is_anything = field.type is Raw and not field.required
     return is_anything and not any(field.encode_name in choice for choice in choices_in(kind))
 

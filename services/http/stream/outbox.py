@@ -1,8 +1,8 @@
 """Buffers the responses for one WebSocket client, and implements credit-based flow control for events.
 
 Responses from the same iteration of the event loop are sent in one frame, or in several frames if they are large.
-Adding a response never blocks, so a client is disconnected if more than `UNREAD_BYTES_MAX` is buffered for it. If a
-response cannot be delivered, its optional undo hook runs, for example to release a granted lock.
+Adding a response never blocks. To bound memory, a client is disconnected if more than `UNREAD_BYTES_MAX` is buffered
+for it. If a response cannot be delivered, its optional undo hook runs, for example to release a granted lock.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ Undo = Callable[[], None]
 
 
 class Outbox:
-    """The send buffer of one stream.
+    """The send buffer of one WebSocket connection.
 
     Args:
         socket: a prepared WebSocket.
@@ -40,8 +40,8 @@ class Outbox:
         self._socket = socket
         self._has_gone = is_disconnected
         self._on_overflow = on_overflow
-        #: Unsent responses with their undo hooks, oldest first. This is a list because most streams are idle, and
-        #: an empty deque takes ten times as much memory.
+        #: Unsent responses with their undo hooks, oldest first. This is a list because an empty deque takes
+        #: ten times as much memory, and most connections are idle.
         self._answers: list[tuple[bytes, Undo | None]] = []
         self._bytes = 0
         #: The writer task. It exists only while there is data to write.
@@ -105,7 +105,7 @@ class Outbox:
         undos = [undo for _, undo in self._answers[: len(answers)] if undo is not None]
         del self._answers[: len(answers)]
         is_delivered = False
-        # Check before writing. A disconnect after the write proves nothing: the client may have read the responses.
+        # Check before writing. A client that disconnects afterwards may have read the responses: do not undo those.
         was_connected = not undos or not self._has_gone()
         try:
             await self._socket.send_frame(frame_of(answers), WSMsgType.TEXT)

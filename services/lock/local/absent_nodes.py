@@ -2,8 +2,8 @@
 
 The clients of a stopped node have lost their connections, so their requests must not get a lock. When a node
 starts, it removes the requests of its own earlier boots (runs of its process). While a node is down, the leader
-removes that node's requests after `waiter_gone_ms` without contact. If the node was only partitioned, it proposes
-the requests again (`services.lock.local.waiting`), so its clients lose only their positions in the wait lists.
+removes that node's requests after `waiter_gone_ms` without contact. If the node was only partitioned, it later
+proposes the requests again (`services.lock.local.waiting`). Its clients then lose only their place in the queue.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ def absent_nodes(node: RaftNode, gone_ms: int) -> list[str]:
 
 
 async def _drop_own(node: RaftNode, command: DropWaiters) -> None:
-    """Retries the command until it succeeds. A duplicate is harmless, because earlier boots add no requests."""
+    """Retries the command until it succeeds. Applying it twice is harmless: it affects only earlier boots."""
     while True:
         try:
             return await _drop(node, command)

@@ -1,4 +1,4 @@
-"""Records the recent history of single locks, for the charts of the web page."""
+"""Records the recent numbers of holders and waiters of individual locks, for the charts of the web page."""
 
 from mufakat_server.common.item_history import ItemHistory
 from mufakat_server.raft.node import RaftNode
@@ -13,5 +13,5 @@ class LockHistory(ItemHistory):
     def _measure(self, key: str) -> tuple[int, int]:
         machine: LockMachine = self._node.machine.inner
         holders = sum(row["holder_count"] for row in machine.summaries([key]))
-        # A lock that is reserved for a waiter has no holder, and therefore no summary.
+        # Count the waiters separately. `summaries` omits a lock without holders, but such a lock can have waiters.
         return holders, dict(machine.wait_list_lengths(key, "", 1)).get(key, 0)

@@ -4,19 +4,20 @@ Example: Ann holds lock `a`. Ben waits for `a` and `b` together. Now Ann request
 for him while he waits for her. But `b` is free, so Ann may overtake Ben. PostgreSQL reorders its lock queues in
 this way.
 
-The requester is the owner whose new request closes the cycle. The waiting owners form three sets:
+An *owner* is a client, a *hold* is a lock that it has, and a *waiter* is its entry in a wait list. The *requester*
+is the owner whose new request closes the cycle. The waiting owners form three sets:
 
 1. Owners that do not wait for the requester, directly or indirectly. They keep their positions.
-2. The requester (Ann) and its *blockers*. A blocker holds a lock that the requester needs, directly or indirectly,
-   and itself waits for another lock. Set 2 moves ahead of set 3: first the blockers, in the order in which they
-   can continue, then the requester.
+2. The requester (Ann) and its *blockers*. A blocker is a waiting owner that holds a lock that the requester or
+   another blocker needs. Set 2 moves ahead of set 3. The blockers come first, in the order in which they can
+   continue. The requester follows them.
 3. All other owners that wait for the requester (Ben). They keep their relative order.
 
 In this order, every owner can continue once the owners before it have released their locks, so no cycle is left.
 Only owners that had to wait for the requester anyway are overtaken. If no order lets all owners of set 2 continue,
 they hold each other's locks, which is a real deadlock.
 
-This module does not change the tables. Its work counts against the step limit of the search that found the cycle.
+This module only computes the order. The search for cycles has a limit of *steps*, and this work counts against it.
 """
 
 from collections.abc import Iterator
@@ -27,9 +28,8 @@ from mufakat_server.services.lock.replicated.graph import Search, path_to
 from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Search steps charged for each owner that is added to set 2, and for each waiter or hold that is examined. They
-#: reflect measured CPU cost. They decide which requests exceed the step limit, which is part of the result of a log
-#: entry, so they must not change.
+#: Steps charged for each owner that is added to set 2, and for each waiter or hold that is examined. They reflect
+#: measured CPU cost. Never change them: replicas would disagree about which requests exceed the step limit.
 STEPS_PER_HOLDER = 6
 STEPS_PER_WAITER = 4
 
@@ -49,9 +49,9 @@ class Reordering:
         #: Key -> a temporary `Lock` with only the holds of the owners in `_waiters`. A holder that waits for nothing
         #: is left out, because it cannot be part of a deadlock.
         self._blocking: dict[str, Lock] = {}
-        #: Owner -> the same holds.
+        #: Owner -> its holds in `_blocking`.
         self._holds: dict[str, list[Hold]] = {}
-        #: The waiting owners that a holder blocks, by key.
+        #: Key -> the owners in `_waiters` that cannot get this lock because of its current holders.
         self._blocked: dict[str, list[str]] = {}
         #: A cycle in which each owner needs a lock that the next owner holds. None if there is no such cycle.
         self.cycle: list[Waiter] | None = None
@@ -137,7 +137,7 @@ class Reordering:
         """Returns the requester and all owners that wait for it, directly or indirectly."""
         tables, owners = self._tables, [self._request.owner]
         found, held_keys = set(owners), set[str]()
-        #: By key: the waiters that are not read yet, and the `arrived_index` of the last waiter that was read.
+        #: Each wait list is read once, from its end. By key: the unread part, and the `arrived_index` reached so far.
         unread: dict[str, Iterator[Waiter]] = {}
         read_to: dict[str, int] = {}
         for owner in owners:

@@ -1,7 +1,7 @@
 """Replicated state of the running and recently finished moves (transfers of messages between queues).
 
-A queue has at most one running move, which is always its newest move. A new leader needs only this state to
-continue.
+A queue is the source of at most one running move, which is its newest move. After a failover, the new leader
+continues the running moves from this state alone.
 """
 
 from collections.abc import Iterator
@@ -18,7 +18,7 @@ MOVES_PER_QUEUE_MAX = 10
 MOVES_MAX = 10_000
 
 MoveState = Literal["running", "completed", "cancelled", "failed"]
-#: Why a move failed: the next message has no source queue to return to, or the target queue is deleted or full.
+#: Why a move failed: a message has no original queue to return to, or the target queue is deleted or full.
 FailureReason = Literal["no_source", "queue_gone", "queue_full"]
 
 
@@ -89,8 +89,7 @@ class Moves:
             del self._ids[queue]
 
     def records(self) -> Iterator[list[Any]]:
-        """Returns the snapshot records of the moves as of now: `["moves", last id]`, then `["move", ...]` for each.
-        """
+        """Returns the snapshot records of the current state: `["moves", last id]`, then `["move", ...]` per move."""
         return self._records(self._last_id, list(self._by_id.values())) if self._last_id else iter(())
 
     @staticmethod

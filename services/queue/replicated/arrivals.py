@@ -1,7 +1,8 @@
-"""Enqueues messages that have a message group, a `dedup_id` or headers, or that are part of an `AckThen`.
+"""Enqueues messages that have a message group, a `dedup_id` or headers, and the messages of an `AckThen` command.
 
-There are two phases. `check` checks the limits and changes nothing. After that, `enqueue` cannot fail. The command
-`AckThen` (an ack plus new messages) acknowledges between the two phases, so either both changes happen or neither.
+`AckThen` atomically acknowledges one message and enqueues others. So there are two phases, with the ack between
+them: `check` checks the limits and changes nothing, and then `enqueue` cannot fail.
+A `dedup_id` is *reserved* for a time window or, with `until_done`, for as long as its message is unfinished.
 """
 
 from collections.abc import Sequence
@@ -18,7 +19,7 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 
 Answer = dict[str, Any]
 
-#: The optional fields (`More`) of a message that has no message group, `dedup_id` or headers.
+#: `More` has the optional fields of a message: `(group, dedup_id, until_done, headers)`. Here none of them is set.
 PLAIN: More = ("", "", False, b"")
 
 #: Name suffix of a FIFO queue. From log version `FIFO_SINCE` on, a delayed message in such a queue blocks the later
@@ -76,8 +77,7 @@ class NewMessages:
         return {"ok": True, "msg_ids": msg_ids, **({"duplicates": duplicates} if duplicates else {})}
 
     def _add(self, store: QueueStore, context: ApplyContext, indexes: Sequence[int]) -> list[str]:
-        """Adds the messages at these indexes and returns their ids. Consecutive messages of one queue form a batch.
-        """
+        """Adds the messages at these indexes and returns their ids. Batches consecutive messages of one queue."""
         ids: list[str] = []
         for name, run in groupby(indexes, lambda index: self._messages[index][0]):
             each = list(run)
@@ -116,8 +116,8 @@ class NewMessages:
             if dedup_id and queue.dedup is not None:
                 store.free(queue, dedup_id)
             if group and not new[3]:
-                # Message groups are served in the order of `changed_groups`. Insert this one now, to keep the order
-                # of the batch: `store.free` also inserts message groups. (`new[3]` is the delay.)
+                # Message groups become deliverable in the order of `changed_groups`. Insert this group now, or
+                # `store.free` for a later message could insert its group first. (`new[3]` is the delay.)
                 store.changed_groups[queue, group] = None
             if dedup_id and until_done:
                 queue.ids.reserve_until_done(dedup_id, message_id)
@@ -140,8 +140,8 @@ def _details_of(new: NewFields, more: More, version: int) -> Details | None:
 def _first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -> int | None:
     """Returns the id of the message that has reserved `dedup_id` in this queue, or None.
 
-    Ignores `done_id`, and a message with `until_done` that has expired or was cancelled. Such a message is never
-    delivered. If the new message were dropped as its duplicate, neither of them would be delivered.
+    Ignores the message `done_id`, which is being acknowledged. Also ignores an `until_done` message that has expired
+    or was cancelled: it will never be delivered, so the new message must not be dropped as its duplicate.
     """
     queue = store.queues.get(name)
     if queue is None or queue.dedup is None:

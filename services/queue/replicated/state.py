@@ -1,11 +1,12 @@
 """The state of one queue: its settings, its counters and the delivery order of its ready messages.
 
-A queue holds only message ids; the records are in the `MessageTable` of the store. `Queue` updates its counts and
-id sets when the store reports a change, and makes no decisions itself.
+A `Queue` holds only message ids. The messages themselves are in the *store*, which holds the state of all queues. The
+store makes all decisions and reports each change. The `Queue` only updates its counts and id sets.
 
 Higher priorities are delivered first. Within a priority, requeued messages come first, oldest first, because they
-were already at the front. The other messages follow in the order in which they became ready. Only one message of a
-message group is in this order: its *active* message. The others are *held up* (see `message_groups`).
+were already at the front. The other messages follow in the order in which they became ready.
+
+As in SQS FIFO queues, a *message group* delivers one message at a time: its *active* message. The rest are *held up*.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -60,7 +61,7 @@ class QueueSettings(msgspec.Struct, frozen=True):
     max_deliveries: int = DELIVERIES_MAX_DEFAULT
     #: Limit for the number of ready, delayed and in-flight messages.
     max_messages: int = MESSAGES_DEFAULT
-    #: Limit for the `Message.counted_bytes` of those messages.
+    #: Limit for the total size of those messages, including a fixed overhead per message.
     max_bytes: int = BYTES_DEFAULT
     #: TTL of the messages without their own TTL, including existing messages. 0 means no TTL.
     message_ttl_ms: int = 0
@@ -75,7 +76,7 @@ class QueueSettings(msgspec.Struct, frozen=True):
     #: The factor by which the delay grows with each delivery, and the longest delay.
     retry_factor: float = RETRY_FACTOR_DEFAULT
     retry_ms_max: int = RETRY_MS_MAX_DEFAULT
-    #: Duration of a `dedup_id` reservation in the mode `window`.
+    #: In the deduplication mode `window`: how long a message with the same `dedup_id` counts as a duplicate.
     dedup_window_ms: int = DEDUP_WINDOW_MS_DEFAULT
     #: The queue that receives the dead letters. If it is unset, missing or full, they stay in this queue.
     dead_letter_queue: str = ""
@@ -101,7 +102,7 @@ class QueueCounters(msgspec.Struct):
     """Totals since the queue was created. Snapshots store the fields in this order, so add new fields at the end."""
 
     enqueued: int = 0
-    #: Includes redeliveries and pops.
+    #: Includes redeliveries and pops. A pop delivers and acknowledges a message in one step.
     delivered: int = 0
     redelivered: int = 0
     #: Includes pops.
@@ -157,7 +158,7 @@ class Lane:
 
 
 def iter_sorted(heap: list[int]) -> Iterator[int]:
-    """Yields the items of a heap in ascending order. Is lazy, and neither copies nor changes the heap."""
+    """Yields the items of a heap in ascending order. Works lazily, and does not copy or change the heap."""
     #: The next candidates, as `(item, index)`: the children of the items that were already yielded.
     front = [(heap[0], 0)] if heap else []
     while front:
@@ -177,7 +178,7 @@ class Queue:
         self, name: str, settings: QueueSettings | None = None, counters: QueueCounters | None = None
     ) -> None:
         self.name = name
-        #: Topic of the event for messages that became ready. The body of the event is their number.
+        #: When messages become ready, an event with this topic is emitted. Its body is the number of messages.
         self.topic = "queue:" + name
         self.settings = settings or PLAIN
         self.counters = counters or QueueCounters()
@@ -193,10 +194,10 @@ class Queue:
         self.in_flight: set[int] = set()
         self.delayed: SortedSet[int] = SortedSet()
         self.dead: SortedSet[int] = SortedSet()
-        #: Accounted size of all messages, and the part of it that dead letters take.
+        #: The size of all messages, including overhead, and the size of the dead letters among them.
         self.bytes = 0
         self.dead_bytes = 0
-        #: The time at which `aging` must next clean up this queue. 0 means never.
+        #: The time of the next cleanup of this queue, such as removing expired messages. 0 means never.
         self.due_ms = 0
         #: The time at which the queue became empty. Meaningless while it has messages.
         self.empty_since_ms = 0
@@ -206,7 +207,7 @@ class Queue:
 
     @property
     def shown_bytes(self) -> int:
-        """The `bytes` that the statistics report. The subclass for log version 0 counts only the payloads."""
+        """The size that the statistics report. A subclass that emulates the old release counts only the payloads."""
         return self.bytes
 
     def exceeded_limit(self, count: int, size: int) -> str | None:

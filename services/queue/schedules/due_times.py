@@ -87,9 +87,8 @@ class Cron:
             self._known = [time_ms, due_ms]
 
     def back_from(self, time_ms: int) -> Iterator[int]:
-        # When daylight saving time ends, an hour occurs twice. CronSim searches backwards in local time: from the
-        # second 02:10, it would miss the first 02:30. So start the search later, by the length of the repeated
-        # period.
+        # When daylight saving time ends, an hour occurs twice. CronSim searches backwards in local time, so from the
+        # second 02:10 it would miss the first 02:30. To avoid that, start later by the repeated time (`again_ms`).
         before = self._moment(time_ms + 1_000)
         again_ms = _ms(before) - _ms(before.replace(fold=0))
         found = map(_ms, CronSim(self._expression, self._moment(time_ms + 1_000 + again_ms), reverse=True))

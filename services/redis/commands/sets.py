@@ -94,7 +94,7 @@ def spop(staged: StagedChanges, arguments: Arguments) -> Any:
 
 
 def _combine(staged: StagedChanges, name: bytes, keys: Arguments) -> list[bytes]:
-    """Returns the sorted element keys of an intersection, union or difference."""
+    """Returns an intersection, union or difference, sorted. Each member has its stored form: checksum + member."""
     sets = [Container(staged, key, SET) for key in keys]
     if name.startswith(b"SUNION"):
         return sorted({key for each in sets for key in each.read(0, each.count, weight=2)[0]})

@@ -29,7 +29,7 @@ def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: Watch 
                 assert command.on_session is not None, "a command has an implementation"
                 replies.append(command.on_session(session, arguments))
         except TooMuchWork:
-            # Fail as a whole. The client cannot know which commands fit, and must not get half of a transaction.
+            # The transaction exceeds the work limit. Fail all of it, so that it is never applied only in part.
             raise
         except RedisError as error:
             staged.undo(mark)
@@ -71,7 +71,7 @@ async def execute(session: Session, arguments: Arguments) -> Any:
     finally:
         if watch is not None:
             session.call.context.parts[Watches].end(watch)
-    # The transaction may have run several times, so its `SELECT` affects the connection only now.
+    # Apply `SELECT` to the connection only now. After a conflict, a rerun must start in the original database.
     for (command, words), reply in zip(queue, () if replies is NO_ARRAY else replies, strict=False):
         if command.name == "select" and reply is OK:
             session.database = int(words[1])

@@ -1,13 +1,13 @@
 """Emulates the Lua scripts of the read-write lock in Symfony, a PHP framework.
 
-Symfony's scripts keep the holders in a sorted set, and compare the clocks of different nodes. Older releases had no
-sorted sets, and their locks must stay valid during an upgrade. So the scripts are recognized by their digests and
-replaced by the functions of this module. The lock is one JSON value:
+Symfony's scripts keep the holders in a sorted set, and would compare the clocks of different nodes. Also, older
+Mufakat releases had no sorted sets, and their locks must stay valid during an upgrade. So each script is recognized
+by its digest, and a function of this module runs instead. The lock is one JSON value:
 `{"is_exclusive": false, "holders": {"A": 0, "B": 2000}}`.
 
-The key expires together with its last holder. In the example, token A expires with the key, and token B 2000 ms
-earlier. The times are relative because a node only estimates the current time, while the store knows exactly when a
-key expires. So a wrong estimate cannot make a holder lose the lock early.
+Each holder is identified by a token. Its number says how many milliseconds before the key it expires: A expires
+with the key, and B 2000 ms earlier. Absolute times would depend on a node's estimate of the current time, and a
+wrong estimate could end a lock early. The key's expiry time is exact, because the state machine sets it.
 """
 
 import re
@@ -26,7 +26,7 @@ from mufakat_server.services.redis.staging import StagedChanges
 #: A replacement for a script. It takes the script's keys and arguments, and returns 1 on success or else None.
 Replacement = Callable[[StagedChanges, list[bytes], list[bytes]], Any]
 
-#: Longer scripts are never looked up by their text, because all of Symfony's scripts are shorter.
+#: All of Symfony's scripts are shorter than this, so the text of a longer script is not examined.
 REPLACED_BYTES_MAX = 4096
 
 #: Lua tokens: comments and whitespace, quoted strings, words, and other single characters.
@@ -131,8 +131,8 @@ def has_time(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -
     return 1
 
 
-#: Digest -> (replacement, minimum number of keys, minimum number of arguments). Each script has two digests: first
-#: without formatting (`plain_digest_of`), then exactly as Symfony sends it.
+#: Digest -> (replacement, minimum number of keys, minimum number of arguments). Each script has two rows. The first
+#: digest ignores formatting (`plain_digest_of`). The second is that of the exact text that Symfony sends.
 _REPLACED: dict[str, tuple[Replacement, int, int]] = {
     "3f24c9fd8fd29d43ea8bf1dd2a430e035fd860fa": (lock_to_write, 1, 3),
     "6fdee501a3714553b74c0d67687b921b90b05d18": (lock_to_write, 1, 3),
