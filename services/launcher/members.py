@@ -59,9 +59,9 @@ def list_members(context: LauncherContext, target: Target) -> str:
         path = "/admin/members" + (f"?group={endpoints.group}" if endpoints.group else "")
         answer = first_response(endpoints.addresses, path, None, access=endpoints.access)
         for name, group in answer["groups"].items():
-            for node_id in group["members"]:
-                leads = "leader" if node_id["id"] == group["leader"] else ""
-                rows.append((name, node_id["id"], node_id["address"] or "-", node_id["role"], leads))
+            for member in group["members"]:
+                leads = "leader" if member["id"] == group["leader"] else ""
+                rows.append((name, member["id"], member["address"] or "-", member["role"], leads))
     return table(HEADINGS, rows)
 
 

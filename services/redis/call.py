@@ -82,12 +82,12 @@ class RedisCall(Call):
     ) -> Coroutine[Any, Any, dict[str, Any]]:
         version = self.node().machine.version
         if newest[type(command)] > version and since(command) > version:
-            return self._replicate_once_known(command)
+            return self._replicate_once_known(command, step, group)
         return super().replicate(command, step=step, group=group)
 
-    async def _replicate_once_known(self, command: Command) -> dict[str, Any]:
+    async def _replicate_once_known(self, command: Command, step: int, group: str) -> dict[str, Any]:
         await self.wait_for_version(since(command))
-        return await super().replicate(command)
+        return await super().replicate(command, step=step, group=group)
 
     async def wait_for_version(self, version: int) -> None:
         """Waits, for a limited time, until the log version reaches `version`. Each version enables more commands.
