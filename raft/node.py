@@ -250,7 +250,7 @@ class RaftNode(Driver):
         return self.core.state.role is Role.LEADER
 
     def silence_ms(self, member: NodeId) -> int | None:
-        """Returns the age of the newest message that `member` has acknowledged. Returns None if not the leader."""
+        """Returns how long ago this leader sent the last message that `member` acknowledged. Non-leaders get None."""
         progress = self.core.progress.get(member)
         return None if progress is None else self.now_ms() - progress.acked_sent_ms
 
@@ -338,7 +338,7 @@ class RaftNode(Driver):
         """Runs `shutdown_hooks` and waits for the pending commands, within a time limit.
 
         Without this wait, a queue message could be marked as delivered although its consumer never got the
-        response. Requests that are still open afterwards, e.g. waiting for a lock, are later cancelled by the leader.
+        response. The leader later cancels the requests that remain open, such as those that wait for a lock.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_SECONDS_MAX):
@@ -411,7 +411,7 @@ class RaftNode(Driver):
             self._serves_until_ms = 0
             now_ms = self.now_ms()
             if now_ms - self._last_wake_ms > self._stall_ms:
-                # The process was paused (SIGSTOP, no CPU). A leader steps down, as its queued messages are outdated.
+                # The process was paused (SIGSTOP, no CPU). A leader must step down before it reads outdated messages.
                 self.stalls += 1
                 self.core.stalled(now_ms)
             self._last_wake_ms = now_ms

@@ -42,7 +42,7 @@ class StartupRead:
             self._read = asyncio.get_running_loop().create_future()
             # No task awaits this future. Without the callback, asyncio logs its error when the node stops.
             self._read.add_done_callback(asyncio.Future.exception)
-            # Never time out and retry. Each retry gets a higher read index, which a lagging node might never reach.
+            # Use no deadline. Each retry would get a higher read index, so a lagging node might never finish in time.
             node.reads.add(self._read, give_up_ms=maxsize)
             node.wake()
         if self._read is None or not self._read.done() or node.closed is not None:

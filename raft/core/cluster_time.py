@@ -2,10 +2,11 @@
 state machines have no other source of time.
 
 A leader's cluster time is its start value plus the time elapsed on its local clock. Every AppendEntries, even a
-heartbeat, carries the current value, so followers know it in an idle group too. A new leader starts from the larger
-of two values: the time of its last entry, and the latest time that it received *from the leader that created that
-entry*. It does not add the time that has passed since then. Cluster time therefore pauses while there is no leader,
-so a lock does not expire while its owner is unable to renew it.
+heartbeat, carries the current value. Otherwise a leader failure would lose the time since the last entry.
+
+A new leader starts from the larger of two values: the time of its last entry, and the latest time that it received
+*from the leader that created that entry*. It does not add the time that has passed since then. Cluster time therefore
+pauses while there is no leader. So a lock does not expire during an election, when its owner cannot renew it.
 
 No timeout expires early. To see why, imagine that each leader's cluster time keeps running after its term ends. Let
 A be the leader that created the last entry of a new leader B. B starts from a value that A has already reached, so

@@ -9,7 +9,7 @@ from mufakat_server.raft.core.types import NodeId
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CoreConfig:
     """Limits and timeouts of one core. All nodes of a group should use the same timeouts, but safety does not
-    depend on that. For safety, the nodes' clock rates must differ by no more than `lease_drift_percent`."""
+    depend on that. Safety needs only that clock rates differ by at most the smallest `lease_drift_percent`."""
 
     id: NodeId
     heartbeat_ms: int = 50
@@ -21,7 +21,7 @@ class CoreConfig:
     #: Maximum random delay before a follower starts a pre-vote after its connection from the leader broke.
     fast_election_delay_max_ms: int = 40
     #: Duration of the read leases that this node grants as leader; 0 disables them. A lease lets a node serve reads
-    #: locally. Nodes may differ in this value, because a leader stores it in the group's configuration before use.
+    #: locally. Nodes may use different values: the group's configuration tells a new leader how long old leases last.
     lease_ms: int = 0
     #: Maximum difference between the clock rates of two nodes, in percent.
     lease_drift_percent: int = 5

@@ -90,7 +90,7 @@ class PeerClaims:
         self._incarnations = _decode(headers.get(INCARNATIONS_HEADER, ""))
         self._lives = _decode(headers.get(LIVES_HEADER, ""))
         #: Cache for `verdicts`: group -> (configuration, leader, this node's group identity, result). The result is
-        #: valid while the first three values are unchanged. None stands for a known identity, which cannot change.
+        #: valid while the first three values are unchanged. Once the identity is final, None is stored in its place.
         self._verdicts: dict[str, tuple[object, NodeId, str | None, tuple[bool, bool]]] = {}
 
     def update(self, frame: str) -> None:

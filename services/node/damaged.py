@@ -5,8 +5,8 @@ acknowledged entries or a vote. It must not vote, lead or serve in that group un
 Data that is too new is intact and must not be repaired: the node needs a newer release. In both cases the process
 keeps serving its other groups, and `/readyz` reports the problem with advice.
 
-The file RELEASE in the data directory names the newest release that has run there, and the highest log version (log
-format) that this release supports. After a downgrade, the node uses it to tell the operator which release to install.
+The file RELEASE in the data directory records the highest log version (log format) that was ever supported there,
+and the release that supported it. After a downgrade, the node reads the file to tell the operator what to install.
 """
 
 import re

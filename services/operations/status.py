@@ -102,7 +102,7 @@ class GroupStatus(GroupHealth, kw_only=True):
     log_memory_bytes: int
     proposals_bytes: int
     membership: Literal["voter", "learner", "none"]
-    #: `version` is the version of the group's log format. `known` is the highest version that this node supports.
+    #: `version` is the group's log version, which all members support. `known` is the highest one for this node.
     version: int
     known: int
     #: Number of committed entries that this node has not applied yet.
@@ -128,8 +128,8 @@ class Status(Answer, kw_only=True):
     with damaged data to the problem. `too_new` maps each group with data from a newer release to the release to
     install. Each item of `groups` has these fields, among others. `life` is the [group identity](membership.md), or
     null until there is one. `membership` is `voter`, `learner` or `none`. `lag` counts the committed entries that
-    this node has not applied. `disk_full` tells whether the disk is full. `version` is the group's
-    [log version](design.md#versions), and `known` is the highest log version that this node supports."""
+    this node has not applied. `disk_full` tells whether the disk is full. `known` is the highest
+    [log version](design.md#versions) that this node supports. `version` is the one in use; all members support it."""
 
     id: str
     node: str

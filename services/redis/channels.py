@@ -53,7 +53,7 @@ SENTINEL_CHANNELS = frozenset(
 )
 #: Patterns that match only those channels. node-redis uses them.
 _SENTINEL_PATTERNS = SENTINEL_CHANNELS | {b"[-+]sdown", b"[-+]odown"}
-#: Some libraries subscribe to the Sentinel channels with this pattern, and need it most when there is no leader.
+#: Some libraries receive Sentinel messages through this pattern, so its subscribers stay connected without a leader.
 ALL = b"*"
 
 #: Keyspace notifications (*key events*) are always on. So that a subscriber of `*` is not flooded with them, they
@@ -84,8 +84,9 @@ class Channels:
         #: The unsent bytes of each subscriber, as last measured (omitted if 0), and their sum.
         self._backlogs: dict[Session, int] = {}
         self._backlog_bytes = 0
-        #: Number of subscriptions to key events. While there are any, `_ignore_keys()` stops listening for changes.
+        #: Number of subscriptions to key events. This object listens for key changes only while there are any.
         self._key_subscriptions = 0
+        #: A function that stops the listening. None while this object is not listening.
         self._ignore_keys: Callable[[], None] | None = None
         self._node.subscribe(MESSAGES_TOPIC, self._enqueue)
         self._node.subscribe(RESTORED_TOPIC, lambda _: self._disconnect_all("the node installed a snapshot"))

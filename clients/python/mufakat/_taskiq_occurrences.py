@@ -97,7 +97,8 @@ def _in_utc(time: datetime) -> datetime:
 
 
 def _due_minute(task: ScheduledTask, now: datetime) -> datetime | None:
-    """Returns the latest minute that matches the cron expression, looking back at most `LATE_MINUTES_MAX`."""
+    """Returns the latest minute that matches the cron expression. Looks back up to `LATE_MINUTES_MAX` minutes,
+    because the matching minute may have ended since taskiq checked it."""
     offset, current = task.cron_offset, now.replace(second=0, microsecond=0)
     try:
         zone = ZoneInfo(offset) if offset and isinstance(offset, str) else UTC

@@ -71,7 +71,7 @@ def _replace_closed_streams() -> None:
 
 
 def _discard_unwritable_output() -> None:
-    """Drops output that cannot be written. Python would retry it at exit, print a second error and exit with 120."""
+    """Drops unwritable output. Otherwise Python would retry it at exit, print a second error and exit with 120."""
     try:
         sys.stdout.flush()
     except OSError:

@@ -30,8 +30,8 @@ MISSED_AFTER_MS = 60_000
 CATCH_UP_MAX = 1_000
 #: Retry delay if a queue is full or this node cannot compute the due times.
 RETRY_MS = 10_000
-#: If a schedule is settled up to a time this far in the future, the clock was wrong, and the schedule restarts from
-#: now. The limit is lower for interval schedules ("every 10 s"): they have no time of day that could fire twice.
+#: If a schedule is settled up to a time this far in the future, the clock has jumped back. The schedule restarts
+#: from now. The limit is lower for interval schedules ("every 10 s"), which have no time of day to fire twice.
 CLOCK_WRONG_MS, CLOCK_WRONG_FOR_INTERVALS_MS = 3_600_000, 60_000
 #: The wall clock counts as changed if it gains or loses more than this against the monotonic clock (`clock_ms`).
 CLOCK_SET_MS = 1_000
@@ -128,7 +128,7 @@ def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTim
     try:
         due_times = times.of(spec)
     except BadTimes as error:
-        # Another node accepted this schedule, so that node had a newer release or time zone database.
+        # The node that accepted this schedule must have had a newer release or a newer time zone database.
         log.warning("schedule postponed: cannot compute its due times", schedule=spec.name, error=str(error))
         return Firing(spec.name, schedule.revision, (), 0, schedule.settled_ms, now_ms + RETRY_MS)
     # Due times up to `missed_ms` count as missed. A busy leader may get here late, so do not count back from now.

@@ -5,9 +5,9 @@ Mufakat releases had no sorted sets, and their locks must stay valid during an u
 by its digest, and a function of this module runs instead. The lock is one JSON value:
 `{"is_exclusive": false, "holders": {"A": 0, "B": 2000}}`.
 
-Each holder is identified by a token. Its number says how many milliseconds before the key it expires: A expires
-with the key, and B 2000 ms earlier. Absolute times would depend on a node's estimate of the current time, and a
-wrong estimate could end a lock early. The key's expiry time is exact, because the state machine sets it.
+Each holder is identified by a token. The key expires with its last holder, here A. The numbers are relative to that
+time: B expires 2000 ms earlier. Absolute times would depend on a node's estimate of the current time, and a wrong
+estimate could end a lock early. The key's expiry time is exact, because the state machine sets it.
 """
 
 import re
