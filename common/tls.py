@@ -144,7 +144,7 @@ def _load(files: TlsFiles, mutual_name: str, *, ignored: ssl.VerifyFlags = _NOTH
     # Debian's Python leaves the minimum version to the system configuration, and Debian 13 sets none.
     server.minimum_version = client.minimum_version = ssl.TLSVersion.TLSv1_2
     if files.ca:
-        # Strict mode (the default since Python 3.13) rejects a CA made by `openssl req -x509`, so turn it off.
+        # Strict mode (default since Python 3.13) rejects a CA from `openssl req -x509`, which lacks a key usage.
         server.verify_flags &= ~ssl.VERIFY_X509_STRICT
         client.verify_flags &= ~ssl.VERIFY_X509_STRICT
     _load_chain(server, files)

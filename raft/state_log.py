@@ -1,8 +1,8 @@
 """Logs changes of a replica's state: the current leader, and whether the disk is full.
 
 The current state is periodically compared with the last logged state, and only a difference is logged. Messages of
-one kind are rate-limited, so a flapping network or disk cannot flood the log. After a pause, only the latest state
-is logged. A message about the leader also says how many leader changes were skipped.
+one kind are rate-limited, so a flapping network or disk cannot flood the log. When the limit allows a message
+again, only the latest state is logged. A message about the leader also says how many leader changes were skipped.
 """
 
 

@@ -199,7 +199,7 @@ def _expect(record: Record, type: RecordType) -> bytes:
 
 
 def _read_records(file: ReadableFile, path: Path, seed: int) -> Iterator[Record]:
-    """Yields the records of a file. Stop at the END record, because reading further raises CorruptSnapshot."""
+    """Yields the records of a file. Raises CorruptSnapshot at a damaged record, or if asked for one after END."""
     position, start, block = FILE_HEADER_BYTES, 0, b""
     size = file.size()
     while True:

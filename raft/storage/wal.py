@@ -75,9 +75,9 @@ class Wal:
         self._segments: list[Segment] = contents.segments
         #: Writer of the last segment, or None after `close`.
         self._writer: SegmentWriter | None = None
-        #: Size of the last segment at its creation. A new segment is started only after the last one has grown.
+        #: Size of the last segment at its creation. No new segment is started while it still has this size.
         self._start_bytes = 0
-        #: True if no batch was written since the last SEAL record (see `seal`) or since the segment was created.
+        #: True if nothing was written since the last SEAL record (see `seal`) or since the segment was created.
         self._sealed = False
         self._guard = FailureGuard()
         #: Bytes of entries after the newest snapshot.
@@ -143,9 +143,9 @@ class Wal:
             del self._segments[0]
 
     def seal(self) -> None:
-        """Appends a SEAL record, which proves that the last batch was completely written. If recovery finds that
-        batch damaged, it then reports corruption instead of assuming a torn write. The SEAL record is not synced,
-        because it holds no data. Call this when the disk is idle. Raises the same errors as `write`."""
+        """Appends a SEAL record, which proves that the last batch was completely written. Recovery then treats
+        damage in that batch as corruption, not as a torn write. The SEAL record is not synced, because losing it
+        loses no data. Call this when the disk is idle. Raises the same errors as `write`."""
         writer = self._usable()
         if not self._sealed:
             with self._guard:

@@ -20,7 +20,7 @@ from mufakat_server.services.operations.maintenance import backup
 
 #: Maximum size of one part of a backup. Encoded as base64, a part still fits into one ordinary WebSocket frame.
 PART_BYTES_MAX = 128 * 1024
-#: A backup is aborted if the client asks for no further part (grants no credit) for this long. This frees its memory.
+#: If the client asks for no further part (grants no credit) for this long, the backup is aborted to free memory.
 STALL_SECONDS_MAX = 30.0
 
 operations = Operations()

@@ -53,7 +53,7 @@ class Member(Struct):
     #: The client address, if it is known.
     address: str | None
     role: Literal["voter", "learner"]
-    #: Each data directory has a random id. True if the group has recorded that id for this member.
+    #: True if the group has recorded the random id that identifies the member's data directory.
     bound: bool
 
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 Row = list[Any]
 #: A snapshot chunk ends when it reaches this size.
 CHUNK_BYTES = 32 << 10
-#: Marks a backup as log version 0, and is its first chunk. Ordinary snapshots of version 0 omit this marker,
+#: A backup of a group with log version 0 starts with this chunk. Ordinary snapshots of version 0 omit the chunk,
 #: because release `fc3f489` must be able to read them.
 VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
 #: Topic of the event that reports a new log version.
@@ -73,7 +73,7 @@ class ServiceMachine(Protocol):
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
         """Skips the next `count` ids or tokens, and all below `floor`. `mufakat restore` and `mufakat recover` can
-        lose the last log entries, and the numbers that those entries issued must not be issued again."""
+        lose the last log entries. Clients may still hold numbers from those entries, which must not be reused."""
 
 
 class Version0Machine(ServiceMachine, Protocol):
@@ -173,8 +173,8 @@ class ReplicatedMachine:
         self, context: ApplyContext, command: Any, key: str, fingerprint: bytes
     ) -> dict[str, Any] | None:
         """Returns the result for a key that was used before, or None if the command must be applied."""
-        # The first request with this key may still be waiting, e.g. for a lock. A due timer may end it, so run the
-        # timers first. In a batched entry, only the first command (`part` 0) runs them.
+        # The first request with this key may still be waiting, e.g. for a lock. A due timer may end that wait, so
+        # run the timers first. In a batched entry, only the first command (`part` 0) runs them.
         if not context.part:
             self.inner.advance(context, None if type(command) in _COMMANDS else command)
             self._settle(context)

@@ -45,7 +45,7 @@ KNOWN = 8
 #: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.
 #: Entries of earlier versions are still applied without this bound.
 BOUNDED_SINCE = 8
-#: The lowest version to which a log of version 0 can be raised. Versions 1 to 4 cannot convert its state.
+#: The lowest version to which a log of version 0 can be raised. Older releases cannot convert a version 0 state.
 AFTER_VERSION_0 = 5
 
 

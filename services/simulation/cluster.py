@@ -1,7 +1,7 @@
 """Implements `mufakat.testing.simulated_cluster` on top of `World`, which runs real nodes on virtual time.
 
-The application under test is one simulated process on its own computer. It lives across calls of `run` and ends
-with the cluster.
+The application under test is one simulated process on its own computer. The process lives across calls of `run`, and
+ends with the cluster.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ CAPACITY_BYTES = 1 << 30
 #: Interval at which a blocked operation checks whether the disk still hangs.
 HANG_STEP_SECONDS = 0.05
 
-#: An open file or lock is valid while its `generation` equals `Disk.generation`. Closing it sets this value.
+#: An open file or lock is valid while its `generation` equals `Disk.generation`. Closing sets it to `CLOSED`.
 CLOSED = -1
 #: Marks an exclusive lock in `Disk.locks`.
 EXCLUSIVE = -1
@@ -66,7 +66,7 @@ class Disk:
         self.is_full = False
         #: Incremented when a process dies. Handles with an older value are invalid.
         self.generation = 0
-        #: True if the disk hangs or the next sync will fail. Operations then call `wait` to suffer the fault.
+        #: True if the disk hangs or the next sync will fail. Operations then call `wait`, which applies the fault.
         self.is_troubled = False
         self.root = Directory()
         #: The locked files, each with `EXCLUSIVE` or its number of shared holders.

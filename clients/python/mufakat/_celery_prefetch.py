@@ -3,7 +3,7 @@
 Each queue waits in a *wait list* until there is capacity to poll it. The poll puts the messages that it receives into
 a buffer, from which Celery takes them. Then the queue waits for its next poll.
 
-Celery's prefetch limit sets the capacity. Requested and buffered messages count against it, like delivered messages.
+The capacity is Celery's prefetch limit. Requested, buffered and delivered messages all count against that limit.
 If the free capacity is smaller than the number of queues, the queues are polled in round-robin order.
 """
 

@@ -37,8 +37,8 @@ RENEWED_SHARE = 1 / 3
 ASKED_SHARE = 0.15
 #: Renewal times are rounded up to this fraction of the renewal interval, so that renewals are batched.
 TOGETHER_SHARE = 0.1
-#: If the grant of a lock arrives late (after a third of the TTL), the client asks again to restart the TTL. It backs
-#: off after this many requests in a row.
+#: If the grant of a lock arrives late (after a third of the TTL), the client asks again to restart the TTL. After
+#: this many late grants in a row, the client backs off.
 ASKED_AT_ONCE = 2
 #: How long leaving an `async with` block waits for the release. A slower release continues in the background.
 RELEASE_SECONDS = 2.0
@@ -48,7 +48,7 @@ TURNS_TO_CLOSE = 2
 WAIT_SECONDS_MAX = 3600.0
 
 #: The `id` of the task that last entered a lock's `async with`. If that block is in an abandoned async generator,
-#: Python exits it in a new task. The new task inherits this value, and uses it to find the lock to release.
+#: Python exits it in a new task. The new task inherits this variable, and so finds the lock to release.
 _ENTERED_BY: ContextVar[int] = ContextVar("mufakat_entered_by", default=0)
 
 logger: logging.Logger = logging.getLogger("mufakat")

@@ -1,8 +1,9 @@
 """Stores the pinned cache lines: keys with values that are never evicted, such as a client's locks or job queues.
 
 Pinned lines are outside the LRU order, so eviction never has to skip them. Their quota is half of the cache, so a
-full cache always has other lines to evict. A commit (an atomic write) that takes jobs from a queue may also use a
-reserve above the quota. Taking a job can write a record of it, so without the reserve a full queue would stay full.
+full cache always has other lines to evict. A commit (an atomic write) that consumes elements, as `LPOP` does, may
+also use a reserve above the quota. A worker writes a record for each job that it takes, so without the reserve it
+could not empty a full queue.
 """
 
 from collections.abc import Iterable, Mapping

@@ -2,8 +2,8 @@
 
 A missing key always has version 0, so its version does not show whether the key was created and removed after
 `WATCH`. When `EXEC` arrives, the client's node checks the log entries that it has applied so far. More entries may
-be applied before the transaction's own entry, and this table covers them. If the table has already forgotten some
-of these entries, the transaction's entry fails, and the node runs the transaction again.
+be applied before the transaction's own entry, and the table `Removals` covers those. If the table has already
+forgotten some of their removals, the transaction's entry fails, and the node runs the transaction again.
 """
 
 from collections.abc import Iterator
@@ -14,7 +14,7 @@ from zlib import crc32
 GENERATION_KEYS_MAX = 1024
 #: Removals are recorded only if the Raft log has at least this format version.
 REMOVALS_SINCE = 8
-#: Topic of the event for a key that one transaction both created and removed. No other event reports such a key.
+#: Topic of the event for a key that one log entry both created and removed. No other event reports such a key.
 TRANSIENT_TOPIC = "cache.transient"
 
 

@@ -1,7 +1,7 @@
 """Adds lock requests that cannot be granted yet to the wait lists of their keys.
 
-A *waiter* is an owner's entry in a wait list. Further requests of that owner for the key join the same waiter. A
-*hold* is one grant of a key to an owner. A request is rejected if it would deadlock or exceed a limit.
+A *waiter* is an owner's entry in a wait list. Compatible requests of that owner for the key join the same waiter.
+A *hold* is one grant of a key to an owner. A request is rejected if it would deadlock or exceed a limit.
 """
 
 from sys import intern
@@ -94,8 +94,8 @@ class Waiters(WaitLists):
         return granted_all(holds) if waiter.also else granted(holds[0])
 
     def _may_close_a_cycle(self, context: ApplyContext, waiter: Waiter) -> bool:
-        """Returns True if a deadlock search is needed. Old log entries must keep their old rule: a search that takes
-        too many steps rejects the request, so skipping the search could change the result of a replay."""
+        """Returns True if a deadlock search is needed. Each log version keeps its own rule for this. A search that
+        takes too many steps rejects the request, so skipping a search could change the result of an old entry."""
         if context.version >= BOUNDED_SINCE:
             return may_be_waited_for(self._tables, waiter)
         return context.version < FEWER_SEARCHES_SINCE or self._tables.may_close_a_cycle(waiter)
@@ -116,8 +116,9 @@ class Waiters(WaitLists):
         """Grants a request for a lock that its owner already holds.
 
         `hold.unheard` lists the granted requests whose clients may not have received the response. If all of them are
-        cancelled, the lock is released. This request joins that list, unless the list is empty. The result's field
-        `waiter` names the hold, so that the result stored for retries can be updated if the hold is cancelled.
+        cancelled, the lock is released. If the list is not empty and this request has an id, the id is added, so
+        that cancelling only the earlier requests does not release the lock. The field `waiter` of the result links
+        the result to the hold. If the hold is cancelled, the result that was stored for retries is dropped.
         """
         if command.waiter and command.waiter in hold.unheard:
             # This is a duplicate of the request that acquired the hold.

@@ -1,14 +1,14 @@
 """Log commands for schedules, which enqueue a message at each *due time*.
 
 The state machine has no wall clock and does not evaluate time zones or cron expressions. So the proposing node
-computes all due times, as Unix time in milliseconds. Before a change, read `services.queue.replicated.commands`.
+computes all due times, as Unix time in milliseconds. The rules in `services.queue.replicated.commands` apply here.
 """
 
 from typing import ClassVar, Literal, NamedTuple
 
 from msgspec import Struct
 
-#: Which missed due times, for example those during an outage, are made up for with a late message.
+#: Due times can be missed, for example during an outage. This selects which of them still produce a message.
 Missed = Literal["none", "last", "all"]
 
 
@@ -46,7 +46,7 @@ class Firing(NamedTuple):
     """The due times that one schedule has reached, and the point from which the schedule continues."""
 
     name: str
-    #: The schedule's revision when the leader computed this firing. The firing is ignored if it has changed since.
+    #: The schedule's revision that the leader saw. The firing is ignored if the schedule now has another revision.
     revision: int
     #: The due times that produce a message now, oldest first.
     due: tuple[int, ...]
@@ -63,6 +63,7 @@ class Fire(Struct, frozen=True):
 
     OP: ClassVar[str] = "fire"
     SINCE: ClassVar[int] = 7
+    #: After decoding, each item is a plain sequence with the fields of a `Firing`.
     firings: tuple[Firing, ...]
     #: The time of the retry if a queue is full.
     again_ms: int
