@@ -36,7 +36,7 @@ HANDOVER_POLL_SECONDS = 0.005
 
 ADD = "add"
 REMOVE = "remove"
-#: An action that records a member's address and the id of its data directory. The member must keep that directory.
+#: Records a member's address and the id of its data directory. The member cannot rejoin with another directory.
 BIND = "bind"
 
 logger = get_logger("raft.membership")
@@ -164,7 +164,8 @@ class Membership:
             return MemberChangeReply("unknown")
 
     async def _committed(self, index: Index, term: Term | None, give_up: float) -> bool:
-        """Waits until `index` is committed. Returns False on timeout or shutdown, or if `term` is given and over."""
+        """Waits until `index` is committed. Returns False on timeout or shutdown. If `term` is given, also returns
+        False if a new term begins first, or if the committed entry is from another term."""
         core = self._node.core
         while core.log.commit_index < index:
             if self._time() > give_up or self._ended is not None or (term is not None and core.state.term != term):

@@ -11,10 +11,11 @@ the response. docs/coherence.md has the safety argument. Leases are enabled only
 
 1. Every lease, including the leader's own, ends by both of these times:
    - Q + L, so that a leader that has lost its quorum cannot extend leases (rule 7 relies on this);
-   - M + 2L, which limits how long a node can serve old values because it lacks an entry committed after M.
+   - M + 2L, so that a node that lacks an entry committed after M serves old values only for a limited time.
 2. A follower sends reply number k at time s on its clock, and the leader receives it at time R on its own clock.
    - The leader's next message grants a lease of duration d for reply k. d is L, or less if rule 1 limits R + d.
-   - The follower serves until s + d. The leader waits until R + d(1 + drift). That is later, as s is before R.
+   - The follower serves until s + d. The leader assumes that the lease lasts until R + d(1 + drift). The leader's
+     estimate is never too early, because s is before R. `drift` allows for clocks that run at different rates.
    - The follower never reuses k, even after a restart, so it cannot start the lease from the wrong reply.
 3. Nodes may have different `lease_ms` settings. The duration in the configuration bounds all leases: a leader
    raises it before granting longer leases, and lowers it only after they have expired. So a new leader knows how
@@ -43,16 +44,16 @@ def longest_ms(raft: Server) -> int:
 
 
 def _longest_ms(raft: Server, agreed: Configuration) -> int:
-    """Returns L(1 + drift), plus 2 ms for clock rounding. Here L is the configuration's value, or this node's
-    setting if that is larger. An older release granted leases without recording L in the configuration."""
+    """Returns L(1 + drift), plus 2 ms for clock rounding. Here L is the larger of the configuration's value and this
+    node's setting. The setting counts because an older release did not record L in the configuration."""
     lease_ms = max(raft.config.lease_ms, agreed.lease_ms)
     return lease_ms + lease_ms * raft.config.lease_drift_percent // 100 + 2
 
 
 def removal_unknown_ms(raft: Server) -> int:
-    """Returns how long another node may still serve a cached value after this node has applied its removal.
+    """Returns how long another node may still serve a cached value after this node has applied a deletion.
 
-    If the other node has a lease but lacks the removal, the removal was committed after M (rule 6). The lease ends
+    If the other node has a lease but lacks the deletion, the deletion was committed after M (rule 6). The lease ends
     by M + 2L (rule 1), which is at most 2L from now. The result is 3L, to leave a margin for clock drift.
     """
     return 3 * _longest_ms(raft, raft.configurations.at(raft.applied_index))
@@ -105,7 +106,7 @@ def is_valid(raft: Server, now_ms: int) -> bool:
     if raft.applied_index < max(raft.term_start_index, raft.leases.needed_index(raft.id)):
         return False
     if now_ms >= raft.leases.leader_until_ms:
-        # Recompute the expiry time only after it has passed. It cannot move back: peers never revoke a reply.
+        # Recompute only after the stored expiry time. Until then that time is safe, as peers never revoke a reply.
         raft.leases.leader_until_ms = _own_until_ms(raft)
     return now_ms < raft.leases.leader_until_ms
 
@@ -115,7 +116,7 @@ def known_until_ms(raft: Server, now_ms: int) -> int:
     if not is_valid(raft, now_ms):
         return 0
     until_ms = raft.leases.valid_until_ms
-    # `until_ms` ends the lease that this node got as a follower. After that time, its valid lease is a leader's.
+    # `until_ms` is the end of this node's lease as a follower. If that has passed, the node has a lease as leader.
     return until_ms if now_ms < until_ms else raft.leases.leader_until_ms
 
 

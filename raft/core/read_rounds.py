@@ -9,7 +9,7 @@ ReadRequest = tuple[NodeId, int]
 
 #: Maximum number of concurrent rounds. Further reads wait and share the next round.
 ROUNDS_MAX = 64
-#: While a round is running, the next round starts at least this long after it. On a fast network a round takes less
+#: Two rounds may overlap only if their starts are at least this far apart. On a fast network a round takes less
 #: time, so rounds do not overlap. Each round then serves all reads that arrived during the previous round.
 ROUND_PAUSE_MS = 5
 
@@ -29,7 +29,7 @@ class ReadRounds:
 
     @property
     def due_ms(self) -> int | None:
-        """When an overlapping round may start. None if no read is waiting, or if 0 or `ROUNDS_MAX` rounds run."""
+        """When an overlapping round may start. None if no read is waiting, no round is running, or too many are."""
         if not self._waiting or not 0 < len(self._rounds) < ROUNDS_MAX:
             return None
         return self._begun_ms + ROUND_PAUSE_MS

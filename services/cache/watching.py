@@ -62,7 +62,7 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
     since = position_of(query.since)
     changes = context.parts[Changes]
     # With `since`, a watch first scans past changes for about 1 ms, and many clients may reconnect at once. To keep
-    # the node responsive, such a watch reserves all the work that watches may do in one event loop iteration.
+    # the node responsive, only one such watch starts per event loop iteration: it takes the whole work budget.
     await changes.turns.wait(0 if since is None else EVENTS_PER_SLICE_MAX)
     watcher = changes.watch(key=key, prefix=query.prefix or "", since=since)
     checking = None
@@ -109,7 +109,7 @@ async def _is_current(call: Call) -> bool:
 async def _check_position(call: Call, watcher: Watcher) -> None:
     """Sends a gap if the start position is beyond the end of the log. The watch would otherwise stay silent.
 
-    The check needs a leader, so it is retried. No changes can be missed meanwhile: they need a leader, too.
+    The check is retried until there is a leader. The watch can stay open, because nothing changes without a leader.
     """
     while watcher.ended is None:
         if await _is_current(call):

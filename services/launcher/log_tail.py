@@ -25,7 +25,7 @@ class LogTail:
         self._partial = b""
 
     def last_lines(self, count: int) -> list[str]:
-        """Returns the last `count` complete lines, also from FILE.1 if needed. Call before `new_lines`."""
+        """Returns the last `count` complete lines, including the rotated file's. Call before `new_lines`."""
         lines: list[str] = []
         if self._open():
             assert self._file is not None

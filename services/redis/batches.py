@@ -6,7 +6,7 @@
 
 This is optimistic concurrency control. Commands read this node's replica, which may be stale, and buffer their
 writes in a `StagedChanges`. The *commit* is a log entry with these writes and the versions of all keys that were
-read. If a version has changed, the commit fails and the commands run again. Each `Sender` sends one commit at a time.
+read. If a version has changed, the commit fails and the commands run again.
 
 A command waits if it reads a key that a pending commit of this node changes. Clients of the same node therefore
 never conflict. Commands on other keys need not wait. `RetryPriority` prevents starvation between nodes.
@@ -63,7 +63,7 @@ def _correct(request: Request, late: LateReplies) -> None:
 
 
 class Batches:
-    """Batches and replicates Redis commands. All clients of a node share one instance."""
+    """Batches the Redis commands of all clients of a node. Each of its `Sender`s replicates one commit at a time."""
 
     def __init__(self, context: NodeContext) -> None:
         self._context = context
@@ -121,7 +121,7 @@ class Batches:
 
     def peek(self, call: RedisCall, database: int, *, is_current: bool) -> StagedChanges:
         """Returns a view of this node's replica. Writes to the view are never committed. Set `is_current` only right
-        after a linearizable read. It allows commands that list keys, such as `KEYS`."""
+        after a linearizable read. Without `is_current`, commands such as `KEYS` raise `RowNotRead`."""
         staged = self._stage(None, is_partial=not is_current)
         staged.call, staged.database = call, database
         return staged
@@ -278,7 +278,7 @@ class Batches:
                 if (line and line.version) != (row and row.version):
                     raise _Conflict
 
-        # Count this run as a large commit. As a small one, it would use up `COMMITS_MAX` and delay other commands.
+        # Count this run as a large commit. Otherwise it would count against `COMMITS_MAX` and delay other commands.
         self._long_request = request
         self._large += 1
         self._start()
@@ -316,7 +316,7 @@ class Batches:
             return None
         read = [versions for request in batch for versions in request.versions]
         versions = {name: version for each in read for name, version in each.items() if version != CHANGED}
-        # A long run that has claimed keys must commit even if it wrote nothing, because the commit releases them.
+        # A long run that has claimed keys must commit even if it wrote nothing, because a commit ends the claim.
         has_claims = staged.long_run is not None and batch[0].losses
         if not (staged.changes or staged.messages or has_claims or (staged.loaded and sender.is_known)):
             if all(map(self._is_current, batch)):

@@ -66,7 +66,7 @@ def check_seconds(name: str, value: int | None, highest: int) -> None:
 
 
 def visibility_ms_of(asked_s: int | None) -> int:
-    """Converts a VisibilityTimeout to ms. None gives 0, which means the queue's default. So 0 s gives 1 ms."""
+    """Converts a VisibilityTimeout to ms. 0 s becomes 1 ms, because the result 0 selects the queue's default."""
     if asked_s is None:
         return 0
     highest = NUMBERS["VisibilityTimeout"][1]

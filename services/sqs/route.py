@@ -134,8 +134,8 @@ class SqsResource(web.DynamicResource):
     async def _carry_out(self, row: Row, call: SqsCall, params: Shape) -> Shape | None:
         """Runs the operation. If the outcome is unknown and the request has an idempotency key, retries once.
 
-        The outcome is unknown when the leader fails. The SDK would also retry after a 503. But a proxy would then
-        consider this node broken, and might send the SDK's retry to the failed leader.
+        The retry must fit into the request timeout. Leaving it to the SDK would be worse: after a 503, a proxy
+        considers this node broken, and may send the SDK's retry to the leader that has just failed.
         """
         has_key = call.key is not None
         now = asyncio.get_running_loop().time

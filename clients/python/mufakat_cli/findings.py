@@ -95,7 +95,7 @@ def findings_of(
         *chain(
             _groups_down(members, groups),
             _too_old(too_new, members, responses),
-            # Skip groups whose data is too new for some node's release. `_leaders` would report that data as lost.
+            # Skip groups whose data is too new for some node. Otherwise `_leaders` would report the data as lost.
             _leaders([member for member in members if member.group not in too_new_anywhere]),
             _nodes_down(status, members, responses, groups),
             _disconnected_from_leader(responses),
@@ -134,8 +134,8 @@ def _too_old(
 
 
 def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
-    # Skip groups that have a ready node, which proves that a majority is running. Counting their responding nodes
-    # could give a false alarm, because nodes of an older release cannot be queried and appear to be down.
+    # Skip groups that have a ready node, which proves that a majority is running. The count below could give a false
+    # alarm for such a group, because nodes of an older release cannot be queried and appear to be down.
     ready = {member.group for member in members if member.state == "running"}
     for group in dict.fromkeys(member.group for member in members if member.group not in ready):
         hosts = [member for member in members if member.group == group]

@@ -41,7 +41,7 @@ KEEP_EXPIRY = -1
 #: `ttl_ms` of a removal that follows a write of the same key, such as `SET` and `DEL` in one transaction. Redis's
 #: `WATCH` must see this as a change, even if the key is missing both before and after the commit.
 TRANSIENT = 0
-#: Like `TRANSIENT`, but subscribers of key events are not told of a deletion. Used for the old key of a `RENAME`.
+#: Like `TRANSIENT`, but Redis clients get no keyspace notification of a deletion, as for the old key of a `RENAME`.
 MOVED = -2
 
 #: `(key, kind, base, splices)` writes a Redis collection, such as a list, to `key`. It starts from the elements that
@@ -129,7 +129,8 @@ class Fill(Struct, frozen=True):
     `asker` identifies the current process of the serving node.
 
     `claim` is the request's `Idempotency-Key`, or empty. A retry with the same claim gets the same lease, through
-    any node. A retry through another node moves the lease to that node. With `beside`, both nodes have the lease.
+    any node. A retry through another node moves the lease to that node. With `beside`, the previous node also keeps
+    the lease, until it gives the lease back.
 
     `claim` is None in entries of log version 0. In that version, granting a lease a second time changed no state.
     Such entries still behave that way, so that an old log replays to the same state.
@@ -202,7 +203,7 @@ class Barrier(Struct, frozen=True):
     """Changes nothing and returns the entry's cluster time.
 
     The leader delays the response until no node can serve an outdated line from its local cache. Here, a line is
-    outdated if it was removed or had expired before this entry.
+    outdated if it was removed before this entry, or had expired by the entry's time.
     """
 
     OP: ClassVar[str] = "barrier"

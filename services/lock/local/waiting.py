@@ -8,7 +8,7 @@ A request that cannot be granted at once joins the lock's wait list. Then one of
 - The client disconnects, no decision arrives in time, or the node stops. The node cancels the request, and retries
   until the cancellation is confirmed (`services.replicated.cancellations`).
 
-A *hold* is one grant of one key. If a request is granted after its client has left, the node releases the lock.
+If a request is granted after its client has left, the node releases the lock.
 """
 
 import asyncio
@@ -53,7 +53,7 @@ class CancelledRequest(NamedTuple):
 def _cancel_all(requests: tuple[CancelledRequest, ...]) -> CancelWaits:
     """Builds one command that cancels the requests. Naming one key of a request would not be enough:
 
-    - If that key was already released, the state machine could not find the request through it.
+    - The state machine finds a request by its keys, and the named key may already be released.
     - Before version 8 of the log format, a cancellation releases only the keys that it names.
     """
     return CancelWaits(tuple((key, each.owner, each.waiter) for each in requests for key in each.keys))
@@ -99,7 +99,7 @@ class Wait:
 
     @property
     def grant_or_cancelled(self) -> dict[str, Any]:
-        """The grant if it has arrived, otherwise `CANCELLED_ANSWER`. A proposal may be granted despite an error."""
+        """The grant if it has arrived, otherwise `CANCELLED_ANSWER`. A grant can arrive even if proposing failed."""
         outcome = self.outcome
         if outcome.done() and not outcome.cancelled() and not outcome.exception() and outcome.result()["ok"]:
             return outcome.result()
@@ -213,8 +213,8 @@ class LockWaits:
         return answer
 
     def _was_cancelled(self, command: Acquire | AcquireMany, answer: dict[str, Any]) -> bool:
-        """Returns True if `answer`, a stored result that a retry received, grants a lock that was since released.
-        Only log version 0 returns such outdated grants."""
+        """Returns True if `answer` grants a lock that is already released. This happens only in log version 0,
+        where a retry gets the stored grant even after the request was cancelled."""
         if machine_of(self._node).version > VERSION_0 or "token" not in answer:
             return False
         return not self.machine.validate(command.key, answer["token"])["ok"]

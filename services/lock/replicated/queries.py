@@ -45,7 +45,7 @@ def _shown(first: Hold, more: dict[str, Hold] | None, count: int, time_ms: int =
 
 def refusal(reason: str, lock: Lock | None, time_ms: int, detail: str = "") -> Answer:
     """Returns the result of an acquire that was not granted. `current` is the holder with the lowest token, or
-    None. Other holders are left out of `holders` if they expired by `time_ms`, but may count in `holder_count`."""
+    None. `holders` omits other holders that expired by `time_ms`. `holder_count` may still include them."""
     if lock is None or (first := lock.first) is None:
         return {
             "ok": False,

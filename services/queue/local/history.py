@@ -6,7 +6,7 @@ from mufakat_server.common.item_history import ItemHistory
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: The oldest queues, up to this number, are always recorded. Any other queue is recorded only on request.
+#: This many queues are always recorded: the oldest, so that the selection is stable. Others are recorded on request.
 QUEUES_RECORDED_MAX = 200
 
 _GAUGES = ("ready", "in_flight", "delayed", "dead")

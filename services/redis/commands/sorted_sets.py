@@ -24,7 +24,7 @@ from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
 
 #: When a command's work is counted, a member with its score costs as much as this many plain elements.
 SCORED_WEIGHT = 5
-#: Removing more than this many members rebuilds the set from the remaining members, if these are the minority.
+#: If a command removes more than this many members, and over half of the set, the set is rebuilt from the rest.
 REBUILT_MIN = 1000
 
 _MEMBER_AT = len(BY_SCORE) + SCORE_BYTES
@@ -35,7 +35,7 @@ Scored = tuple[bytes, float]
 
 
 class SortedSet(Container):
-    """Stores each member twice in one ordered list: in the first half by member, in the second half by score."""
+    """Stores each member twice in one list. The first half is sorted by the member's hash, the second by score."""
 
     __slots__ = ()
 
