@@ -54,8 +54,8 @@ class DirectHandler(RequestHandler):
         super().__init__(*arguments, **options)
         # aiohttp's parser and this handler each count the queued requests. The parser pauses when its count reaches
         # the limit. The handler resumes it later, but only if the handler's count has reached the limit, too.
-        # The parser counts one request too many if a body arrives after its head. With equal limits, it would then
-        # stay paused forever.
+        # The parser counts one request too many if a body arrives after its head. So lower the handler's limit by
+        # one. With equal limits, the parser could stay paused forever.
         self._max_msg_queue_size -= 1
         self._find = find
         self.usage = Usage("http", self._loop.time())

@@ -33,9 +33,9 @@ from mufakat_server.raft.yielding import PAUSE_SECONDS, in_slices
 
 #: Maximum number of chunks that are encoded but not written yet.
 ENCODED_MAX = 16
-#: The cost of applying entries is counted in work units of about 10 us, and enough work triggers a snapshot. Taking a
-#: snapshot costs at most one unit per this many bytes. The trigger waits until applying has cost as much as the last
-#: snapshot did. Otherwise a busy node with a large state would spend most of its time on snapshots.
+#: Bytes of a snapshot that cost at most one *work unit* (about 10 us) to produce. Applying entries is counted in work
+#: units too, and enough of that work triggers a snapshot. The threshold is at least the cost of the last snapshot.
+#: Otherwise a busy node with a large state would spend most of its time on snapshots.
 BYTES_PER_WORK = 128
 #: After a failed snapshot, the next attempt waits for this many more entries.
 RETRY_ENTRIES = 1_000

@@ -49,7 +49,7 @@ def propose(raft: Server, configuration: Configuration) -> Index:
 
 
 def on_entries_appended(raft: Server, entries: Sequence[Entry]) -> None:
-    """Activates a newly appended configuration. If one was overwritten, goes back to the one before it."""
+    """Activates a newly appended configuration. If `entries` overwrite a configuration, reverts to the previous."""
     if not raft.configurations.may_change_by(entries):
         return
     _record_membership_change(raft, entries)
@@ -69,13 +69,14 @@ def on_entries_appended(raft: Server, entries: Sequence[Entry]) -> None:
             known = raft.new_progress(contact_ms)
             raft.leases.on_joined(peer)
         raft.progress[peer] = known
-    # Recheck pending reads. The acks received so far may be a quorum of the new voters, and may be the last acks.
+    # The acks received so far may already be a quorum of the new voters. Recheck the pending reads now, because
+    # there may be no further ack to trigger that check.
     reads.on_ack(raft)
 
 
 def _record_membership_change(raft: Server, entries: Sequence[Entry]) -> None:
     """Records the time of a membership change, so that a leader can wait until a removed node's read lease expires.
-    Checking only the last entry would miss a server that is removed and then added again with the same id."""
+    Checking only the last entry would miss a server that is removed and then replaced by one with the same id."""
     before = raft.configurations.at(entries[0].index - 1)
     for entry in entries:
         if entry.kind is EntryKind.CONFIGURATION:

@@ -152,7 +152,7 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
     response = encoded_response(content)
     if call.undo is not None:
         await deliver(call, partial(write, request, response))
-    # The metrics compute successes as status 200 responses minus declined ones. The middleware counts the 200 after
+    # The metrics compute successes as status 200 minus `"ok": false` responses. The middleware counts the 200 after
     # this function returns. So do not await below: a Prometheus scrape in between would see too few successes.
     count_declined(operation, call.context, answer)
     return response

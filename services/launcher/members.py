@@ -276,7 +276,7 @@ def _all_endpoints(context: LauncherContext, target: Target, node_id: str = "") 
         hosts = [member for member in view.nodes if target.group in member.node.groups]
         yield _endpoints(calls, hosts, target.group, node_id)
         return
-    # Nodes that host the same groups form one `Endpoints`. If `node_id` is known, yield only the one with that node.
+    # Nodes that host the same groups form one `Endpoints`. If one of them has `node_id`, yield only that one.
     kinds = dict.fromkeys(node.groups for node in backend.topology.nodes)
     own = [member.node.groups for member in view.nodes if member.node.id == node_id and member.node.groups in kinds]
     for groups in own or kinds:

@@ -44,7 +44,7 @@ class Request(Struct, eq=False):
     answered: asyncio.Future[list[Any]]
     #: Called when the request has succeeded. A request that has `on_done` gets its own batch.
     on_done: OnDone | None
-    #: Per command run: its reply or error, the versions that it read, and the staged changes that it overwrote.
+    #: For each executed command: its reply or error, the versions it read, and the staged changes it overwrote.
     outcomes: list[Any] = []
     versions: list[Mapping[str, int]] = []
     replaced: list[list[tuple[str, StagedChange | None]]] = []
@@ -65,8 +65,8 @@ class Request(Struct, eq=False):
 
 class BatchBuilder:
     def __init__(self) -> None:
-        #: Requests that must wait until this node has caught up with the log. They either list keys, or call a script
-        #: that is unknown here. A client may have loaded that script through another node.
+        #: Requests that must wait until this node has caught up with the log. They either list keys (as `SCAN` does),
+        #: or call a script that is unknown here. A client may have loaded that script through another node.
         self.behind: list[Request] = []
         #: Requests that must wait until the cluster has enabled collections and pub/sub.
         self.early: list[Request] = []

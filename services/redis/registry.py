@@ -20,7 +20,7 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.replicated.envelope import propose
 
-#: Maximum memory for the subscriptions and blocked commands of a node's clients; overhead per channel or key name.
+#: Maximum memory for a node's subscriptions and blocked commands, and the bytes added for each channel or key name.
 WAITING_BYTES_MAX, NAME_OVERHEAD_BYTES = 64 << 20, 500
 ROWS_PER_ENTRY_MAX = 500
 
@@ -29,7 +29,7 @@ class Registry:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         self._node = context.nodes[GROUP]
-        #: This node's current numbers by `(kind, name)`. A row is *dirty* if the table may have another number.
+        #: This node's current numbers by `(kind, name)`. A row is *dirty* if the table's copy may be outdated.
         self._numbers: dict[tuple[int, bytes], int] = {}
         self._dirty: dict[tuple[int, bytes], None] = {}
         #: One future for each waiting call of `flush`.
@@ -72,7 +72,7 @@ class Registry:
         self.send()
 
     async def flush(self) -> None:
-        """Waits until all earlier changes are replicated, or until that has failed."""
+        """Waits until all earlier changes are replicated, or until the replication has failed."""
         if self._is_sending:
             self._flushes.append(asyncio.get_running_loop().create_future())
             await self._flushes[-1]

@@ -20,9 +20,9 @@ from mufakat_server.services.replicated.machine import machine_of
 
 #: Maximum number of retries of a commit after an unknown outcome.
 RETRIES_MAX = 3
-#: Maximum cost of applying the commit of one large command, in steps of about 0.1 us. The limit is high for BullMQ,
-#: which moves up to 1,000 jobs in one script and makes no progress if that script fails. Applying such a commit
-#: takes about twice as long as other log entries.
+#: Maximum cost of applying the commit of one large command, in *steps* (an arbitrary unit of CPU time). Such a
+#: commit may take about twice as long as other log entries are allowed to. The job queue BullMQ needs this much: it
+#: moves up to 1,000 jobs in one script, and makes no progress if that script fails.
 ENTRY_STEPS_MAX = 1_500_000
 #: Steps to apply a commit: per key, per written or deleted key, per tag, per splice, and per element or message.
 KEY_STEPS, WRITE_STEPS, TAG_STEPS, SPLICE_STEPS, ELEMENT_STEPS = 50, 250, 50, 280, 10
@@ -71,7 +71,7 @@ class Sender:
         self, versions: Mapping[str, int], staged: StagedChanges, subscriptions: int | None
     ) -> dict[str, Any]:
         """Commits `staged` if its keys still have these `versions`. If `subscriptions` is set, the table of
-        subscribers and blocked clients must also have that version. Returns the result, or raises `RaftError`."""
+        Pub/Sub subscriber counts must also have that version. Returns the result, or raises `RaftError`."""
         self.changing = staged.changes.keys()
         try:
             return await self._send(versions, staged, subscriptions)
@@ -105,7 +105,7 @@ class Sender:
             except OutcomeUnknown as error:
                 unknown = error
             except RaftError as error:
-                # This attempt was not applied. If an earlier attempt may have been, the outcome is still unknown.
+                # This attempt was not applied. But if an earlier attempt had an unknown outcome, report that instead.
                 if unknown is None:
                     raise
                 if isinstance(error, NoQuorum):

@@ -6,7 +6,7 @@ once, and the lists of a crashed node disappear.
 
 The log command `Fill` reads a key, and takes the lease if the key is missing. This node has at most one `Fill` in
 progress per key, and all callers that arrived before it was proposed share its result. So any number of callers
-need only one log entry per round trip.
+at one node need only one log entry per round trip.
 
 A caller's *claim* is the `Idempotency-Key` of its request. A retry with the same claim gets the same lease.
 
@@ -302,7 +302,7 @@ class FillCoordinator:
     def _pass_lease(
         self, key: str, token: int, claim: str, answer: dict[str, Any], callers: tuple[Caller, ...]
     ) -> None:
-        """Passes the lease to every caller that has this claim. If `claim` is empty, only the first one gets it."""
+        """Passes the lease to all callers with this claim. If `claim` is empty, only one such caller gets it."""
         given = self._held_leases.get(key)
         if given is None or given.token != token:
             given = HeldLease(token)

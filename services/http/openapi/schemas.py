@@ -216,7 +216,7 @@ def _rules(kind: type[Struct], properties: Mapping[str, Schema]) -> Iterator[Sch
 
 
 def _given(properties: Mapping[str, Schema], name: str) -> Schema:
-    """Returns a schema that matches if the field is set. Null, false and "" count as set only in a `Raw` field."""
+    """Returns a schema that matches if the field is set. Null, false and "" mean unset, except in a `Raw` field."""
     schema = properties[name]
     if schema.get("type") == "boolean":
         return {"required": [name], "properties": {name: {"const": True}}}
@@ -228,7 +228,7 @@ def _given(properties: Mapping[str, Schema], name: str) -> Schema:
 
 
 def _response_schema(kind: type[Struct], schema: Schema) -> Schema:
-    """Returns the schema of a response. Every field is required, unless its default is UNSET (it may be omitted)."""
+    """Returns the schema of a response. Every field is required, except for fields whose default is UNSET."""
     schema["required"] = []
     for field in msgspec.structs.fields(kind):
         shown = schema["properties"][field.encode_name]
@@ -281,7 +281,7 @@ def choices_in(kind: type[Struct]) -> tuple[tuple[str, ...], ...]:
 
 
 def is_ignored(kind: type[Struct], field: Any) -> bool:
-    """Returns True if the server accepts but ignores the field: it is optional, `Raw`, and excludes no other."""
+    """Returns True if the server accepts but ignores the field: an optional `Raw` field outside of `choices_in`."""
     is_anything = field.type is Raw and not field.required
     return is_anything and not any(field.encode_name in choice for choice in choices_in(kind))
 

@@ -116,8 +116,9 @@ class WaitLists:
     def _is_waited_for(self, context: ApplyContext, lock: Lock, asked: Acquire | Waiter) -> bool:
         """Returns True if the request `asked` must queue behind a waiter. Normally, any waiter is enough for that.
 
-        But if the key is in `unmoved`, the step limit has kept its list from advancing. Waiters that timed out, or
-        whose once-only work (`period`) is done, are then ignored. A shared request also ignores shared waiters.
+        The exception is a list that could not advance because of the step limit (its key is in `unmoved`). There,
+        these waiters are ignored: waiters that timed out, waiters whose work is already done (`period` labels work
+        that runs only once), and shared waiters if the request is shared, too.
         """
         if not lock.queue or asked.key not in self._tables.unmoved:
             return bool(lock.queue)

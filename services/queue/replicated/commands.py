@@ -13,8 +13,8 @@ from typing import Any, ClassVar
 
 from msgspec import Struct
 
-#: The optional fields of an `Enqueue`: `(group, dedup_id, until_done, headers)`. Further messages with the same
-#: `dedup_id` are dropped for the queue's `dedup_window`, or, with `until_done`, until this message is done.
+#: The optional fields of an `Enqueue`: `(group, dedup_id, until_done, headers)`. Later messages with the same
+#: `dedup_id` are dropped: with `until_done`, until this message is removed or dead; otherwise during `dedup_window`.
 More = tuple[str, str, bool, bytes]
 
 #: The first fields of an `Enqueue`: `(queue, payload, priority, delay_ms, ttl_ms)`.
@@ -81,7 +81,7 @@ class Dequeue(Struct, frozen=True):
     max: int = 1
     #: 0 means the visibility timeout of the queue.
     visibility_ms: int = 0
-    #: True for a long poll. If the queue is empty, the result is then the provisional `{"waiting": True}`.
+    #: True for a long poll. An empty queue then gives the result `{"waiting": True}`, and the node tries again later.
     waits: bool = False
     #: The name of the consumer and the node that it called. Empty if unknown.
     consumer: str = ""

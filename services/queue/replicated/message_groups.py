@@ -24,7 +24,7 @@ from mufakat_server.services.queue.replicated.sharded_table import ShardedTable
 
 #: Maximum number of waiting positions in a tuple. Each change copies the tuple, so larger groups use a sorted set.
 TUPLE_MAX = 64
-#: Maximum number of new positions that are not sorted yet. Many become active at once and never need sorting.
+#: Maximum number of new positions that are not sorted yet. Sorting is deferred, as many become active right away.
 UNSORTED_MAX = 1024
 
 
