@@ -32,7 +32,7 @@ from mufakat_server.raft.errors import NoLeader, NoQuorum, NotDone, Overloaded
 
 #: A client's quota: the maximum number of commands that it has in flight in one group.
 QUOTA = 512
-#: The smaller quota, used while another client is light and active. Also the number that makes a client heavy.
+#: The smaller quota, used while another client is light and active. With this many in flight, a client is heavy.
 CONTENDED_QUOTA = 16
 #: A client stays heavy for this long after it drops below `CONTENDED_QUOTA`. A light client counts as active for
 #: this long after its last command finished.
@@ -203,7 +203,7 @@ class NodeQuotas:
     """Holds the state that all client quotas of a node share.
 
     Limits the commands that wait because of a quota. Also tells a client whether another light client is active.
-    For that it tracks the last two light clients, because the asking client can be only one of the two.
+    Tracking the last two light clients is enough for that: at least one of them is not the client that asks.
 
     Args:
         count_max: maximum number of waiting commands.

@@ -77,7 +77,7 @@ class LogContents:
     base_index: Index = 0
     #: Term of the entry at `base_index`; 0 if it is not known.
     base_term: Term = 0
-    #: The entries from `base_index + 1` on, without gaps. The snapshot may already cover the first of them.
+    #: The entries from `base_index + 1` on, without gaps. The snapshot may already cover some of them.
     entries: list[Entry] = field(default_factory=list)
     segments: list[Segment] = field(default_factory=list)
     #: Checksum seed of the last segment.
@@ -227,7 +227,7 @@ def _read_segment(contents: LogContents, raw: bytes, path: Path, sequence: int, 
             if not durable <= at.durable <= at.offset:
                 raise MalformedBody(f"durable offset {at.durable} after {durable}")
             if at.type == RecordType.ENTRY:
-                # `read_entries` stopped because this entry lacks the next index. So it overwrites earlier entries.
+                # This entry does not have the next index. A lower index overwrites entries; a higher one is an error.
                 contents.replace_from(decode_entry(at).index)
                 continue
             contents.apply(at)
@@ -244,7 +244,7 @@ def _read_segment(contents: LogContents, raw: bytes, path: Path, sequence: int, 
 
 
 def _check_previous_segment(contents: LogContents, start: SegmentStart) -> None:
-    """Checks that the previous segment has as many intact bytes as `start` says. Only the last one may be torn."""
+    """Checks that the previous segment has `start.previous_bytes` intact bytes. Only a log's end may be torn."""
     if contents.segments and contents.segments[-1].size != start.previous_bytes:
         previous = contents.segments[-1]
         raise CorruptLog(
@@ -269,7 +269,7 @@ def check_torn(raw: bytes, damaged: int, seed: int, path: str) -> None:
     function returns, the last batch was never completely durable and may be truncated.
 
     The damage is corruption if an intact record follows it and one of these is true:
-    - The record was written after the damaged bytes were synced. Its field `durable` is the synced size of the file.
+    - The record's field `durable` shows that the damaged bytes were already synced when the record was written.
     - There is no zeroed sector between the damage and the record. A power loss would have left whole sectors empty.
 
     Raises:

@@ -82,8 +82,8 @@ _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
     "request_vote": RequestVote,
     "append_entries": AppendEntries,
 }
-#: These replies count towards quorums, so they are rejected if the sender has lost its disk since it joined.
-#: ReadIndex is not listed: only a leader handles it, and a leader makes the same check for every request.
+#: These replies count towards quorums, so they are rejected if the sender has lost its disk since it joined. A
+#: ReadIndex request also counts, but is not listed: only a leader uses it, and a leader checks every sender's disk.
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
 logger = get_logger("raft.transport")

@@ -2,7 +2,7 @@
 
 - A line that this node has cached is served without asking another node (a *local hit*, `source: local`).
 - Otherwise, a read with `stale_ok` is served from this node's replica, which may be outdated (`source: replica`).
-- A missing key is confirmed by a ReadIndex round (`hit: false`). A recently removed key needs a fill instead.
+- A missing key needs a ReadIndex round but no log entry (`hit: false`). A recently removed key takes the next path.
 - Any other read is a *fill*: a `Fill` command in the log, after which this node may cache the line. With `wait` or
   `lease_ttl`, a missing key always needs a fill, which may grant the fill lease (the right to compute the value).
 

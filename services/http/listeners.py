@@ -87,7 +87,7 @@ async def _close_idle_connections(runner: ListenerRunner, _: web.Application) ->
 def peer_runner(
     app: web.Application, peers_app: web.Application, quotas: descriptors.ConnectionQuotas, **options: Any
 ) -> ListenerRunner:
-    """Returns the runner for the peer port. It has no lower limit per IP address: all peers may run on one host."""
+    """Returns the runner for the peer port. One IP address may use all connections: peers may share a host."""
     limits = Limits(connections_max=quotas.peers, connections_per_address_max=quotas.peers)
     return _runner(app, peers_app, "peers", limits, **options)
 

@@ -36,7 +36,7 @@ PIPELINES_SECONDS_MAX, COMMANDS_SECONDS_MAX = 0.5, 2.0
 READ_SECONDS = 0.1
 #: Maximum time that a node waits for its connections to close.
 CLOSE_SECONDS_MAX = 0.5
-#: `_reconnect_go_redis` runs a second time after this delay.
+#: Delay between the two attempts to move go-redis clients to another Sentinel (`_reconnect_go_redis`).
 RECONNECT_AGAIN_SECONDS = 3.0
 
 log = SparseLog(get_logger("services.redis"))
@@ -141,8 +141,9 @@ class RedisListener:
     def _reconnect_go_redis(self) -> None:
         """Makes go-redis clients choose another Sentinel if they use this node as both Sentinel and master.
 
-        A frozen master could not report its own failure. go-redis queries its Sentinel only when it opens a
-        connection, so this closes its connections. Those with a subscription, `WATCH` or blocked command stay open.
+        If this node froze, no Sentinel would tell those clients to switch. go-redis queries its Sentinel only when it
+        opens a connection. So this method closes each go-redis connection between two commands, and the library
+        reconnects. Connections with a subscription, `WATCH` or blocked command stay open.
         """
         if self._is_leaving or not self.sentinel.declines(AGREED_NAME):
             return

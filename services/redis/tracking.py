@@ -46,8 +46,8 @@ class TrackedClient:
         self.prefixes: tuple[bytes, ...] = ()
         #: The `OPTIN` or `OPTOUT` option of `CLIENT TRACKING`, in lower case. Empty if the client gave neither.
         self.choice = ""
-        #: `CLIENT CACHING` turns tracking on (with `optin`) or off (with `optout`) for one command. These flags say
-        #: whether it applies to the current command and to the next command.
+        #: `CLIENT CACHING` turns tracking on (with `optin`) or off (with `optout`) for one command. The first flag is
+        #: True if that is the current command, and the second flag if it is the next command.
         self._is_overridden = self.is_next_overridden = False
         #: `NOLOOP`: the client gets no invalidations for its own changes.
         self.skips_own = False
@@ -142,8 +142,8 @@ class Tracking:
         self._drop(client)
 
     def note(self, client: TrackedClient, versions: Mapping[str, int]) -> None:
-        """Tracks the keys that the client has read. `versions` has the version that it read of each key, or 0 if the
-        key was missing. The caller must send the reply next, with no `await` in between."""
+        """Tracks the keys that the client has read. `versions` maps each key to the version that was read, or to 0
+        for a missing key. The caller must send the reply next, with no `await` in between."""
         machine = self._node.machine.inner
         for key, version in versions.items():
             line = machine.line(key)

@@ -47,8 +47,8 @@ TASKS = {
     "review_schedules",
     "watch_data",
 }
-#: These tasks compare the wall clock with the due times of messages. They are not postponed, but run right after
-#: each skip. So a message is not late if a skip ends exactly at its due time.
+#: Exceptions among `TASKS`: they are not postponed, but run right after a skip. They compare the wall clock with the
+#: due times of messages. If they were postponed, a message that is due at the end of a skip would be late.
 CLOCK_READERS = {"fire_schedules", "report_dates"}
 #: Callbacks that may also run late: timers of nodes and of the client library, and retries of a TCP connect.
 CALLS = {

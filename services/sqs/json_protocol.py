@@ -26,7 +26,7 @@ class JsonRequest:
     def read(self, kind: type[AnyShape]) -> AnyShape:
         """Decodes the body or raises `SqsError`. Ignores unknown members, which newer SDKs may send."""
         # Estimate the number of strings cheaply: each has two unescaped quotes. In a string such as "a\\", the
-        # closing quote looks escaped, so a request with such strings can reach twice the limit.
+        # closing quote looks escaped and is not counted. So at worst, twice `STRINGS_MAX` strings pass this check.
         if self._body.count(b'"') - self._body.count(b'\\"') > 2 * STRINGS_MAX:
             raise SqsError("InvalidParameterValue", f"The request has more than {STRINGS_MAX} names and values.")
         try:

@@ -25,7 +25,7 @@ Undo = Callable[[Mapping[str, Any] | None], None]
 #: Parses a JSON number that has a decimal point or an exponent.
 ParseFloat = Callable[[str], Any]
 
-#: Called when a connection is lost. The node will soon requeue the messages that it delivered on this connection. To
+#: Called when a connection is lost. The node may soon requeue the messages that it delivered on this connection. To
 #: keep them, the client must quickly extend their visibility timeout through another connection.
 OnLost = Callable[[], None]
 

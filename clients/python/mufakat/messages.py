@@ -7,7 +7,8 @@ delivery does not count as an attempt. A message in progress is requeued if its 
 this process dies. A failure of the delivering node does not requeue it, because the consumer can extend the
 visibility timeout through any node. The consumer does so until the message is settled, however long that takes.
 
-A *suspect* is a message that may have crashed an earlier consumer. No other message is processed while it runs.
+A *suspect* is a message that may have crashed an earlier consumer. The client runs it alone, with the exceptions
+that `_isolation` describes.
 """
 
 from __future__ import annotations
@@ -165,8 +166,8 @@ class Message(Generic[Payload]):
         self._has_ended = True
         if self._lost:
             return False
-        # The message stays unsettled if the cluster rejects its follow-up messages (`then`). So with follow-ups, free
-        # the message's slot in the consumer (`on_ended`) only after the response.
+        # The message stays unsettled if the cluster rejects its follow-up messages (`then`). So with follow-ups, wait
+        # for the response before calling `on_ended`, which lets the consumer receive another message.
         may_stay = "then" in more
         if not may_stay:
             self._consumer.on_ended()
@@ -204,7 +205,7 @@ class Message(Generic[Payload]):
         """Stops the handler, because the message was cancelled or requeued, or because the client was closed."""
         if not self._has_ended and not self._lost:
             self._lost = True
-            # Free the message's slot now. Otherwise the slot would stay taken until this object is garbage-collected.
+            # Let the consumer receive another message now, and not only when this object is garbage-collected.
             self._consumer.on_ended()
             # A handler that closes the client itself must not be cancelled during that call.
             if self._body is not None and not (is_closed and self._body.is_current_task):
@@ -233,7 +234,7 @@ class Consumer(Holder):
         #: Maximum number of messages to request at once. `pause` sets it to 1, and each taken message adds 1.
         #: Without this slow start, each of several suspects in a row would fetch a full buffer and requeue it.
         self._window = sys.maxsize
-        #: Number of free slots that are not offered to the node yet, because they exceed `_window`.
+        #: Number of further messages that the consumer has room for, but has not requested because of `_window`.
         self._withheld = 0
         #: True if the latest message was requested from inside the handler of another message.
         self.is_nested: bool = False

@@ -171,7 +171,7 @@ class Cluster:
     def read_pages(
         self, operation: str, rows: str, limit: int, *, page_max: int | None = None, **fields: Any
     ) -> dict[str, Any]:
-        """Reads up to `limit` rows, page by page, and merges the pages. `rows` names the field that has the rows."""
+        """Reads pages until the field `rows` has `limit` items, and merges them. `next` is the cursor for more."""
         found: list[Any] = []
         after = fields.pop("after", None)
         while True:

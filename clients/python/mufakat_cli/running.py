@@ -81,7 +81,7 @@ async def end(process: asyncio.subprocess.Process) -> None:
 def add_signal_handlers(numbers: Iterable[signal.Signals], on_signal: Callable[[signal.Signals], None]) -> None:
     """Installs `on_signal` as the handler of each signal that is not ignored."""
     for number in numbers:
-        # `nohup` and a shell's `&` ignore some signals on purpose. With a handler, the command would not ignore them.
+        # `nohup` and a shell's `&` ignore some signals. A handler would keep the command from inheriting that.
         if signal.getsignal(number) is not signal.SIG_IGN:
             asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
 
@@ -90,7 +90,7 @@ class LockedCommand:
     """Runs a command while a lock is held. An instance is used once.
 
     Args:
-        lock_with: creates the lock, given the seconds to wait. It uses the name that `period` has at that moment.
+        lock_with: creates the lock, given the seconds to wait. Each call reads the current name of `period`.
         wait: seconds to wait for the lock; None means no limit.
         period: with `--once`, the period (such as today) in which the command may succeed only once.
     """
@@ -224,7 +224,7 @@ class Worker:
         self._concurrency = concurrency
         self._idle_s = idle_s
         self._working: set[asyncio.Task[None]] = set()
-        #: Ids of messages whose latest attempt failed. They affect only the exit code after `idle_s`.
+        #: Ids of messages whose latest attempt failed. Recorded only if `idle_s` is set, to choose the exit code.
         self._failed: set[str] = set()
         self._idle_since_s = time.monotonic()
         #: True if the last request for a message failed because the cluster was unavailable.
@@ -278,7 +278,7 @@ class Worker:
                 continue
             left_s = self._idle_left_s()
             if self._working:
-                # A command is running, so the worker cannot exit yet. With `--idle 0`, this would be a busy loop.
+                # The worker cannot exit while a command runs. Without a minimum wait, `--idle 0` would busy-loop.
                 left_s = max(left_s, TAKE_SECONDS_MIN)
             message = await self._take(queue, min(left_s, TAKE_SECONDS))
             if message is not None:

@@ -20,7 +20,7 @@ import msgspec
 
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 
-#: A client may retry its request at other nodes. At most this many of them are also granted the client's lease.
+#: If a client retries at other nodes, up to this many of them are granted its lease too. Further retries must wait.
 EXTRA_GRANTS_MAX = 16
 
 #: Maximum number of remembered tag invalidations. Above it, the oldest invalidation is forgotten. Its tag is then

@@ -2,9 +2,9 @@
 
 `Receive` is a `Dequeue` with the rules of Amazon SQS. These are its differences:
 
-- The flag `several` allows several messages of one message group in a batch. A `Receive` then empties one group
-  before it starts the next, so a consumer blocks few groups. Example: groups a and b have the messages a1, b1, a2,
-  b2. A `Dequeue` of two messages returns a1 and b1, and a `Receive` returns a1 and a2.
+- With the flag `several`, both commands may return several messages of one message group. But only a `Receive`
+  empties one group before it starts the next, so that a consumer blocks few groups. Example: groups a and b have the
+  messages a1, b1, a2, b2. A `Dequeue` of two messages returns a1 and b1, and a `Receive` returns a1 and a2.
 - The default limit of messages in flight is higher. At that limit, a long poll waits instead of failing.
 - A retry with the same idempotency key restarts the visibility timeout (`renew`).
 - The result has `received_ms` and `due_ms`, the start and the end of the visibility timeout in cluster time.
@@ -73,8 +73,8 @@ class Dequeuer:
         """Restarts the visibility timeouts for a retried `Receive`. `kept` is the result of the first attempt.
         `current` has `(delivery, message)` for each of its messages that is still in flight.
 
-        Returns False if `kept` cannot be returned again: it is empty, too old or above `command.max`, or one of its
-        deliveries has ended. The retry then runs as a new `Receive`, because a partial batch could skip a message.
+        Returns False if the retry must run as a new `Receive`: `kept` is empty, too old or longer than `command.max`,
+        or one of its deliveries has ended. Repeating only a part of the batch could make the consumer skip a message.
         """
         is_whole_batch = 0 < len(current) == len(kept["messages"]) <= command.max
         if not is_whole_batch or context.time_ms - kept["received_ms"] >= RECEIVE_RETRY_MS:

@@ -151,8 +151,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
 
 NO_DETAILS = Details()
 #: After this many deliveries in a row that end in a timeout or disconnect, a message is *suspect*: it may be what
-#: crashes the consumers. A consumer then processes no other message at the same time. With a value of 1, any crash
-#: of a consumer's host would make harmless messages suspect.
+#: crashes the consumers. A consumer then processes no other message at the same time. If this limit were 1, any
+#: crash of a consumer's host would make harmless messages suspect.
 SUSPECT_UNANSWERED = 2
 #: Shared `Details` objects, one per value of `unanswered`. They save memory if a message has no other details.
 _ONLY_UNANSWERED = (None, *(Details(unanswered=count + 1) for count in range(SUSPECT_UNANSWERED)))

@@ -2,10 +2,11 @@
 
 Each iteration of the event loop handles one page of keys. Keys are listed in a fixed order, so no key is missed
 unless it is created or deleted meanwhile. `SCAN` orders keys by checksum, and the other commands by name. In a
-transaction or script, a command gets only one page. An access token may limit a client to certain key prefixes.
+transaction or script, a command gets only one page. If a client's access token allows only certain key prefixes, the
+client sees, counts and deletes only those keys.
 
-A key is stored under a *name*. A text key of database 0 is its own name (a *plain* name). Every other key gets an
-*escaped* name, which consists of `ESCAPE`, the database number and the percent-encoded key.
+A key is stored under a *name*. In database 0, a key of ordinary text is its own name (a *plain* name). Every other
+key gets an *escaped* name, which consists of `ESCAPE`, the database number and the percent-encoded key.
 """
 
 import asyncio
@@ -37,8 +38,8 @@ SCANNED_MAX = 10_000
 #: If at most this many keys start with the pattern's literal prefix, `SCAN` sorts only these keys by checksum.
 ORDERED_MAX = 1_000
 #: A `SCAN` cursor is this number plus the checksum at which the scan continues. The sum fits a JavaScript number.
-#: Any other cursor restarts the scan, which may repeat keys but omits none. For example, older releases issue random
-#: cursors up to 2**47.
+#: Nodes of older releases issue random cursors up to 2**47. Such a cursor, like any unknown cursor, restarts the
+#: scan. A restart may repeat keys but omits none.
 CURSOR_BASE = 1 << 48
 #: `SWAPDB` starts a new page after it has written this many bytes.
 SWAPPED_BYTES_MAX = 1 << 20
@@ -55,7 +56,7 @@ class NameRanges(NamedTuple):
 
 
 def ranges_of(database: int, allowed: tuple[bytes, ...], prefix: bytes = b"") -> NameRanges:
-    """Returns ranges that cover the keys with `prefix`, within the `allowed` prefixes. They may cover extra keys."""
+    """Returns ranges within the `allowed` prefixes. They cover all allowed keys with `prefix`, and perhaps more."""
     prefixes = narrowed(allowed, prefix)
     plain = [each for each in prefixes if not database and ESCAPE.encode() not in each]
     return NameRanges(
@@ -252,9 +253,9 @@ def _swapped(arguments: Arguments) -> tuple[int, int]:
 
 
 def _swap(databases: tuple[int, int], found: list[bytes], bytes_max: float, staged: StagedChanges) -> int:
-    """Swaps keys between the two databases until `bytes_max` bytes are written. Returns the number of keys."""
-    # A key grows when it leaves database 0, because its name is escaped. `consumes` lets the command use reserve
-    # memory, so that a full cache does not stop it halfway.
+    """Swaps keys between the two databases until `bytes_max` bytes are written. Returns how many it swapped."""
+    # A key grows when it leaves database 0, because its name is escaped. Setting `staged.consumes` lets the command
+    # use reserve memory. Otherwise a full cache could stop the command halfway.
     staged.consumes, before = True, staged.changed_bytes
     for count, key in enumerate(found):
         if staged.changed_bytes - before > bytes_max:
