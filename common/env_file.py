@@ -5,9 +5,9 @@
     export MUFAKAT_LISTEN_HOST="10.0.0.1"
     MUFAKAT_AUTH_TOKENS='admin:pa$$word'
 
-An accepted line means the same as in systemd: `$` is always literal, unlike in a shell or in Docker Compose.
-Backslashes outside single quotes are rejected, because tools interpret them differently. So is a comment after a
-value. An invalid line raises an error and is never skipped, because it may be the line that enables authentication.
+An accepted value means the same as in systemd: `$` is always literal, unlike in a shell or in Docker Compose.
+Two things are rejected, because tools interpret them differently: a backslash outside single quotes, and a comment
+after a value. An invalid line is never skipped, because it may be the line that enables authentication.
 Error messages never include a value, which may be secret.
 """
 

@@ -43,9 +43,9 @@ Send = Callable[[Forward | ForwardReply], bool]
 
 #: Memory of a pending command in addition to its bytes: the proposal, its future and its lookup entries.
 PROPOSAL_OVERHEAD_BYTES = 500
-#: Maximum number of commands that one call of `expire` fails because they found no leader.
+#: Commands that find no leader in time fail. One call of `expire` handles at most this many of them.
 EXPIRED_PER_TURN_MAX = 256
-#: Limits for combining several commands into one *shared* log entry. Applying a large entry would block the loop.
+#: Limits of a *shared* log entry, which combines several commands. Applying a larger one would block the event loop.
 SHARING_MAX = 8
 SHARING_BYTES_MAX = 32 << 10
 
@@ -83,7 +83,7 @@ class Proposal(Struct, eq=False):
 
 
 class AppendedProposals:
-    """The proposals that have a log position, by index. After a leader change, two can have the same index."""
+    """The proposals that have a log position, by index. Proposals at one index may be from different terms."""
 
     def __init__(self) -> None:
         self.by_index: dict[Index, list[tuple[Term, Proposal]]] = {}
@@ -195,8 +195,9 @@ class Proposals:
             self._forward(batch, state.leader)
 
     def on_forward(self, message: Forward, now_ms: int) -> None:
-        """Appends forwarded commands and replies with their log position. `want_commit` sends the empty messages."""
+        """Appends the commands that a follower forwarded, and replies with their log position."""
         if not message.commands:
+            # The follower only asks to be told of the commit at once (see `want_commit`).
             self._core.hurry_commit(message.sender)
             return
         refused, index = "", 0

@@ -89,7 +89,7 @@ class RaftCore(Server):
         return first
 
     def hurry_commit(self, peer: NodeId) -> None:
-        """Leader: sends `peer` the commit index as soon as the current entries commit. Its clients wait for them."""
+        """Leader: tells `peer` at once when the entries now in the log commit. Clients of `peer` wait for that."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.want_commit(self.log.last_index, self.now_ms)
@@ -165,9 +165,9 @@ class RaftCore(Server):
             self.send(messages.Applied(self.id, self.state.leader, self.state.term, 0, index))
 
     def publish_release(self, release: Release, wants: frozenset[NodeId]) -> None:
-        """Leader: announces which write responses may be sent to clients. `release` is `(index, exceptions)`: all
-        entries up to `index`, except those listed. The exceptions wait for the nodes in `wants`, which may still
-        serve the old values from their caches (`raft.core.leases`)."""
+        """Leader: announces which write responses may be sent to clients. A `release` of `(9, (7,))` allows the
+        responses to all entries up to 9, except entry 7. Such exceptions wait for the nodes in `wants`, which may
+        still serve the old values from their caches (`raft.core.leases`)."""
         self.leases.publish(release, wants)
 
     def take_committed(self) -> tuple[Entry, ...]:
@@ -231,8 +231,9 @@ class RaftCore(Server):
         return cluster_time.estimate(self, now_ms)
 
     def time_entry_due_ms(self, due_ms: int) -> int:
-        """Leader: returns the cluster time at which to append an entry for a timer that is due at `due_ms`. A distant
-        timer also needs entries in between: if all nodes restart, cluster time resumes from the last entry."""
+        """Leader: returns the cluster time at which to append an entry for a timer that is due at `due_ms`. For a
+        distant timer, entries are also appended at intervals before that. Otherwise a restart of all nodes would
+        delay the timer too much, because cluster time resumes from the last entry."""
         return min(due_ms, self.log.last_time_ms + self.config.time_entry_ms)
 
     def is_time_proposed(self, due_ms: int, applied_index: Index) -> bool:

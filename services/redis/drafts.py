@@ -10,8 +10,8 @@ from mufakat_server.services.cache.replicated.commands import Edit
 
 #: Approximate size of a splice in a log entry, and of each of its elements, without their contents.
 SPLICE_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES = 16, 4
-#: With very many splices, it is less work for the replicas if the log entry has the whole collection instead. This
-#: requires more than 500 splices, at most 25 elements per splice, and a collection of at most 2 MiB.
+#: With more than 500 splices, the log entry holds the whole collection instead, which is less work for the replicas.
+#: The collection must be small enough: at most 25 times as many elements as there are splices, and at most 2 MiB.
 REWRITTEN_SPLICES_MIN, REWRITTEN_PER_SPLICE_MAX, REWRITTEN_BYTES_MAX = 500, 25, 2 << 20
 
 #: A linked list of splices, newest first.

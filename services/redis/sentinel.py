@@ -95,8 +95,8 @@ class Sentinel:
     def _choose(self, name: str, serving: dict[str, float]) -> str | None:
         if name in self._site:
             return min(serving, key=lambda node: (node < name, node), default=None)
-        # Prefer other nodes, except for `AGREED_NAME`. But always prefer them if this node is not in `redis_site`:
-        # the other Sentinels cannot choose it, so they would disagree with this Sentinel.
+        # A node normally avoids choosing itself. For `AGREED_NAME` it avoids itself only if it is missing from
+        # `redis_site`. The other Sentinels cannot choose such a node, and all Sentinels must agree.
         avoided = self.node_id if name != AGREED_NAME or self.node_id not in self._site else None
         return min(serving, key=lambda node: (serving[node] == UNKNOWN, node == avoided), default=None)
 

@@ -1,6 +1,6 @@
 """Applies the cache's Raft log entries by the rules of log version 0, which the old release `fc3f489` wrote.
 
-Old entries must be replayed by their original rules (`services.replicated.versions`). These differ in three ways:
+Old entries must be replayed by their original rules (`services.replicated.versions`). Unlike in the current rules:
 - The size of a *line* (one cached key) is only the length of its key, value and tags, without any overhead.
 - One write can evict any number of lines.
 - Each log entry frees up to `SWEPT_PER_ENTRY_MAX` expired or invalidated lines, however small its command is.
@@ -37,8 +37,8 @@ class Version0CacheMachine(CacheMachine):
             super()._evict(context)
 
     def hand_over(self, context: ApplyContext, to: CacheMachine) -> None:
-        """Transfers all state to the machine `to`, which uses the current rules. The same lines count as more bytes
-        there. The memory limit `bytes_max` is raised by that difference, so that the lines still fit."""
+        """Transfers all state to the machine `to`, which uses the current rules. These rules count more bytes per
+        line. The memory limit `bytes_max` is raised by the total increase, so that the lines still fit."""
         vars(to).update({name: value for name, value in vars(self).items() if name not in _OWN})
         to._bytes = sum(map(to._bytes_of, to._lines.values()))
         more = to.used()["bytes_max"] - self.used()["bytes_max"]

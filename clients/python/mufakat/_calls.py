@@ -103,8 +103,8 @@ class Calls:
         self._pending += 1
         try:
             if link is not None and (undo is None or each < self.seconds):
-                # Fast path: make the first attempt without `_retry`. This path does not call `undo` at the call's
-                # deadline. So a call with `undo` comes here only if the attempt times out before that deadline.
+                # Fast path: make the first attempt without `_retry`. Only `_retry` calls `undo` for a request that
+                # is cut off by the call's deadline. So with `undo`, the attempt's timeout must be the shorter one.
                 found = await self._try(group, link, operation, body, key, wait + min(each, self.seconds), undo)
                 if not isinstance(found, FailedAttempt):
                     return found

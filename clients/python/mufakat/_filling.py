@@ -10,7 +10,7 @@ The cluster chooses that caller by granting it the fill lease, the right to stor
 
 A value is stored only with a valid lease, and invalidating the key ends the lease. So a value that was computed
 from old data is rejected. A caller that stores no value must release its lease, because other callers wait for it.
-It retries the release until it succeeds, since a lease does not expire while the cache has no leader.
+A failed release is retried until it succeeds. Expiry is no substitute: no lease expires while there is no leader.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ class Filling(Generic[Value]):
                 lease = int(answer["lease"])
                 if self._is_required or refused.may_try(self._name):
                     return lease
-                # The cache has just rejected another caller's value for this key. Compute without storing.
+                # The cache has rejected a value for this key, and no new try is due yet. Compute without storing.
                 self._start(self._release_lease(lease))
                 return None
             wait = WAIT_SECONDS

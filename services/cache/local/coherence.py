@@ -4,8 +4,8 @@ A *line* is a key with its value. A *holder* is a node that may cache the line. 
 the Raft log. A local hit is linearizable, although it contacts no other node. It has three conditions:
 
 1. The local state machine lists this node as a holder of the line.
-2. This node has received the leader's response to its own write or fill of exactly this version (see `grant`). The
-   leader delays that response until no node can serve an older version.
+2. This node itself wrote or filled exactly this version, and that command has completed (see `grant`). The leader
+   delays the completion until no node can serve an older version.
 3. This node's read lease is valid by its own clock. The lease is checked after the value is read.
 
 Request handlers must not check these conditions themselves. They call `may_serve` and respond with the returned line,
@@ -30,8 +30,8 @@ from mufakat_server.services.cache.replicated.line import Line, Transition
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
 
-#: Maximum number of recently removed keys that a node remembers. When it must forget a removal, it assumes, to be
-#: safe, that any missing key may have been removed at that time.
+#: Maximum number of recently removed keys that a node remembers. Beyond that, it forgets the oldest removal. To be
+#: safe, it then assumes that any missing key may have been removed at the time of the forgotten removal.
 REMOVED_MAX = 100_000
 #: Maximum number of outdated removals that one call of `is_surely_absent` forgets.
 FORGOTTEN_PER_CALL_MAX = 100
@@ -92,7 +92,7 @@ class Coherence:
         return granted
 
     def grant(self, key: str, version: int) -> None:
-        """Lets this node serve `version` of `key`. Call this when the leader responds to the node's write or fill."""
+        """Lets this node serve `version` of `key`. Call this when the node's own write or fill has completed."""
         line = self._node.machine.inner.line(key)
         if line is None or line.version != version:
             return
