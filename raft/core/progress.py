@@ -83,7 +83,7 @@ class Progress:
         #: Time at which a delayed commit notice is due, or None.
         self.commit_notice_due_ms: int | None = None
         #: The response to a write is withheld while a node may still serve the old value (`raft.core.leases`). A
-        #: numbered *release* tells the peer which responses it may send. This is the number of the last one sent.
+        #: numbered *release* tells the peer which responses it may send. This is the number of the last release sent.
         self.release_sent = 0
         #: The last release sent allowed the responses to all entries up to this index.
         self.released_index: Index = 0
@@ -93,7 +93,7 @@ class Progress:
         self.acked_sent_ms = now_ms
         #: Time when the peer last acknowledged new entries or snapshot chunks, on the leader's clock.
         self.advanced_ms = now_ms
-        #: The leader throttles proposals until this time, so that this peer can catch up. None before it throttles.
+        #: The leader may throttle proposals until this time, so that this peer can catch up. None until it does so.
         self.slows_until_ms: int | None = None
         #: The applied index that the peer last reported.
         self.applied_index: Index = 0

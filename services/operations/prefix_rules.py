@@ -1,7 +1,7 @@
 """Checks the requests of access tokens that may use only names with certain prefixes, such as `billing/`.
 
-A rule extracts the names from a request. Such a token cannot call an operation that has no rule here.
-That makes a new operation safe by default.
+A *rule* extracts the names from the request of one operation. A token with prefixes cannot call an operation that
+has no rule here. That makes a new operation safe by default.
 """
 
 from collections.abc import Callable, Iterable

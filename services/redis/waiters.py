@@ -3,8 +3,8 @@
 A client that is blocked, for example in `BLPOP`, costs nothing while it sleeps. When its key is written, the node
 wakes one client per element, oldest first. Waking removes no element: each client just runs its command again.
 
-For each key, a node publishes in a replicated table when its oldest client arrived. If another node has an older
-client, this node lets that client go first. It waits only `PATIENCE_SECONDS`, because the other node may be frozen.
+For each key, a node publishes the arrival time of its oldest client in a replicated table. If another node has an
+older client, that client goes first. This node waits for at most `PATIENCE_SECONDS`, as the other node may be frozen.
 """
 
 import asyncio

@@ -1,8 +1,9 @@
 """Implements the checks of `WATCH` for transactions.
 
 When `EXEC` is applied, the state machine compares the version of each watched key. A missing key has version 0, even
-if it was created and removed after `WATCH`. To detect such writes, this module observes the entries that this node
-applies until `EXEC` runs. The state machine checks the later entries (`services.cache.replicated.removals`).
+if it was created and removed after `WATCH`. To detect such writes, this module observes each log entry that this
+node applies between `WATCH` and `EXEC`. The state machine covers the entries that this node had not yet applied when
+it received `EXEC` (`services.cache.replicated.removals`).
 """
 
 from collections.abc import Callable, Iterable

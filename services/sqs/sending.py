@@ -200,7 +200,7 @@ def _check_fifo_ids(queue: Queue, params: shapes.MessageToSend, missing_code: st
 def _order_of(queue: Queue, params: shapes.MessageToSend) -> tuple[str, str]:
     """Returns the message group and the deduplication id of a message that has passed `_check_fifo_ids`.
 
-    Both are "" for a standard queue. Such a queue does not order by message group, and only shows it to receivers.
+    Both are "" for a standard queue. Such a queue only passes the group id on to receivers, and does not order by it.
     """
     group, dedup_id = params.message_group_id, params.message_deduplication_id
     for name, text in (("MessageGroupId", group), ("MessageDeduplicationId", dedup_id)):

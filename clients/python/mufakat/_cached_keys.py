@@ -77,7 +77,8 @@ class KeyTemplate:
             texts = ",".join(each.typed_text(bound.arguments) for each in self._placeholders)
             key = f"{self._function_name}({texts})"
             return key if len(key) <= GENERATED_CHARACTERS_MAX else f"cached:{_digest(key)}"
-        # Do not cache the string "None": it would get the same key as None, and `delete` would miss any other key.
+        # Do not cache a call with the string "None" as an argument: its key would equal the key for the value None.
+        # A special key would not help, because code that deletes the key from the template would miss it.
         if any(each.looks_like_none(bound.arguments) for each in self._placeholders):
             return None
         return self._template.format_map(bound.arguments)

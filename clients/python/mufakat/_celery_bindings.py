@@ -37,7 +37,7 @@ SWEEP_SECONDS = 3_600.0
 
 @dataclass(slots=True)
 class Lease:
-    """The lease of a binding that this connection has declared. A permanent binding has one until it is stored."""
+    """The lease of a binding that this connection has declared. Also tracks a permanent binding not yet stored."""
 
     #: The duration of the lease. It is infinite for a permanent binding.
     seconds: float
@@ -85,7 +85,7 @@ class Bindings:
         """Stores a binding with a lease of `seconds`. An infinite lease makes the binding permanent."""
         async with self._lock:
             pages = await store.read(client, self._prefix, exchange)
-            # Only a new exchange adds a page, so this is the time to sweep away unused pages.
+            # A new exchange needs a new page. Sweep on that occasion, so that unused pages do not accumulate.
             is_new = bool(pages) and not any(pages.values())
             try:
                 if is_new and monotonic() - self._swept_s >= SWEEP_SECONDS:

@@ -42,7 +42,7 @@ WAIT_SECONDS = 20.0
 #: Read timeout of a watch. A node sends an event or a keep-alive comment at least twice in this time.
 SILENT_SECONDS = 20.0
 #: If a caller is cancelled, the client still waits this long for the response, to undo its effect (for example, to
-#: release a granted lock). Without a response, it closes the connection, and the node undoes the request itself.
+#: release a granted lock). If no response comes, the client disconnects, and the node undoes the request itself.
 UNDO_WAIT_SECONDS = 0.5
 #: Maximum number of messages per long poll.
 TAKEN_MAX = 100

@@ -15,7 +15,7 @@ class Moving:
 
     def move(self, to: str | None = None, *, per_second: int | None = None) -> str:
         """Starts a background job (a "move") that transfers the ready messages to the queue `to`, and returns its id.
-        Without `to`, each message returns to the queue that it came from."""
+        Without `to`, each message returns to the queue in which it became a dead letter."""
         return self._portal.run(self._queue.move(to, per_second=per_second))
 
     def moves(self) -> list[Move]:
@@ -23,5 +23,5 @@ class Moving:
         return self._portal.run(self._queue.moves())
 
     def cancel_move(self, move_id: str) -> bool:
-        """Cancels a move, even one that another queue started. Returns False if the move is not running."""
+        """Cancels a move, whichever queue it takes messages from. Returns False if the move is not running."""
         return self._portal.run(self._queue.cancel_move(move_id))

@@ -11,8 +11,8 @@ A line is dead as soon as it expires or one of its tags is invalidated, and no l
 dead lines later, at most `SWEPT_PER_ENTRY_MAX` at a time, so that a million dead lines do not block the node.
 
 The store is limited by line count and by bytes. Replicas must evict the same lines, so these limits are replicated
-(`services.replicated.limits`). One log entry may evict only a limited number of lines, which may not make room for a
-large value. Later entries then continue the eviction. If the store meanwhile exceeds a limit by more than 1/16, new
+(`services.replicated.limits`). One log entry evicts only a limited number of lines. If that does not make enough room
+for a large value, later entries continue the eviction. If the store meanwhile exceeds a limit by more than 1/16, new
 writes are rejected (`_is_eviction_behind`).
 """
 
@@ -63,7 +63,7 @@ EVICTED_PER_ENTRY_MAX = 1000
 #: short. Before log version 8 (the version of the log format), there is no budget.
 SWEEP_STEPS_MAX, STEPS_MAX = 1_000, 2_500
 #: The number of added or removed tags that cost one step, and the number that cost one unit of `context.work`.
-#: `context.work` is not part of the budget. It only tells the node when to yield to the event loop.
+#: `context.work` is not part of the budget. It tells the node when to yield to the event loop or take a snapshot.
 TAGS_PER_STEP, TAGS_PER_WORK = 2, 8
 #: A tag invalidation returns an exact count only if the tag has at most `COUNTED_MAX` lines (a few ms of work).
 #: Before log version 8, the limit is `COUNTED_PER_ENTRY_MAX`.
@@ -388,7 +388,7 @@ class LineStore:
         return line
 
     def has(self, key: str) -> bool:
-        """Returns whether `key` has a line, even a dead one. If so, a miss must be confirmed through the log."""
+        """Returns whether `key` has a line, even a dead one. A read of a dead line must go through the Raft log."""
         return self._row(key) is not None
 
     def is_pinned(self, key: str) -> bool:

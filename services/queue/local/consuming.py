@@ -87,7 +87,7 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     Raises RaftError (see `RaftNode.propose`), or ApiError 429 if too many expired messages must be dropped first.
     """
     for _ in range(ATTEMPTS_MAX):
-        # With `waits`, an empty result is not stored under the idempotency key, so the next attempt really runs.
+        # `waits=True` keeps an empty result from being stored under the idempotency key and replayed to this loop.
         result = await ask(call, replace(command, waits=True), command)
         # "waiting" with a "reason" means that an SQS queue has too many messages in flight. Retrying would not help.
         if "waiting" not in result or "reason" in result:

@@ -41,7 +41,7 @@ async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessa
     """
     node, now_ms = call.node(), call.context.environment.wall_ms()
     dates_ms = [None if each.not_before is None else since_1970_ms(each.not_before) for each in messages]
-    # The idempotency check compares a retry with `original`. It holds dates, as delays differ between attempts.
+    # A retry must match `original`. So `original` holds the dates, because the delays differ between attempts.
     original = _with_delays(command, dates_ms)
     # Do not store a past date. The message would wait for a `ReachDate`, and later messages of its message group
     # could overtake it.

@@ -26,7 +26,7 @@ class Deliveries:
     """Counts the messages that this node has delivered since it started.
 
     The counter of a queue never decreases, even if the queue is deleted. The count for `other` is the total minus the
-    counts of the labelled queues. It can therefore decrease if a scrape lists other queues than the previous scrape.
+    counts of the labelled queues. So `other` can decrease if two scrapes ask for different queues.
     """
 
     def __init__(self) -> None:

@@ -6,8 +6,8 @@ immediately to any number of existing messages.
 - A ready message without its own TTL is dropped when it is older than `message_ttl` and reaches the head of the
   queue, as in RabbitMQ. Until then it takes space, but is never delivered. A delayed message is checked when its
   delay ends, and a message in flight when it is requeued.
-- Dead letters are sorted by id, which is their enqueue order. The oldest are dropped after `dead_ttl`, or when there
-  are too many dead letters in one queue or in all queues together.
+- Dead letters are sorted by id, which is their enqueue order. The oldest are dropped after `dead_ttl`, or when they
+  exceed the count or size limit of their queue, or the size limit for all queues together.
 
 `Queue.due_ms` is the time of the next cleanup of a queue. After each log entry, `update_due_times` recomputes it for
 the queues that the entry changed.

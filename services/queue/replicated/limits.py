@@ -12,12 +12,12 @@ from mufakat_server.services.replicated.limits import Limit
 #: Bytes that are added to each message's size when limits are checked. They stand for the memory of its bookkeeping.
 #: Measured: 174 for a ready message, 294 with a delay and a TTL.
 MESSAGE_OVERHEAD_BYTES = 300
-#: Bytes added for a message group (measured: 190) and for a `dedup_id` (measured: 130).
+#: Bytes added to the length of a message group's name (measured: 190) and of a `dedup_id` (measured: 130).
 GROUP_OVERHEAD_BYTES = 200
 DEDUP_ID_OVERHEAD_BYTES = 300
-#: Bytes added if a message has headers or other optional fields. Measured: 100.
+#: Bytes added once to the length of a message's headers and other optional fields, if it has any. Measured: 100.
 DETAILS_OVERHEAD_BYTES = 100
-#: Bytes added for each label (user-defined metadata of a queue). Measured: 170.
+#: Bytes added to the length of each label (a user-defined name and value on a queue). Measured: 170.
 LABEL_OVERHEAD_BYTES = 200
 
 LIMITS = (
@@ -123,6 +123,7 @@ FORGET_EVERY_MS = 3_600_000
 CONSUMERS_MAX = 100_000
 
 #: One log entry handles at most this many deadlines (e.g. visibility timeouts) and this many expired messages.
+#: Later entries handle the rest.
 DUE_PER_ENTRY_MAX = 2_000
 
 #: Maximum number of messages in one entry of a redrive, purge or delete. Further entries handle the rest.
