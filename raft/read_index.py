@@ -31,7 +31,7 @@ class ReadIndexClient:
         self._clock_ms = clock_ms
         self._context = random.getrandbits(61)
         self._new: list[Read] = []
-        #: The reads that wait for a reply, as `first context -> (time of the latest request, reads)`.
+        #: The reads that wait for a reply, as `context of their first request -> (time of last request, reads)`.
         self._asked: dict[int, tuple[int, list[Read]]] = {}
         #: True if a request has had no reply for `ASK_AGAIN_MS`.
         self._is_overdue = False

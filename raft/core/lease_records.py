@@ -136,7 +136,7 @@ class Leases:
 
     @property
     def marked_ms(self) -> int:
-        """Leader: time of the second-last heartbeat. Every lease ends at most two lease durations after it."""
+        """Leader: time of the second-last heartbeat. Leases must end within two lease durations of this time."""
         return self._commit_marks[1][1]
 
     def earlier_member_until_ms(self, node: NodeId) -> int:

@@ -6,9 +6,10 @@ reads wait for the next round, and rounds may overlap. A new leader does not kno
 committed an entry of its own term, so reads wait for its no-op (etcd#7331). The caller gives each read an id, its
 *context*, which must be unique across restarts (etcd-io/raft#397). A read index of 0 means that the read is rejected.
 
-A follower's read needs no round if that follower and the leader form a quorum, as with three voters. Both nodes were
-still in the leader's term after the read began, as the follower's request proves. Any newer leader needs the vote of
-one of them, so no newer leader existed when the read began. This proves nothing for other reads, which may be newer.
+A follower's read needs no round if that follower and the leader form a quorum, as with three voters. The follower's
+request proves that both nodes were still in the leader's term after the read began. A newer leader needs the vote of
+one of these two nodes, so none existed when the read began. The request does not confirm other waiting reads,
+because they may have begun after the follower sent it.
 """
 
 from mufakat_server.raft.core.messages import ReadIndex, ReadIndexReply

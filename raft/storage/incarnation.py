@@ -2,14 +2,14 @@
 
     INCARNATION     the *incarnation*: a random id of this directory (32 hex digits). The Raft configuration
                     stores each member's incarnation.
-    LIFE            the *group identity*: a unique id of the group. Written once the node knows it to be committed.
+    LIFE            the *group identity*: a unique id of the group. Written after its log entry is committed.
     VERSION         the log version (set of supported commands) with which the log began; 1 if the file is missing
     *.new           a temporary file that is synced and then renamed; ignored if a crash leaves it behind
 
 A directory without a log is treated as new, even if it has other files: it gets a new incarnation and has no group
-identity. So the group notices that a node's disk was wiped, and that its votes and acknowledgements are lost
-(docs/membership.md). The group identity is in the log too, but a starting node does not know yet which entries are
-committed. LIFE gives it the identity at once.
+identity. The new incarnation differs from the one in the Raft configuration. This tells the group that the node has
+lost its votes and acknowledged entries (docs/membership.md). The group identity is in the log too, but a starting
+node does not know yet which entries are committed. With LIFE, the node knows the identity at once.
 """
 
 import re

@@ -111,8 +111,8 @@ class Call(ABC):
         if key is not None and not _KEY.fullmatch(key):
             raise bad_request("Idempotency-Key must be 1 to 128 printable ASCII characters")
         if key is not None and self.token is not None and self.token.is_limited:
-            # Tokens that are limited to name prefixes belong to different teams, which could choose the same key. So
-            # add the token's name. A client's own key cannot contain the separator.
+            # Two teams, each with its own limited token, could choose the same key. So prepend the token's name.
+            # The separator is not printable, so no key that a client sends can equal the result.
             return f"{self.token.name}\1{key}"
         return key
 
@@ -139,7 +139,7 @@ class Call(ABC):
         self, node: "RaftNode", command: Command, asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, dict[str, Any]]:
         """Like `replicate`, but uses the given replica. If `command` differs from the client's request (for example
-        by a shorter wait time), pass the original as `asked`. A retry must match `asked`, not `command`."""
+        by a shorter wait time), pass the original as `asked`. Retries are then compared with `asked`."""
         if self.given_key is None:
             return propose(node, command, on_undelivered=self.on_undelivered)
         key = self.idempotency_key

@@ -41,7 +41,7 @@ async def write(call: Call, command: Any) -> dict[str, Any]:
 class WriteBatcher:
     """Combines the writes of one event loop iteration into one log entry.
 
-    A second write of the same key starts a new entry. Otherwise two different values would get the same version.
+    All values of an entry get the same version number, so a second write of a key must start a new entry.
     """
 
     def __init__(self, context: NodeContext) -> None:

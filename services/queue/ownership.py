@@ -34,10 +34,10 @@ async def check_messages(call: Call, messages: Sequence[Named]) -> None:
 
 def _is_allowed(store: QueueStore, prefixes: tuple[str, ...], message_id: int, receipt: str | None) -> bool:
     message = store.messages.get(message_id)
-    # Allow the id of a removed message, because ids are never reused. A future id could end up in any queue.
+    # Allow the id of a removed message: ids are never reused. Forbid an id not yet issued: any queue may get it.
     if message_id < store.next_id if message is None else message.queue.startswith(prefixes):
         return True
-    # The id is not allowed. Accept an outdated receipt anyway: it is never reused, so the request has no effect.
+    # The id is forbidden. Still allow a request with an outdated receipt. It has no effect: receipts are not reused.
     # Example: a late ack for a message that is now in a shared dead letter queue. A 403 would fail its whole batch.
     is_current = message is not None and message.state == IN_FLIGHT and receipt == str(message.receipt)
     return receipt is not None and message_id_of(receipt) < store.next_receipt and not is_current

@@ -85,7 +85,8 @@ def data(
     subcommands: Mapping[bytes, int] | None = None,
 ) -> Callable[[OnStaged], OnStaged]:
     """Registers a command that works on keys. Such a command also works in pipelines, `MULTI` and scripts.
-    `is_admin` marks a command like `FLUSHDB`. If `connection` also registers it, that variant must be a coroutine."""
+    `is_admin` marks a command that affects whole databases, like `FLUSHDB`. If an admin command is also registered
+    with `connection`, the function registered there must be a coroutine."""
 
     def add(run: OnStaged) -> OnStaged:
         right: Right = "admin" if is_admin else "client" if writes else "reader"

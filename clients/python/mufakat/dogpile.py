@@ -64,7 +64,7 @@ class MufakatBackend(BytesBackend):
         atexit.register(self._close)
         self._ttl = arguments.get("ttl")
         self._lock_ttl = float(arguments.get("lock_ttl", LOCK_SECONDS))
-        #: The computations in this process. If a thread writes a key that it is computing, the write is the result.
+        #: The running computations of this process. Used to distinguish a computed result from an explicit write.
         self._computing: list[_Computing] = []
 
     def get_mutex(self, key: str) -> CacheMutex:

@@ -144,7 +144,7 @@ class Lock:
             raise lost_error(self.key)
 
     def _exiting_caller(self) -> Thread:
-        """Returns the thread whose `with` is ending. If the current thread entered none, prefers a finished one."""
+        """Returns the thread that entered the `with`. If it is not the current thread, prefers a dead thread."""
         if current_thread() in self._entered:
             return current_thread()
         return min(tuple(self._entered), key=Thread.is_alive)

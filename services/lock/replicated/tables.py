@@ -67,9 +67,9 @@ class LockTables:
         self.waiters: dict[str, Waiter] = {}
         #: The last finished *period* of each lock: a label, such as a date, for work that must run once. Replicated.
         self.periods = DonePeriods()
-        #: Keys whose wait lists a later entry must advance, as an entry has reached its limit. Ordered. Replicated.
+        #: Keys whose wait lists are left for a later entry, because of the limit on grants. Ordered. Replicated.
         self.unmoved: dict[str, None] = {}
-        #: Key -> finished periods for which requests still wait. Those requests must be rejected. Replicated.
+        #: By key: the finished periods that still have waiters. These waiters must be rejected. Replicated.
         self.done: dict[str, tuple[str, ...]] = {}
         #: The highest token ever issued. Replicated.
         self._last_token = 0
@@ -305,7 +305,7 @@ class LockTables:
             self.quiet_until_ms = waiter.deadline_ms
 
     def name_of(self, waiter: Waiter) -> str:
-        """Returns the dict key of a waiter in `waits[owner]`. The subclass for old logs returns the waiter's id."""
+        """Returns the dict key of a waiter in `waits[owner]`. The subclass for log format 0 uses the waiter's id."""
         return waiter.key
 
     def _count_boots(self, waiter: Waiter, by: int) -> None:
@@ -379,7 +379,7 @@ class LockTables:
     # Snapshots
 
     def skip_numbers(self, count: int, floor: int) -> None:
-        """Skips `count` tokens and all below `floor`, so that a restored backup does not issue a token twice."""
+        """Skips `count` tokens and all tokens below `floor`. A restored backup would otherwise reissue tokens."""
         self._last_token = max(self._last_token + count, floor)
 
     def snapshot(self) -> Iterator[list[Any]]:

@@ -4,9 +4,9 @@
                            └──queue is empty──> sleep in the wait list until a message is ready
 
 A delivered message stays in flight after its subscription or connection ends. When a connection breaks, the consumer
-has `GRACE_SECONDS` to reconnect and *extend* its deliveries (renew their visibility timeouts). The other messages
-are requeued. Such an interrupted delivery counts towards `max_deliveries`, so a message that always crashes its
-consumer becomes a dead letter.
+has `GRACE_SECONDS` to reconnect and *extend* its deliveries (renew their visibility timeouts). Messages that it does
+not extend are requeued. Such an interrupted delivery counts towards `max_deliveries`, so a message that always
+crashes its consumer becomes a dead letter.
 """
 
 import asyncio
@@ -110,7 +110,7 @@ class Unacked:
         self.refresh(ids)
 
     def refresh(self, message_ids: Iterable[int]) -> None:
-        """Rereads these deliveries from the state machine, after the client has acked, nacked or extended them."""
+        """Rereads these deliveries from the state machine, after an ack, nack or extend on this connection."""
         for message_id in message_ids:
             if message_id in self._unacked:
                 due_ms = self._due_ms(message_id)
@@ -121,7 +121,7 @@ class Unacked:
                     self._has_ended.set()
 
     def unchanged(self) -> list[Delivery]:
-        """Forgets the deliveries that have ended or were extended elsewhere, and returns the remaining ones."""
+        """Forgets the deliveries that have ended or were extended on another connection. Returns the others."""
         self._unacked = {each: unacked for each, unacked in self._unacked.items() if self._due_ms(each) == unacked[1]}
         return [(each, *unacked) for each, unacked in self._unacked.items()]
 

@@ -5,7 +5,7 @@
 `peek` lists a limited number of messages and bytes, and returns a cursor for the next page. A message can be missed
 or listed twice only if its position changes between two pages. Ready messages are listed in delivery order. The
 *held-up* ones come last: they wait for an earlier message of their message group (as in SQS FIFO). Messages in other
-states are listed by id. In-flight ids are not stored in order, so each page of them scans them all.
+states are listed by id. In-flight ids are stored unsorted, so each page requires a scan of all in-flight ids.
 """
 
 import json

@@ -88,7 +88,7 @@ class Cron:
 
     def back_from(self, time_ms: int) -> Iterator[int]:
         # When daylight saving time ends, an hour occurs twice. CronSim searches backwards in local time, so from the
-        # second 02:10 it would miss the first 02:30. To avoid that, start later by the repeated time (`again_ms`).
+        # second 02:10 it would miss the first 02:30. In that case, start later by the size of the clock change.
         before = self._moment(time_ms + 1_000)
         again_ms = _ms(before) - _ms(before.replace(fold=0))
         found = map(_ms, CronSim(self._expression, self._moment(time_ms + 1_000 + again_ms), reverse=True))
