@@ -1,4 +1,4 @@
-"""Retains log entries for followers that are catching up, and throttles proposals so that they can finish.
+"""Retains log entries for followers that are catching up, and throttles proposals until they have caught up.
 
 After a snapshot, a follower needs every later entry. Under load, the leader could compact these entries during the
 transfer, and the follower would need one snapshot after another. So the leader retains the entries up to a *budget*
@@ -6,12 +6,12 @@ of `catch_up_bytes_max`, and rejects proposals that would exceed it:
 
 - At the start of a snapshot transfer, proposals may use only a quarter of the unused budget. This share grows to
   100 % as the transfer proceeds. Writers thus slow down from the start instead of stopping near the end.
-- After the snapshot, the whole budget is available. When it is used up, new entries are accepted only as fast as
-  the follower receives old ones.
+- While the follower receives entries, the whole budget is available. When the budget is used up, new entries are
+  accepted only as fast as the follower receives old ones.
 
 The leader stops waiting for a follower that does not reply, or makes no progress for `catch_up_patience_ms`, so a
-dead member cannot block the group. Throttling lasts at most `catch_up_slowing_ms` per catch-up, because a follower
-whose disk or network is slower than the writers would never catch up.
+dead member cannot block the group. Throttling lasts at most `catch_up_slowing_ms` per catch-up. Otherwise a follower
+with a slow disk or network could slow down the writers forever.
 """
 
 from collections.abc import Iterator

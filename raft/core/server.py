@@ -1,7 +1,8 @@
 """Defines `Server`, the state of one Raft replica and its outgoing messages.
 
-The handler modules (`election`, `replication`, etc.) work on a `Server`. Its subclass `RaftCore` calls the handlers
-and implements the role changes. Only `Server.send` decides which messages must wait for a disk write.
+The subclass `RaftCore` implements the role changes and calls the handler modules (`election`, `replication`, etc.).
+The handlers take a `Server`, so they do not depend on `RaftCore`. Only `Server.send` decides which messages must wait
+for a disk write.
 """
 
 from abc import ABC, abstractmethod
@@ -82,7 +83,7 @@ class ClusterTime:
         #: Leader: the cluster time (`base_ms`) and the local time (`since_ms`) when it was elected.
         self.base_ms = 0
         self.since_ms = now_ms
-        #: The latest cluster time from a leader (possibly this node): that leader's term, the time, and its arrival.
+        #: The latest report from a leader (possibly this node): its term and cluster time, and when it arrived.
         self.received_term: Term = 0
         self.received_ms = 0
         self.received_at_ms = now_ms

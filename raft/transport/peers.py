@@ -4,8 +4,8 @@ This node has a link to a peer while any of these conditions holds:
 
 - The peer is a member of one of this node's groups.
 - This node's settings list the peer, and the Raft configuration of some group has no addresses yet.
-- The peer has a stream (a long-lived connection) open to this node. This lets a node whose log is behind reply to a
-  leader that is not in its configuration yet.
+- The peer has a stream (a long-lived connection) open to this node. If this node's log is behind, its configuration
+  may not list the leader yet, but it must still be able to reply.
 
 An address from the settings has priority over the configuration, because an operator can change the settings.
 """
@@ -143,8 +143,8 @@ class Peers:
         return peer in self._streams and peer in self._sends_lives
 
     def known_by(self, group: str, peer: NodeId) -> int | None:
-        """Returns the newest log format that `peer` supports, or None if it is disconnected or has a new disk.
-        After the peer restarts, its old stream may still look open. The lowest version of all streams then counts.
+        """Returns the newest log format version of `peer`, or None if it is disconnected or has a new disk.
+        After the peer restarts, its old stream may still look open. So this returns the minimum over its streams.
         """
         node = self.nodes[group]
         streams = self._streams.get(peer, ())

@@ -122,7 +122,7 @@ def repair_command(node: str) -> None:
 @click.option("--id", "node", default="", help="The node id, if DIR does not record it.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 def recover_command(directory: Path, group: str, node: str, *, yes: bool) -> None:
-    """Rebuild a group as a single node from DIR. Use this if a majority of its nodes have lost their disks.
+    """Rebuild a group as a single node from DIR. Use this if a majority of the disks is permanently lost.
 
     DIR is the data directory of a stopped node, or a group's folder in it. Any write that is missing in DIR is
     lost. The group's old folder is kept next to its new folder.

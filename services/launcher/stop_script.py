@@ -1,4 +1,4 @@
-"""Writes a shell script that stops the node processes of a local cluster. It is stored in the cluster's folder.
+"""Writes a shell script into the folder of a local cluster. The script stops the cluster's node processes.
 
 Users need it after uninstalling this package or deleting its virtualenv: the nodes still run, but `mufakat` is gone.
 """

@@ -1,6 +1,6 @@
-"""Gives Redis commands access to the elements of one key, such as a hash or a list.
+"""Gives Redis commands access to one collection, such as a hash or a list. Each element has a key and a value.
 
-Each element has its own key and value. A command may do only a limited amount of work, counted in *steps* of 0.1 us.
+A command may do only a limited amount of work, counted in *steps* of about 0.1 us.
 """
 
 from bisect import bisect_left
@@ -27,7 +27,7 @@ Found = tuple[int, bytes | None]
 
 
 class Container:
-    """The collection of one key. A missing key reads as empty, and removing the last element removes the key.
+    """The collection at one Redis key. A missing key reads as empty, and removing the last element removes the key.
 
     Raises `RedisError` if the key has another type. A command must not use two containers for one key together.
     """
@@ -52,7 +52,7 @@ class Container:
         return self.find(key)[0]
 
     def find_all(self, keys: Sequence[bytes], start: int = 0, stop: int | None = None) -> list[Found]:
-        """Returns `find(key)` for each key. Their positions must be between `start` and `stop`."""
+        """Returns `find(key)` for each key, but faster for many keys. All must lie between `start` and `stop`."""
         stop = self.count if stop is None else stop
         if len(keys) * FIND_STEPS <= (stop - start) * ELEMENT_STEPS or len(keys) == 1:
             return [self.find(key) for key in keys]

@@ -27,8 +27,8 @@ QUIET_SECONDS = 0.015
 RESENDING_LIBRARIES = (b"go-redis", b"ioredis", b"jedis", b"lettuce", b"node-redis", b"redis-py")
 #: On a connection younger than this, the client may not have reported its library name yet.
 HANDSHAKE_SECONDS = 0.5
-#: Replaces `READONLY`, the usual error of a stopping node, for Redisson, which retries its locks only after this
-#: error. Redisson reports no library name, so users must set the client name "redisson".
+#: The error for Redisson. Its locks fail after `READONLY`, the usual error of a stopping node, but are retried after
+#: `TRYAGAIN`. Redisson reports no library name, so users must set the client name "redisson".
 _TRY_AGAIN = RedisError("TRYAGAIN this node is stopping, so the command was not executed")
 
 

@@ -9,7 +9,7 @@ index, so a limit cannot be a setting of a node. The rules are:
 - A name is never reused. A limit stays declared even if the code no longer uses it.
 - `ReplicatedMachine` applies the command `SetLimits` for every group. Snapshots contain the values that were set.
 - Lowering a limit below the current usage removes nothing; only new items are rejected. There are two exceptions:
-  cached values and the responses stored for idempotency keys are evicted to fit the new limit.
+  cached values and the responses stored for idempotency keys are evicted as usual if they exceed their limit.
 
 A limit in bytes counts the memory use of an item: its strings (`text_bytes`), its payload, and a constant overhead
 for objects and tables. The overheads were measured, and like the defaults they must never change.

@@ -6,7 +6,7 @@ is a *page*. Its labels have a size limit, so a large exchange continues on `kom
 The argument `prefix` is prepended to all queue names in the cluster, but not to the queue name inside a binding.
 
 A binding may have a *lease*: it expires unless it is renewed. The name of a label is a hash of its value, including
-the expiry time. So a renewal creates a new label, which is safe from a program that is removing the expired label.
+the expiry time. So a renewal creates a new label, and removing the expired label cannot undo the renewal.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ import mufakat
 
 #: Maximum number of bindings of one exchange. Each message to the exchange reads all of them.
 BINDINGS_PER_EXCHANGE_MAX = 5_000
-#: A page of this size is full. It is below the node's limit of 128 KiB, to leave room for concurrent writers.
+#: A page of this size counts as full. The node's limit is 128 KiB; the difference is room for concurrent writers.
 PAGE_BYTES_MAX = 96 << 10
 #: Bytes that a node counts for each label, in addition to its name and value.
 LABEL_OVERHEAD_BYTES = 200
@@ -66,7 +66,7 @@ class Binding(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_active(self) -> bool:
-        """A plain binding stays active after its lease, until `sweep` finds that it is unused."""
+        """True until the lease ends. A plain binding stays active even then, until `sweep` removes it as unused."""
         return self.is_plain or time() < self.end_s
 
     def until(self, until_s: float | None) -> Binding:

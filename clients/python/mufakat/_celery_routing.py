@@ -135,7 +135,7 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         return result
 
     def queue_delete(self, queue: str, if_unused: bool = False, if_empty: bool = False, **options: Any) -> None:
-        """Deletes a queue and its bindings. As in kombu, an unmet `if_unused` or `if_empty` raises no error."""
+        """Deletes a queue and its bindings. As in kombu, does nothing if `if_unused` or `if_empty` is not met."""
         declared = self._declared
         stats = declared.stats(queue)
         # Consumers of other connections are only visible through their messages in flight.
@@ -199,7 +199,8 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         kind = self._type_of(exchange)
         if kind == "fanout":
             declared.fanouts[queue] = exchange
-            # Store a binding so that senders can look up the type. A control exchange needs none: senders declare it.
+            # Store a binding, so that senders can look up the type of the exchange. Skip the exchange of Celery's
+            # control commands, because its senders always declare it.
             if not exchange.endswith(".pidbox"):
                 declared.bind(exchange, Binding(kind), _celery_bindings.LEASE_SECONDS)
         elif exchange == _EVENTS:
@@ -262,8 +263,8 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
             # Derive the reply queue's name from the routing key, so that control commands need no stored binding.
             self._put(f"{routing_key}.{exchange}", message)
             return
-        # A worker confirms `add_consumer` before it has bound the queue, so the binding for a task may appear late.
-        # Poll briefly for it. Skip this after a recent warning, or each unroutable task would delay the sender.
+        # A worker confirms `add_consumer` before it has bound the queue, and nothing announces the new binding. So
+        # poll briefly for it. Do not poll after a recent warning, or each unroutable task would delay the sender.
         waits = "task" in message["headers"] and self._declared.may_warn(exchange) and not self.deadletter_queue
         give_up_s = monotonic() + (BINDING_WAIT_SECONDS if waits else 0)
         while not self._route(message, exchange, routing_key or ""):

@@ -1,7 +1,7 @@
 """Runs a suspect message alone, so that a crash of the process counts against that message only.
 
-The cluster marks a message as `suspect` if its earlier deliveries ended without an ack or nack. A crash makes every
-message in the process a suspect. Running each suspect alone shows which one causes the crash.
+The cluster marks a message as `suspect` if two deliveries in a row ended without an ack or nack. Crashes affect all
+messages in the process, so all of them become suspects. Running each suspect alone shows which one is the cause.
 
     a suspect arrives ──> all consumers of the client pause and requeue their buffered messages
                       ──> running messages finish ──> the suspect runs ──> the consumers resume
@@ -25,8 +25,8 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 
 from mufakat.errors import MufakatError
 
-#: Each of the two waits lasts at most this time multiplied by the suspect's delivery count. The limit grows, so that
-#: a suspect that crashes the process only after long work is eventually still alone when it crashes.
+#: Each of the two waits lasts at most this time multiplied by the suspect's delivery count. A suspect may crash the
+#: process only after long work. Because the limit grows, some later delivery runs alone until the crash.
 LIMIT_SECONDS = 120.0
 #: Polling interval of the waits. Suspects are rare, and polling adds no cost to ordinary messages.
 POLL_SECONDS = 0.02
@@ -76,7 +76,7 @@ class Isolation:
         self.members: WeakKeyDictionary[Member, None] = WeakKeyDictionary()
         #: Tasks that are requeueing messages.
         self.returning: WeakSet[asyncio.Task[Any]] = WeakSet()
-        #: One timeout for each consumer that is waiting for messages. `prepare` fires them to end the waiting.
+        #: One timeout for each consumer that is waiting for messages. `prepare` makes these timeouts expire.
         self._waits: dict[asyncio.Timeout, None] = {}
         self._is_preparing = False
         self._suspect: ref[Work] | None = None

@@ -87,7 +87,7 @@ class Guarded:
                 *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *self._words),
                 env={**os.environ, "MUFAKAT_LOCK_TOKEN": str(held.token)},
                 pass_fds=(channel,),
-                # None keeps the guard in our process group, so that the command inherits the group. Joining the group
+                # None starts the guard in our process group, and the command inherits that group. Joining the group
                 # later would need its id, which may be invisible inside a PID namespace.
                 process_group=0 if self._leads_a_group else None,
             )

@@ -300,8 +300,8 @@ def run_command(
     processes are ended.
 
     With --once, COMMAND runs once per period (such as a day) across all hosts. After it has succeeded, later calls in
-    that period skip it and exit with 0. If COMMAND failed or its host died, the next caller runs it. Two calls just
-    before and after the start of a period, such as at 23:50 and 00:05, count as the same period.
+    that period skip it and exit with 0. If COMMAND failed or its host died, the next caller runs it. Without
+    --period-start, two calls close to the start of a period, such as at 23:50 and 00:05, count for the same period.
 
     The exit code is that of COMMAND (128 plus the signal number if a signal ended it), or
 
@@ -361,7 +361,7 @@ async def _take(
     """
     from mufakat import MufakatError
 
-    # Check if this owner already holds the lock. This request also fails fast if no node is reachable.
+    # Check if this owner already holds the lock. Unlike a waiting acquire, this fails fast if no node is reachable.
     status = await client.ask("lock.status", {"key": fields["key"]}, changes=False)
     had_it = any(each["owner"] == fields["client_id"] for each in status["holders"])
     try:

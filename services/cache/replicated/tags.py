@@ -47,9 +47,9 @@ class Tags:
         return self.live_count
 
     def add(self, index: int, key: str, tags: tuple[str, ...]) -> tuple[str, ...]:
-        """Indexes a line written at log index `index`. Returns equal tags that other lines share, to save memory.
+        """Indexes a line written at log index `index`. Returns `tags`, reusing the strings of other lines.
 
-        `sys.intern` is not used, because it would keep all tags in one large table.
+        That saves memory. `sys.intern` is not used, because it would keep all tags in one large table.
         """
         others: dict[str, str] = {}
         for tag, part in zip(tags, self._parts_of(tags), strict=True):

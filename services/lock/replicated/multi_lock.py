@@ -1,10 +1,10 @@
 """Implements `AcquireMany`, which grants several locks to one owner atomically.
 
 Each lock has a wait list. A request that must wait joins the lists of all its locks in one log entry. Any two such
-requests are therefore in the same order in every list, so they never wait for each other. The order changes only to
-avoid a deadlock. A request is granted when it is first in every list and conflicts with no current holder. The owner
-then has one *hold* (a granted lock) per key, and renews and releases each hold separately. Cancelling the request
-ends all its holds.
+requests are therefore in the same order in every list, so they cannot deadlock with each other. A request
+overtakes others only if that avoids a deadlock. A request is granted when it is first in every list and conflicts
+with no current holder. The owner then has one *hold* (a granted lock) per key, and renews and releases each hold
+separately. Cancelling the request ends all its holds.
 """
 
 from mufakat_server.raft.state_machine import ApplyContext

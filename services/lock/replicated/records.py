@@ -34,7 +34,7 @@ class Hold(Struct, frozen=True, gc=False):
     waiter: str = ""
     #: The ids of the granted requests whose responses may not have reached the client. If a client disconnects, its
     #: node cancels the request. If all are cancelled, no client knows about the hold, so the lock is released.
-    #: Emptied once the owner is known to have the lock, for example after a renewal.
+    #: Emptied when the owner is known to have the lock (as after a renewal), or when there are too many ids.
     unheard: tuple[str, ...] = ()
     #: A label, such as a date, for work that must run only once. "" if the request had no period.
     period: str = ""

@@ -16,7 +16,7 @@ from mufakat_server.services.queue.moves.commands import MoveOn, Step
 from mufakat_server.services.queue.moves.state import MoveRecord
 from mufakat_server.services.replicated.envelope import propose
 
-#: Maximum number of messages that one log entry transfers. A message takes 20 us, or 100 us in a FIFO message group.
+#: Maximum number of messages that one log entry moves. Moving one takes 20 us, or 100 us in a FIFO message group.
 COUNT_MAX = 250
 #: Target interval between the steps of a rate-limited move. A step moves at least one message.
 STEP_S = 0.1
