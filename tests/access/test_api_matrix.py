@@ -5,13 +5,13 @@ request is sent once with only the token's own names, and once more for each pla
 """
 
 import json
-import re
+from itertools import product
 
 import pytest
 
 from mufakat_server.services.api.operation import Kind
 from mufakat_server.services.operations.catalogue import OPERATIONS
-from tests.access.tools import ADMIN, OTHER, OWN, USERS
+from tests.access.tools import ADMIN, USERS, filled, variants
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -95,8 +95,6 @@ REQUESTS = {
 #: A repair passes the access checks, and then fails because the cluster is healthy.
 FAILING = {"admin.repair": 400}
 
-PLACE = re.compile("@|#message|#move")
-
 
 def test_the_table_has_every_operation():
     assert REQUESTS.keys() == OPERATIONS.by_name.keys()
@@ -110,34 +108,23 @@ async def test_operation_allows_exactly_the_right_tokens(site, name):
     is_cluster_wide = name.startswith("admin.") or name == "node.metrics"
     found, expected = {}, {}
 
+    async def new_id(kind, prefix):
+        if kind == "move":
+            return (await site.ask(ADMIN, "queue.move", queue=f"{prefix}empty"))["move_id"]
+        await site.ask(ADMIN, "queue.push", queue=f"{prefix}flight", payload=1)
+        return (await site.ask(ADMIN, "queue.deq", queue=f"{prefix}flight"))["msg_id"]
+
     for text in map(json.dumps, requests):
-        for foreign in (None, *range(len(PLACE.findall(text)))):
-            for user in USERS:
-                for send in protocols:
-                    case = (text, foreign, user.name, send.__name__)
-                    if user.role == "public" and (role != "public" or send == site.stream):
-                        expected[case] = 401
-                    elif not user.has(role) or (user.is_limited and (is_cluster_wide or foreign is not None)):
-                        expected[case] = 403
-                    else:
-                        expected[case] = FAILING.get(name, 200)
-                    if name == "queue.consume":
-                        queue = f"{OWN if foreign is None else OTHER}flight"
-                        await site.ask(ADMIN, "queue.push", queue=queue, payload=1)
-                    found[case], _ = await send(user, name, await filled(site, text, foreign))
+        for prefixes, user, send in product(variants(text), USERS, protocols):
+            case = (text, prefixes, user.name, send.__name__)
+            if user.role == "public" and (role != "public" or send == site.stream):
+                expected[case] = 401
+            elif not user.may(role, prefixes) or (user.is_limited and is_cluster_wide):
+                expected[case] = 403
+            else:
+                expected[case] = FAILING.get(name, 200)
+            if name == "queue.consume":
+                await site.ask(ADMIN, "queue.push", queue=f"{prefixes[0]}flight", payload=1)
+            found[case], _ = await send(user, name, json.loads(await filled(text, prefixes, new_id)))
 
     assert found == expected
-
-
-async def filled(site, text, foreign):
-    """Returns the request with another team's name or id at the place number `foreign`, and own ones elsewhere."""
-    first, *rest = PLACE.split(text)
-    for number, (place, following) in enumerate(zip(PLACE.findall(text), rest, strict=True)):
-        value = prefix = OTHER if number == foreign else OWN
-        if place == "#message":
-            await site.ask(ADMIN, "queue.push", queue=f"{prefix}flight", payload=1)
-            value = (await site.ask(ADMIN, "queue.deq", queue=f"{prefix}flight"))["msg_id"]
-        elif place == "#move":
-            value = (await site.ask(ADMIN, "queue.move", queue=f"{prefix}empty"))["move_id"]
-        first += value + following
-    return json.loads(first)

@@ -4,11 +4,13 @@ In a command, `@` stands for the beginning of a key or channel. Each command is 
 keys, and once more for each place with another team's key there.
 """
 
+from itertools import product
+
 import pytest
 
 from mufakat_server.services.redis import commands  # noqa: F401 - registers the commands
 from mufakat_server.services.redis.table import COMMANDS
-from tests.access.tools import ADMIN, OTHER, OWN, USERS
+from tests.access.tools import ADMIN, OTHER, OWN, USERS, filled, variants
 from tests.services.redis.tools import Refused
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -100,29 +102,17 @@ async def test_commands_allow_exactly_the_right_tokens(site, role):
         ways = [alone] + [in_multi] * (command.on_staged is not None)
         ways += [in_script] * (command.on_staged is not None and not name.startswith(("eval", "script")))
         is_changed = True
-        for foreign in (None, *range(text.count("@"))):
-            words = [placeholders.get(word, word) for word in filled(text, foreign).split()]
-            for user, send in ((user, send) for user in USERS for send in ways):
-                if is_changed:
-                    assert await admin("eval", RESET, 0, OWN, OTHER) is None
-                expected = code_for(user, role, foreign)
-                reply = await send(await site.redis(user) if name in STATEFUL else clients[user], words)
-                is_changed = role != "reader" and not isinstance(reply, Refused)
-                if outcome(name, reply) != expected:
-                    wrong[filled(text, foreign), user.name, send.__name__] = reply
+        for prefixes, user, send in product(variants(text), USERS, ways):
+            words = [placeholders.get(word, word) for word in (await filled(text, prefixes)).split()]
+            if is_changed:
+                assert await admin("eval", RESET, 0, OWN, OTHER) is None
+            expected = "done" if user.may(role, prefixes) else "NOAUTH" if user.role == "public" else "NOPERM"
+            reply = await send(await site.redis(user) if name in STATEFUL else clients[user], words)
+            is_changed = role != "reader" and not isinstance(reply, Refused)
+            if outcome(name, reply) != expected:
+                wrong[text, prefixes, user.name, send.__name__] = reply
 
     assert wrong == {}
-
-
-def filled(text, foreign):
-    first, *rest = text.split("@")
-    return first + "".join((OTHER if number == foreign else OWN) + each for number, each in enumerate(rest))
-
-
-def code_for(user, role, foreign):
-    if not user.has(role):
-        return "NOAUTH" if user.role == "public" else "NOPERM"
-    return "NOPERM" if user.is_limited and foreign is not None else "done"
 
 
 def outcome(name, reply):

@@ -6,12 +6,12 @@ place with another team's queue there.
 """
 
 import json
-import re
+from itertools import product
 
 import pytest
 
 from mufakat_server.services.sqs.table import OPERATIONS
-from tests.access.tools import ADMIN, OTHER, OWN, USERS
+from tests.access.tools import ADMIN, OTHER, OWN, USERS, filled, variants
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -47,7 +47,6 @@ REQUESTS = {
     "CancelMessageMoveTask": ("admin", {"TaskHandle": "#task"}),
 }
 
-PLACE = re.compile("@|#handle|#task")
 ACCESS_ERRORS = ("AccessDenied", "MissingAuthenticationToken")
 
 
@@ -61,18 +60,25 @@ async def test_operation_allows_exactly_the_right_tokens(site, name):
     text = json.dumps(request)
     found, expected, successes = {}, {}, set()
 
-    for foreign in (None, *range(len(PLACE.findall(text)))):
-        for user in USERS:
-            await create_queues(site, name)
-            code, _ = await site.sqs(user, name, **await filled(site, text, foreign))
-            # An allowed request may still fail, for example with a handle that belongs to another queue.
-            found[foreign, user.name] = code if code in ACCESS_ERRORS else None
-            is_allowed = user.has(role) and not (user.is_limited and foreign is not None)
-            expected[foreign, user.name] = None if is_allowed else ACCESS_ERRORS[user.role == "public"]
-            successes |= {user} if code is None and foreign is None else set()
+    async def new_id(kind, prefix):
+        if kind == "task":
+            await site.ask(ADMIN, "queue.enq_batch", queue=f"{prefix}slow", messages=[{"payload": 1}] * 100)
+            move = await site.ask(ADMIN, "queue.move", queue=f"{prefix}slow", to=f"{prefix}moved", per_second=1)
+            return move["move_id"]
+        await site.ask(ADMIN, "queue.push", queue=f"{prefix}sqs", payload=1)
+        _, answer = await site.sqs(ADMIN, "ReceiveMessage", QueueUrl=site.queue_url(f"{prefix}sqs"))
+        return answer["Messages"][0]["ReceiptHandle"]
+
+    for prefixes, user in product(variants(text), USERS):
+        await create_queues(site, name)
+        code, _ = await site.sqs(user, name, **json.loads(await filled(text, prefixes, new_id)))
+        # An allowed request may still fail, for example with a handle that belongs to another queue.
+        found[prefixes, user.name] = code if code in ACCESS_ERRORS else None
+        expected[prefixes, user.name] = None if user.may(role, prefixes) else ACCESS_ERRORS[user.role == "public"]
+        successes |= {user} if code is None and OTHER not in prefixes else set()
 
     assert found == expected
-    assert successes == {user for user in USERS if user.has(role)}
+    assert successes == {user for user in USERS if user.may(role)}
 
 
 async def create_queues(site, operation):
@@ -82,20 +88,3 @@ async def create_queues(site, operation):
         if operation.endswith("Permission"):
             opposite = "RemovePermission" if operation == "AddPermission" else "AddPermission"
             await site.sqs(ADMIN, opposite, **json.loads(json.dumps(REQUESTS[opposite][1]).replace("@", prefix)))
-
-
-async def filled(site, text, foreign):
-    """Returns the request with another team's name or id at the place number `foreign`, and own ones elsewhere."""
-    first, *rest = PLACE.split(text)
-    for number, (place, following) in enumerate(zip(PLACE.findall(text), rest, strict=True)):
-        value = prefix = OTHER if number == foreign else OWN
-        if place == "#handle":
-            await site.ask(ADMIN, "queue.push", queue=f"{prefix}sqs", payload=1)
-            _, answer = await site.sqs(ADMIN, "ReceiveMessage", QueueUrl=site.queue_url(f"{prefix}sqs"))
-            value = answer["Messages"][0]["ReceiptHandle"]
-        elif place == "#task":
-            await site.ask(ADMIN, "queue.enq_batch", queue=f"{prefix}slow", messages=[{"payload": 1}] * 100)
-            move = await site.ask(ADMIN, "queue.move", queue=f"{prefix}slow", to=f"{prefix}moved", per_second=1)
-            value = move["move_id"]
-        first += value + following
-    return json.loads(first)

@@ -1,6 +1,10 @@
-"""The tokens of the access tests, and clients for the four protocols."""
+"""The tokens of the access tests, request templates, and clients for the four protocols.
+
+In a template, `@` stands for the beginning of a name, and `#word` for an id. Each such place belongs to one team.
+"""
 
 import json
+import re
 from typing import NamedTuple
 
 import aiohttp
@@ -15,6 +19,7 @@ from tests.services.sqs.requests import parsed, serialized
 ROLES = ("public", "reader", "client", "admin")
 #: Names with `OWN` or `SECOND` belong to the limited tokens. `OTHER` sorts between the two.
 OWN, OTHER, SECOND = "mine-", "other-", "shop:"
+PLACE = re.compile(r"@|#\w+")
 
 
 class User(NamedTuple):
@@ -29,8 +34,9 @@ class User(NamedTuple):
     def secret(self):
         return None if self.role == "public" else f"secret-of-{self.name}"
 
-    def has(self, role):
-        return ROLES.index(self.role) >= ROLES.index(role)
+    def may(self, role, prefixes=()):
+        """Returns whether the user may send a request that needs this role and has names with these prefixes."""
+        return ROLES.index(self.role) >= ROLES.index(role) and not (self.is_limited and OTHER in prefixes)
 
 
 USERS = [User("public"), *(User(role, is_limited) for role in ROLES[1:] for is_limited in (False, True))]
@@ -43,6 +49,20 @@ TOKENS_SETTING = ",".join(
     else f"{user.role}:{user.secret}"
     for user in USERS[1:]
 )
+
+
+def variants(template):
+    """Returns the prefixes for the places of a template: `OWN` everywhere, and then `OTHER` at each place in turn."""
+    places = range(len(PLACE.findall(template)))
+    return [tuple(OTHER if place == foreign else OWN for place in places) for foreign in (None, *places)]
+
+
+async def filled(template, prefixes, new_id=None):
+    """Returns the template with a prefix for each `@`, and the result of `new_id(word, prefix)` for each `#word`."""
+    text, *rest = PLACE.split(template)
+    for place, prefix, following in zip(PLACE.findall(template), prefixes, rest, strict=True):
+        text += (prefix if place == "@" else await new_id(place[1:], prefix)) + following
+    return text
 
 
 class Site:
