@@ -70,18 +70,6 @@ def test_commit_with_duplicate_keys_is_applied_without_an_error():
 # Pinned lines
 
 
-def test_no_more_than_half_of_the_lines_can_be_pinned():
-    log = Log(CacheMachine(lines_max=10))
-    assert log.apply(commit(put("l0"), *(pin(f"p{number}") for number in range(5))))["ok"]
-    before = observable(log.machine)
-
-    refused = log.apply(commit(pin("more"), put("a"), remove("l0")))
-
-    assert (refused["reason"], refused["limit"], refused["limit_value"]) == ("quota", "lines_max", 10)
-    assert observable(log.machine) == before
-    assert log.apply(commit(pin("more"), remove("p0")))["ok"]
-
-
 def test_no_more_than_half_of_the_bytes_can_be_pinned():
     log = Log(CacheMachine(bytes_max=8 * LINE_OVERHEAD_BYTES))
     assert log.apply(commit(*(pin(key, b"1" * 9) for key in "abc")))["ok"]

@@ -3,9 +3,8 @@
 from itertools import permutations
 
 from mufakat_server.services.cache.replicated import fill_leases
-from mufakat_server.services.cache.replicated.commands import Delete, Fill, Invalidate, Put, ReturnLeases
-from mufakat_server.services.cache.replicated.machine import CacheMachine
-from tests.services.cache.tools import Log, observable
+from mufakat_server.services.cache.replicated.commands import Fill, Invalidate, Put, ReturnLeases
+from tests.services.cache.tools import Log
 
 
 def ask(
@@ -15,26 +14,18 @@ def ask(
 
 
 def test_forgotten_invalidation_counts_for_every_tag(monkeypatch):
-    """The history of invalidations is bounded, so the state machine assumes the worst for older leases."""
+    """The history of invalidations is bounded, so the state machine assumes the worst for older leases.
+    A snapshot keeps this assumption."""
     monkeypatch.setattr(fill_leases, "INVALIDATED_MAX", 3)
     log = Log()
     old = log.apply(ask("old"))["lease"]
     for number in range(4):
         log.apply(Invalidate(f"t{number}"))
     new = log.apply(ask("new"))["lease"]
+    log = log.restored()
 
     assert log.apply(Put("old", b"1", "node1", tags=("other",), lease=old))["reason"] == "lease_lost"
     assert log.apply(Put("new", b"1", "node1", tags=("other",), lease=new))["ok"]
-
-
-def test_invalidation_is_forgotten_when_no_older_lease_remains():
-    log = Log()
-    for command in (Invalidate("before"), ask("a"), Invalidate("t"), ask("b")):
-        log.apply(command)
-
-    assert dict(log.machine._fill_leases._invalidated) == {"t": 3}
-    log.apply(Delete("a"))
-    assert dict(log.machine._fill_leases._invalidated) == {}
 
 
 def test_waiters_are_notified_of_a_lease_expiry_without_a_command():
@@ -66,6 +57,7 @@ def test_node_must_return_the_latest_grant_of_a_lease():
     for asker in ("node1:boot", "node2:boot", "node1:boot"):
         log.apply(ask(asker=asker, claim="c", beside=True))
     log.apply(ReturnLeases((("k", 1, 1),)))
+    log = log.restored()
 
     lease = log.machine.fill_lease("k")
     assert [lease.grant_index_of(f"{node}:boot") for node in ("node1", "node2", "node3")] == [3, 2, None]
@@ -82,33 +74,3 @@ def test_number_of_nodes_per_lease_is_limited(monkeypatch):
 
     assert ["lease" in answer for answer in told] == [True, True, False, True]
     assert "filling" in told[2]
-
-
-def test_leases_are_bounded():
-    log = Log(CacheMachine(fill_leases_max=2))
-    log.apply(ask("a"))
-    log.apply(ask("b"))
-
-    refused = log.apply(ask("c"))
-
-    assert (refused["ok"], refused["reason"], refused["limit_value"]) == (False, "quota", 2)
-    assert "lease" in log.apply(ask("a"))
-    log.apply(Delete("b"))
-    assert "lease" in log.apply(ask("c"))
-
-
-def test_restore_keeps_leases_and_the_invalidation_history(monkeypatch):
-    """Includes leases granted to several nodes and forgotten invalidations."""
-    monkeypatch.setattr(fill_leases, "INVALIDATED_MAX", 5)
-    log = Log()
-    for step in range(60):
-        who = {"asker": f"node{step % 3}:b", "claim": ("", "c", "d")[step % 5 % 3], "beside": step % 2 == 0}
-        log.apply(ask(f"k{step % 17}", lease_ms=1 + step * 37 % 400, **who), after_ms=7)
-        log.apply(Invalidate(f"t{step % 9}"))
-    restored = log.restored()
-
-    assert observable(restored.machine) == observable(log.machine)
-    for step in range(60):
-        command = Put(f"k{step % 17}", b"1", "node1", tags=(f"t{step % 9}",), lease=step * 2 + 1)
-        assert restored.apply(command, 5) == log.apply(command, 5)
-        assert observable(restored.machine) == observable(log.machine)

@@ -23,6 +23,7 @@ from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.helpers import eventually
 from tests.services.cache.tools import NODES
 from tests.services.cluster import Replica, SharedLog
+from tests.services.tiers import seeds
 
 KEYS = ("a", "b")
 CALLERS = 150
@@ -142,7 +143,7 @@ class Crowd:
 
 
 @pytest.mark.parametrize("version", [FIRST_VERSION, KNOWN])
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 20))])
+@seeds(2, nightly=18)
 async def test_no_caller_waits_forever_and_no_lease_is_duplicated_or_leaked(seed, version, monkeypatch):
     monkeypatch.setattr(filling, "RETRY_S", 0)
     monkeypatch.setattr(cancellations, "RETRY_S", 0)

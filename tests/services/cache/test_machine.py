@@ -2,31 +2,13 @@
 
 import pytest
 
-from mufakat_server.services.cache.replicated.commands import Delete, Fill, Incr, Put, PutMany
+from mufakat_server.services.cache.replicated.commands import Delete, Incr, Put, PutMany
 from mufakat_server.services.cache.replicated.directory import Directories, Event, IllegalTransition, next_state
 from mufakat_server.services.cache.replicated.limits import LINE_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import SWEPT_PER_ENTRY_MAX, SWEPT_PER_KEY
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 from tests.services.cache.tools import Log, observable
-
-
-def test_transition_reports_the_change_of_the_line():
-    """Watchers and invalidation tracking depend on transitions. A read that changes no state emits no transition."""
-    log = Log()
-    log.apply(Put("k", b"1", "node1"))
-    log.apply(Fill("k", "node2"))
-    log.apply(Fill("k", "node2"))
-    assert log.transitions == []
-
-    log.apply(Put("k", b"2", "node3"))
-
-    (transition,) = log.transitions
-    assert (transition.cause, transition.version_before, transition.version_after) == ("write", 1, 4)
-    assert transition.before.holders == (("node1", "S"), ("node2", "S"))
-    assert transition.after.holders == (("node3", "M"),)
-    log.apply(Delete("k"))
-    assert [(each.cause, each.version_after, each.after.holders) for each in log.transitions] == [("delete", 0, ())]
 
 
 @pytest.mark.parametrize("value", [b'"5"', b"5.0", b"5e1", b"null", b"[]", b"true", b"9223372036854775808"])
@@ -72,29 +54,19 @@ def test_advance_sweeps_an_expired_line_at_next_due_ms():
 
 
 def test_a_mass_expiry_is_swept_in_bounded_steps():
-    """The work per entry is bounded. The remaining lines are due immediately."""
+    """A command sweeps only a few lines per key, but more than it adds. The remaining lines are due immediately."""
     log = Log()
-    for number in range(SWEPT_PER_ENTRY_MAX + 10):
+    for number in range(SWEPT_PER_KEY + 2 * SWEPT_PER_ENTRY_MAX + 10):
         log.apply(Put(f"k{number}", b"1", "node1", ttl_ms=1000))
 
-    log.advance(5000)
-    assert log.machine.statistics().lines == 10
+    log.apply(Put("a", b"1", "node1"), after_ms=5000)
+    assert log.machine.statistics().expired == SWEPT_PER_KEY
+    log.apply(PutMany(tuple((f"l{number}", b"1", None, None) for number in range(1000)), "node1"))
+    assert log.machine.statistics().expired == SWEPT_PER_KEY + SWEPT_PER_ENTRY_MAX
+    log.advance(0)
+    assert log.machine.statistics().lines == 1 + 1000 + 10
     assert log.machine.next_due_ms() <= log.time_ms
     log.advance(0)
-    assert log.machine.statistics().lines == 0
-
-
-def test_command_sweeps_only_a_few_lines_per_key():
-    """A request after a mass expiry must not wait for the whole sweep, but it sweeps more lines than it adds."""
-    log = Log()
-    log.apply(PutMany(tuple((f"k{number}", b"1", 1000, None) for number in range(1000)), "node1"))
-    log.time_ms += 5000
-
-    log.apply(Put("a", b"1", "node1"))
-    after_one = log.machine.statistics().lines
-    log.apply(PutMany(tuple((f"l{number}", b"1", 1000, None) for number in range(1000)), "node1"))
-
-    assert after_one == 1000 - SWEPT_PER_KEY + 1
     assert log.machine.statistics().lines == 1 + 1000
 
 

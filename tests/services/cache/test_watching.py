@@ -5,6 +5,7 @@ import json
 import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
+from operator import itemgetter
 from types import SimpleNamespace
 from typing import Any
 
@@ -16,6 +17,7 @@ from mufakat_server.raft.errors import NoLeader, NoQuorum, Stopping, StorageFail
 from mufakat_server.services.cache import watching
 from mufakat_server.services.cache.local import changes
 from mufakat_server.services.cache.local.changes import LAST_NUMBER, Changes, Gap
+from mufakat_server.services.cache.replicated.commands import Fill
 from mufakat_server.services.http import events
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.services.cluster import Cluster, Replica, SharedLog
@@ -88,24 +90,27 @@ def hub(cluster: Cluster, node: str = "node1") -> Changes:
 
 
 async def test_watcher_receives_only_the_changes_of_its_key(cluster):
+    """The second fill changes no state, so it is no change."""
     async with watch(cluster, "key=k", "node2") as stream:
         await cluster.post("/cache/put", {"key": "other", "val": 1})
         await cluster.post("/cache/put", {"key": "k", "val": 1})
         await cluster.post("/cache/get", {"key": "k"}, "node3")
+        cluster.log.apply(Fill("k", "node3"))
+        await cluster.post("/cache/put", {"key": "k", "val": 2}, "node2")
         await cluster.post("/cache/delete", {"key": "k"})
-        blocks = [await stream.block() for _ in range(3)]
+        blocks = [await stream.block() for _ in range(4)]
 
     assert (stream.first["event"], stream.first["retry"]) == ("ready", "1000")
     assert stream.first["data"] == {"position": f"0-{LAST_NUMBER}", "node": "node2"}
-    assert [(each["id"], each["event"]) for each in blocks] == [("2-0", "write"), ("3-0", "fill"), ("4-0", "delete")]
-    assert blocks[1]["data"] == {
-        "key": "k",
-        "version": 2,
-        "previous_version": 2,
-        "states": {"node1": "S", "node3": "S"},
-        "previous_states": {"node1": "M"},
-    }
-    assert (blocks[2]["data"]["version"], blocks[2]["data"]["states"]) == (0, {})
+    shared = {"node1": "S", "node3": "S"}
+    fields = itemgetter("key", "previous_version", "version", "previous_states", "states")
+    assert [(each["id"], each["event"], *fields(each["data"])) for each in blocks] == [
+        ("2-0", "write", "k", 0, 2, {}, {"node1": "M"}),
+        ("3-0", "fill", "k", 2, 2, {"node1": "M"}, shared),
+        ("5-0", "write", "k", 2, 5, shared, {"node2": "M"}),
+        ("6-0", "delete", "k", 5, 0, {"node2": "M"}, {}),
+    ]
+    assert {len(each["data"]) for each in blocks} == {5}
 
 
 @pytest.mark.parametrize("query", ["key=k&since=1", "key=k&since=1-0", "prefix=&since=1"])

@@ -13,6 +13,7 @@ from mufakat_server.raft.flow_control import QUOTA
 from mufakat_server.services.cache.writing import BATCH_BYTES_MAX, WriteBatcher
 from tests.services.cache.tools import NODES
 from tests.services.over_stream import OverStream
+from tests.services.tiers import seeds
 
 
 @pytest.fixture
@@ -75,7 +76,7 @@ async def test_cancelled_writer_does_not_affect_the_rest_of_the_batch(cluster):
 
 
 @pytest.mark.parametrize("under_way_max", [QUOTA, 2])
-@pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(3, 20))])
+@seeds(3, nightly=17)
 async def test_requests_on_one_stream_are_applied_in_order(cluster, seed, under_way_max, monkeypatch):
     """The order also holds if the stream sends more requests than flow control admits at once."""
     monkeypatch.setattr(flow_control, "QUOTA", under_way_max)
