@@ -1,4 +1,4 @@
-"""Fixtures for the Redis protocol tests: a fake cluster and a connected client."""
+"""Fixtures for the Redis protocol tests: a fake cluster and connected clients."""
 
 import pytest
 
@@ -14,6 +14,18 @@ async def redis():
 
 @pytest.fixture
 async def client(redis):
+    return await redis.connect()
+
+
+@pytest.fixture
+async def other(redis):
+    """A client of another node than that of `client`."""
+    return await redis.connect("node2")
+
+
+@pytest.fixture
+async def neighbour(redis):
+    """A second client of the node of `client`."""
     return await redis.connect()
 
 

@@ -26,39 +26,28 @@ async def test_concurrent_commands_share_an_entry(redis):
 
 
 async def test_a_pipeline_of_any_commands_is_one_entry(redis, client):
-    """A rejected command does not affect the others."""
+    """A rejected command has no effect, even if it fails halfway, and does not affect the others."""
     before = redis.cluster.log.index
 
     told = await client.together(
         ("SET", "a", "x"), ("SET", "k" * 257, 2), ("SET", "b", 3), ("SET", "c", 4, "EX", "x"), ("GET", "a"),
-        ("INCR", "a"), ("APPEND", "a", "y"), ("NOSUCH",), ("GET", "a"),
+        ("INCR", "a"), ("APPEND", "a", "y"), ("NOSUCH",), ("GET", "a"), ("MSET", "b", 7, "k" * 257, 1),
     )  # fmt: skip
 
-    assert (told[::2], [type(each) for each in told[1::2]]) == (["OK", "OK", b"x", 2, b"xy"], [Refused] * 4)
+    assert (told[::2], [type(each) for each in told[1::2]]) == (["OK", "OK", b"x", 2, b"xy"], [Refused] * 5)
     assert redis.cluster.log.index - before == 1
     assert await client("MGET", "a", "b", "c") == [b"xy", b"3", None]
 
 
-async def test_a_failing_command_does_not_affect_other_clients(redis):
-    clients = [await redis.connect() for _ in range(3)]
-    await clients[0]("SET", "text", "x")
-
-    told = await asyncio.gather(
-        clients[0]("INCR", "number"), clients[1]("MSET", "number", 7, "k" * 257, 1), clients[2]("INCR", "text")
-    )
-
-    assert told[0] == 1
-    assert [type(each) for each in told[1:]] == [Refused, Refused]
-    assert await clients[0]("MGET", "number", "text") == [b"1", b"x"]
-
-
-async def test_a_commit_with_a_lost_result_is_applied_once(redis, client):
+async def test_a_commit_with_a_lost_result_is_applied_and_published_once(redis, client, other):
     """When the leader dies, the node resends the commit. The client sees no error and no duplicate effect."""
+    await other("SUBSCRIBE", "news")
     node = redis.cluster.replica("node1")
     node.troubles = [node.lose, node.lose]
 
-    assert await client("INCR", "a") == 1
-    assert await client("GET", "a") == b"1"
+    assert await client.together(("INCR", "a"), ("PUBLISH", "news", 1)) == [1, 1]
+    assert await client.together(("GET", "a"), ("PUBLISH", "news", 2)) == [b"1", 1]
+    assert [(await other.heard())[2] for _ in range(2)] == [b"1", b"2"]
 
 
 async def test_a_partitioned_node_closes_the_connection_without_more_retries(redis, client):
@@ -169,27 +158,25 @@ async def test_changes_to_one_key_in_one_entry_are_merged(redis, client):
     assert "lock" in redis.cluster.machine._pinned.by_key
 
 
-async def test_a_client_gets_its_replies_before_all_its_commands_have_run(redis, client):
+async def test_a_client_gets_its_replies_before_all_its_commands_have_run(client, neighbour):
     """Otherwise a client that does not read its replies could fill the node's memory."""
     await client("SET", "large", "x" * 900_000)
-    other = await redis.connect()
 
     client.writer.write(said("INCR", "a") + said("GETEX", "large") * 100)
-    assert await other("INCR", "b") == 1
+    assert await neighbour("INCR", "b") == 1
     told = [await client.heard() for _ in range(101)]
 
     assert [len(each) for each in told[1:]] == [900_000] * 100
 
 
-async def test_a_noloop_client_is_notified_of_a_concurrent_change_by_another_client(redis, client):
+async def test_a_noloop_client_is_notified_of_a_concurrent_change_by_another_client(client, neighbour):
     """The client's own change must not hide another client's change to the same key."""
-    other = await redis.connect()
     await client("HELLO", 3)
     await client("CLIENT", "TRACKING", "ON", "NOLOOP")
-    await other("SET", "a", "old")
+    await neighbour("SET", "a", "old")
     assert await client("GET", "a") == b"old"
 
-    told, _ = await asyncio.gather(client("EXPIRE", "a", 100), other("SET", "a", "new"))
+    told, _ = await asyncio.gather(client("EXPIRE", "a", 100), neighbour("SET", "a", "new"))
     while not isinstance(told, Pushed):
         told = await client.heard()
 

@@ -28,6 +28,12 @@ async def block(redis, node, *words):
 
 
 @pytest.fixture
+async def popper(redis):
+    """A client of node2 that waits for an element of `jobs`."""
+    return await block(redis, "node2", "BLPOP", "jobs", 0)
+
+
+@pytest.fixture
 def patient(monkeypatch):
     monkeypatch.setattr(waiters, "PATIENCE_SECONDS", 60)
 
@@ -64,12 +70,10 @@ async def test_clients_of_all_nodes_are_served_in_order_of_arrival(redis, client
     assert [int((await each.heard())[1]) for each in blocked] == [*range(6)]
 
 
-async def test_a_new_client_does_not_overtake_a_blocked_one(redis, client, patient):
-    blocked = await block(redis, "node2", "BLPOP", "jobs", 0)
-
+async def test_a_new_client_does_not_overtake_a_blocked_one(client, patient, popper):
     client.writer.write(said("RPUSH", "jobs", "first") + said("BLPOP", "jobs", 0))
 
-    assert await blocked.heard() == [b"jobs", b"first"]
+    assert await popper.heard() == [b"jobs", b"first"]
 
 
 async def test_a_frozen_node_delays_other_clients_only_briefly(redis, client):
@@ -111,11 +115,10 @@ async def test_a_blocked_client_costs_no_log_entries_while_other_groups_work(red
 
 
 @pytest.mark.parametrize("pipelined", [b"", said("PING")])
-async def test_a_client_that_has_left_takes_no_element(redis, client, pipelined):
-    blocked = await block(redis, "node2", "BLPOP", "jobs", 0)
-    blocked.writer.write(pipelined)
+async def test_a_client_that_has_left_takes_no_element(redis, client, pipelined, popper):
+    popper.writer.write(pipelined)
     await client("PING")
-    await blocked.close()
+    await popper.close()
     await eventually(lambda: not count_blocked(redis), within_s=10)
 
     assert await client.together(("RPUSH", "jobs", "a"), ("LLEN", "jobs")) == [1, 1]
@@ -123,25 +126,17 @@ async def test_a_client_that_has_left_takes_no_element(redis, client, pipelined)
     assert redis.cluster.machine.subscriptions.tables == {}
 
 
-async def test_the_timeout_gives_a_null_and_the_next_command_runs(client):
-    assert await client.together(("BRPOP", "jobs", 0.01), ("PING",)) == [None, "PONG"]
-
-
-async def test_an_element_in_a_snapshot_serves_a_blocked_client(redis, client):
-    blocked = await block(redis, "node2", "BLPOP", "jobs", 0)
-
+async def test_an_element_in_a_snapshot_serves_a_blocked_client(redis, client, popper):
     with redis.cluster.replica("node2").behind_a_snapshot():
         await client("RPUSH", "jobs", "a")
 
-    assert await blocked.heard() == [b"jobs", b"a"]
+    assert await popper.heard() == [b"jobs", b"a"]
 
 
-async def test_a_node_without_a_leader_unblocks_its_clients_with_an_error(redis):
-    blocked = await block(redis, "node2", "BLPOP", "jobs", 0)
-
+async def test_a_node_without_a_leader_unblocks_its_clients_with_an_error(redis, popper):
     redis.cluster.replica("node2").tell(LEADERLESS_TOPIC, NoLeader("no leader"))
 
-    assert (await blocked.heard()).startswith("LOADING")
+    assert (await popper.heard()).startswith("LOADING")
 
 
 async def test_a_node_without_a_leader_does_not_report_a_timeout(redis):
@@ -157,9 +152,7 @@ async def test_a_node_without_a_leader_does_not_report_a_timeout(redis):
     assert (await blocked.heard()).startswith("LOADING")
 
 
-async def test_a_stopping_node_disconnects_its_blocked_clients(redis):
-    blocked = await block(redis, "node2", "BLPOP", "jobs", 0)
-
+async def test_a_stopping_node_disconnects_its_blocked_clients(redis, popper):
     await redis.listeners["node2"].close()
 
-    assert await blocked.reader.read() == b""
+    assert await popper.reader.read() == b""

@@ -42,33 +42,8 @@ async def test_an_entry_holds_the_change_and_not_the_value(redis, client, kind, 
     assert [len(entry) < 500 for entry in entries] == [True] * 5
 
 
-async def test_a_snapshot_restores_every_type_and_its_size(redis, client):
-    for kind in ADD:
-        await fill(client, kind, 600)
-        await client("RENAME", "k", kind)
-    await client.together(("HSET", "small", "b", 1, "a", 2), ("RPUSH", "list", "x" * 100_000), ("EXPIRE", "set", 99))
-    await client("XGROUP", "CREATE", "stream", "group", 0)
-    await client("XREADGROUP", "GROUP", "group", "worker", "COUNT", 3, "STREAMS", "stream", ">")
-    await (await redis.connect())("SUBSCRIBE", "news")
-    first, second = redis.cluster.replica("node1"), redis.cluster.replica("node2")
-
-    with second.behind_a_snapshot():
-        pass
-
-    assert [*second.machine.snapshot()] == [*first.machine.snapshot()]
-    assert second.machine.inner.statistics() == first.machine.inner.statistics()
-    reader = await redis.connect("node2")
-    for words in (
-        ("HGETALL", "hash"), ("HKEYS", "small"), ("LRANGE", "list", 0, -1), ("SMEMBERS", "set"), ("GET", "bitmap"),
-        ("ZRANGE", "zset", 0, -1, "WITHSCORES"), ("XRANGE", "stream", "-", "+"), ("XPENDING", "stream", "group"),
-        ("PUBSUB", "CHANNELS"),
-    ):  # fmt: skip
-        assert await reader(*words) == await client(*words) != []
-
-
-async def test_a_command_runs_again_if_another_node_has_changed_the_collection(redis, client):
+async def test_a_command_runs_again_if_another_node_has_changed_the_collection(client, other):
     """Splices name positions, so they must never be applied to another version."""
-    other = await redis.connect("node2")
     await client("RPUSH", "jobs", *range(100))
 
     async def pop_all(connection):

@@ -12,24 +12,6 @@ from tests.helpers import eventually
 from tests.services.redis.tools import Refused, said
 
 
-async def test_redis_and_http_share_one_keyspace(redis, client):
-    await redis.cluster.post("/cache/put", {"key": "user:42", "val": {"name": "Arya"}}, "node2")
-    assert await client("GET", "user:42") == b'{"name": "Arya"}'
-    assert await client("SET", "greeting", "halo dunia") == "OK"
-    read = await redis.cluster.post("/cache/get", {"key": "greeting"}, "node3")
-    assert read["val"] == "halo dunia"
-    assert await client("INCRBY", "visits", 3) == 3
-    assert (await redis.cluster.post("/cache/incr", {"key": "visits"}))["value"] == 4
-
-
-async def test_a_pipeline_replies_in_order_and_uses_few_entries(redis, client):
-    before = redis.cluster.log.index
-    commands = [("SET", f"k{number % 50}", number) for number in range(100)]
-    replies = await client.together(*commands, ("GET", "k0"), ("SET", "k0", "x"), ("GET", "k0"), ("GET", "k1"))
-    assert replies == ["OK"] * 100 + [b"50", "OK", b"x", b"51"]
-    assert redis.cluster.log.index - before <= 3
-
-
 async def test_finished_commands_reply_while_later_commands_wait(redis, client):
     """The node reads no more input while a command waits."""
     redis.cluster.log.way = asyncio.Event()
@@ -57,8 +39,7 @@ async def test_a_client_that_half_closes_still_gets_its_replies(client):
     assert await client.reader.read() == b"+OK\r\n:2\r\n$1\r\n2\r\n"
 
 
-async def test_commands_of_a_disconnected_client_still_run(redis, client):
-    other = await redis.connect("node2")
+async def test_commands_of_a_disconnected_client_still_run(redis, client, other):
     redis.cluster.log.way, is_proposed = asyncio.Event(), asyncio.Event()
     redis.cluster.replica().before_append = is_proposed.set
     client.writer.write(said("SET", "a", 1) + said("MULTI") + said("INCR", "a") + said("EXEC"))

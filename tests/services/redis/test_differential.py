@@ -272,21 +272,17 @@ async def compare(seed, connect_ours, connect_theirs, before_batch):
     return len(history)
 
 
-async def compare_cluster(seed, redis, connect_theirs):
+@needs_redis
+@seeds(2, nightly=40)
+async def test_a_cluster_replies_like_redis(redis, tmp_path, seed):
     log, nodes = redis.cluster.log, cycle(redis.ports)
-    start_ms = time.monotonic() * 1000 - log.time_ms
 
     def follow_the_clock():
         log.advance(int(time.monotonic() * 1000 - start_ms) - log.time_ms)
 
-    return await compare(seed, lambda: redis.connect(next(nodes)), connect_theirs, follow_the_clock)
-
-
-@needs_redis
-@seeds(2, nightly=40)
-async def test_a_cluster_replies_like_redis(redis, tmp_path, seed):
     async with redis_server(tmp_path) as connect:
-        assert await compare_cluster(seed, redis, connect) > BATCHES
+        start_ms = time.monotonic() * 1000 - log.time_ms
+        assert await compare(seed, lambda: redis.connect(next(nodes)), connect, follow_the_clock) > BATCHES
 
 
 def test_the_random_commands_include_every_data_command():

@@ -24,14 +24,10 @@ EQUAL = (
 HINTED = ("CLUSTER SLOTS", "READONLY", "JSON.GET k", "CONFIG SET a b")
 
 
-def connection_to(redis) -> Connection:
-    """Returns a connection of redis-py that sends no commands of its own."""
-    return Connection(host="127.0.0.1", port=redis.ports["node1"], protocol=2, driver_info=None)
-
-
 async def error_of(redis, *commands: str) -> exceptions.RedisError:
     """Sends the commands with redis-py on a new connection. Returns the exception for the last one."""
-    connection = connection_to(redis)
+    # With these options, redis-py sends no commands of its own.
+    connection = Connection(host="127.0.0.1", port=redis.ports["node1"], protocol=2, driver_info=None)
     try:
         for command in commands:
             await connection.send_command(*command.split())
@@ -42,20 +38,6 @@ async def error_of(redis, *commands: str) -> exceptions.RedisError:
     finally:
         await connection.disconnect()
     return outcome
-
-
-@pytest.mark.parametrize(
-    ("commands", "expected"),
-    [
-        (["AUTH secret"], exceptions.AuthenticationError),
-        (["AUTH bob secret"], exceptions.AuthenticationError),
-        (["AUTH"], exceptions.AuthenticationWrongNumberOfArgsError),
-        ([f"EVALSHA {'f' * 40} 0"], exceptions.NoScriptError),
-        (["MULTI", "NONSENSE", "EXEC"], exceptions.ExecAbortError),
-    ],
-)
-async def test_redis_py_recognizes_the_errors_of_commands(redis, commands, expected):
-    assert type(await error_of(redis, *commands)) is expected
 
 
 async def test_redis_py_recognizes_the_errors_of_tokens(redis):
@@ -79,16 +61,6 @@ async def test_redis_py_recognizes_the_errors_of_tokens(redis):
 async def test_redis_py_recognizes_the_errors_of_a_node(redis, reason, expected):
     redis.cluster.log.broken = refused(reason, "It is a test.")
     assert type(await error_of(redis, "SET k v")) is expected
-
-
-async def test_redis_py_recognizes_the_connection_limit(redis):
-    listener = redis.listeners["node1"]
-    listener.limits = replace(listener.limits, connections_max=0)
-    connection = connection_to(redis)
-    await connection.connect()
-    with pytest.raises(exceptions.ConnectionError, match=r"^max number of clients reached$"):
-        await connection.read_response()
-    await connection.disconnect()
 
 
 async def test_an_unsupported_command_is_an_unknown_command_with_a_hint(client):

@@ -19,11 +19,6 @@ def listener(redis, monkeypatch):
     return redis.listeners["node1"]
 
 
-@pytest.fixture
-async def other(redis):
-    return await redis.connect("node2")
-
-
 async def begin_hand_over(listener):
     task = asyncio.create_task(listener.hand_over())
     await asyncio.sleep(0)

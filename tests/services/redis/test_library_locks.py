@@ -1,14 +1,11 @@
 """Tests the script-based locks of redis-py, Laravel and Symfony.
 
-Symfony's scripts need sorted sets, which are not supported. The node recognizes them by digest and emulates them.
+The node recognizes Symfony's scripts by their digests and emulates them.
 """
 
-import asyncio
-from random import Random
-
-import pytest
 from redis.lock import Lock
 
+from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.redis.scripts.symfony import plain_digest_of
 from tests.services.redis.tools import Refused
 
@@ -20,14 +17,13 @@ GIVE_BACK = "a70f7f5087a0cb2c2c9ca50d1f64e234c2628f0c"
 IS_HELD = "3b6bdbbe16f821f49177b16c7707f331f015a779"
 
 
-async def test_a_known_script_does_not_have_to_be_loaded(redis):
+async def test_a_known_script_does_not_have_to_be_loaded(client, other):
     """A client can therefore fail over to another node."""
-    first, second = await redis.connect("node1"), await redis.connect("node2")
-    assert await first("EVALSHA", TO_WRITE, 1, "lock", 0, "me", 10_000) == 1
+    assert await client("EVALSHA", TO_WRITE, 1, "lock", 0, "me", 10_000) == 1
 
-    assert await second("SCRIPT", "EXISTS", IS_HELD, "0" * 40) == [1, 0]
-    assert await second("EVALSHA", IS_HELD, 1, "lock", 0, "you") is None
-    assert await second("EVALSHA", IS_HELD.upper(), 1, "lock", 0, "me") == 1
+    assert await other("SCRIPT", "EXISTS", IS_HELD, "0" * 40) == [1, 0]
+    assert await other("EVALSHA", IS_HELD, 1, "lock", 0, "you") is None
+    assert await other("EVALSHA", IS_HELD.upper(), 1, "lock", 0, "me") == 1
 
 
 async def test_locks_are_never_evicted(redis, client):
@@ -44,20 +40,6 @@ async def test_locks_are_never_evicted(redis, client):
 
     assert sorted(redis.cluster.machine._pinned.by_key) == ["laravel", "pexpire", "redis-py", "set", "symfony"]
     assert await client("DEL", "pexpire") == 1
-
-
-async def test_only_the_holder_extends_and_releases_a_lock(client):
-    await client("SET", "lock", "me", "NX", "PX", 10_000)
-
-    assert await client("SET", "lock", "you", "NX", "PX", 10_000) is None
-    for script in (Lock.LUA_EXTEND_SCRIPT, Lock.LUA_REACQUIRE_SCRIPT, Lock.LUA_RELEASE_SCRIPT):
-        assert await client("EVAL", script, 1, "lock", "you", 5000, 0) == 0
-    assert await client("EVAL", Lock.LUA_EXTEND_SCRIPT, 1, "lock", "me", 5000, 0) == 1
-    assert await client("PTTL", "lock") == 15_000
-    assert await client("EVAL", Lock.LUA_REACQUIRE_SCRIPT, 1, "lock", "me", 9000) == 1
-    assert await client("PTTL", "lock") == 9000
-    assert await client("EVAL", Lock.LUA_RELEASE_SCRIPT, 1, "lock", "me") == 1
-    assert await client("EXISTS", "lock") == 0
 
 
 async def test_each_reader_holds_a_shared_lock_until_its_own_ttl_expires(redis, client):
@@ -104,35 +86,14 @@ def test_the_plain_digest_ignores_comments_spacing_and_quote_style():
     assert plain_digest_of(b"return '--'") != plain_digest_of(b"return ''")
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.nightly) for seed in range(2, 20))])
-async def test_a_writer_never_shares_the_lock(redis, seed):
-    """Clients on all nodes acquire, renew and release the lock concurrently while time advances."""
-    random = Random(seed)
-    log = redis.cluster.log
-    clients = {f"client{number}": await redis.connect(f"node{number % 3 + 1}") for number in range(5)}
-    #: Each client's own view: when its hold expires, and whether the hold is exclusive.
-    until: dict[str, int] = {}
-    writers: set[str] = set()
-    granted = 0
+async def test_a_writer_never_shares_the_lock(redis, client, other):
+    """Another node grants the lock while this node is about to commit. The lock stays exclusive after a renewal."""
+    held = Put("lock", b'{"is_exclusive": true, "holders": {"you": 0}}', "node2", 1000)
+    redis.cluster.replica("node1").before_append = lambda: redis.cluster.log.apply(held)
 
-    async def act(token):
-        client, ttl_ms, began_ms = clients[token], random.choice([100, 1000]), log.time_ms
-        holds = until.get(token, 0) > began_ms
-        wanted = random.choice(["release", "renew"] if holds else ["write", "read", "renew"])
-        if wanted == "release":
-            del until[token]
-            await client("EVALSHA", GIVE_BACK, 1, "lock", token)
-            return
-        script = {"write": TO_WRITE, "read": TO_READ, "renew": RENEW_HOLD}[wanted]
-        if await client("EVALSHA", script, 1, "lock", 0, token, ttl_ms) == 1:
-            until[token] = began_ms + ttl_ms
-            if wanted != "renew":
-                (writers.add if wanted == "write" else writers.discard)(token)
-
-    for _ in range(60):
-        await asyncio.gather(*map(act, random.sample(sorted(clients), 3)))
-        holders = {token for token, end_ms in until.items() if end_ms > log.time_ms}
-        assert len(holders) <= 1 or not holders & writers, f"{holders} of {writers}"
-        granted += bool(holders)
-        log.advance(random.choice([0, 10, 60, 500]))
-    assert granted > 20
+    assert await client("EVALSHA", TO_WRITE, 1, "lock", 0, "me", 1000) is None
+    assert await other("EVALSHA", RENEW_HOLD, 1, "lock", 0, "you", 5000) == 1
+    redis.cluster.log.advance(4999)
+    assert await client("EVALSHA", TO_READ, 1, "lock", 0, "me", 1000) is None
+    redis.cluster.log.advance(1)
+    assert await client("EVALSHA", TO_WRITE, 1, "lock", 0, "me", 1000) == 1

@@ -48,26 +48,24 @@ async def test_a_script_moves_more_than_a_thousand_jobs_in_one_entry(redis, clie
     assert await client.together(("LLEN", "ready"), ("DBSIZE",)) == [1100, 1101]
 
 
-async def test_other_keys_are_served_during_a_long_run_and_its_keys_wait(redis, client, pauses):
+async def test_other_keys_are_served_during_a_long_run_and_its_keys_wait(client, neighbour, pauses):
     await delay(client, 200)
-    other = await redis.connect()
     pauses.clear()
     promoting = asyncio.ensure_future(client("EVAL", PROMOTE, 0))
     await pauses.wait()
 
-    assert await other("INCR", "unrelated") == 1
+    assert await neighbour("INCR", "unrelated") == 1
     assert not promoting.done()
-    assert await other("ZADD", "due", 0, "late") == 1
-    assert (await promoting, await other("ZRANGE", "due", 0, -1)) == (200, [b"late"])
+    assert await neighbour("ZADD", "due", 0, "late") == 1
+    assert (await promoting, await neighbour("ZRANGE", "due", 0, -1)) == (200, [b"late"])
 
 
-async def test_a_long_run_wins_against_plain_writes_at_its_own_node(redis, client, pauses):
+async def test_a_long_run_wins_against_plain_writes_at_its_own_node(client, neighbour, pauses):
     await delay(client, 200)
-    other = await redis.connect()
     promoting = asyncio.ensure_future(client("EVAL", "redis.call('get', 'hot') " + PROMOTE, 0))
 
     while not promoting.done():
-        await other("SET", "hot", 1)
+        await neighbour("SET", "hot", 1)
 
     assert await promoting == 200
 
@@ -97,25 +95,23 @@ async def test_a_long_run_wins_against_a_busy_writer_at_another_node(redis, clie
     assert [*map(int, ready + due)] == [*range(added)]
 
 
-async def test_a_long_read_returns_one_version(redis, client, pauses):
+async def test_a_long_read_returns_one_version(client, neighbour, pauses):
     await client("RPUSH", "l", *range(5000))
-    other = await redis.connect()
     pauses.clear()
     reading = asyncio.ensure_future(client("LRANGE", "l", 0, -1))
     await pauses.wait()
 
-    assert await other("LTRIM", "l", 0, 0) == "OK"
+    assert await neighbour("LTRIM", "l", 0, 0) == "OK"
 
     assert [*map(int, await reading)] == [*range(5000)]
 
 
-async def test_a_script_without_commands_pauses_too(redis, client, pauses, monkeypatch):
+async def test_a_script_without_commands_pauses_too(client, neighbour, pauses, monkeypatch):
     monkeypatch.setattr(lua, "LONG_TIME_MS_MAX", 200)
-    other = await redis.connect()
     looping = asyncio.ensure_future(client("EVAL", "while true do end", 0))
     await pauses.wait()
 
-    assert await other("EVAL", "return 1", 0) == 1
+    assert await neighbour("EVAL", "return 1", 0) == 1
     assert not looping.done()
     assert "too long" in await looping
 

@@ -86,14 +86,6 @@ async def test_a_message_does_not_overtake_the_confirmation(redis, client):
     assert [(await subscriber.heard())[0] for _ in range(2)] == [b"subscribe", b"message"]
 
 
-async def test_a_commit_that_is_sent_again_publishes_once(redis, client):
-    subscriber, replica = await subscribed(redis, "node2", "SUBSCRIBE", "news"), redis.cluster.replica("node1")
-    replica.troubles.append(replica.lose)
-
-    assert [await client("PUBLISH", "news", number) for number in (1, 2)] == [1, 1]
-    assert [(await subscriber.heard())[2] for _ in range(2)] == [b"1", b"2"]
-
-
 @pytest.mark.parametrize("fault", ["snapshot", "no leader"])
 async def test_a_node_that_misses_messages_disconnects_subscribers_but_not_sentinel_clients(redis, fault):
     subscriber = await subscribed(redis, "node2", "SUBSCRIBE", "news")

@@ -110,8 +110,7 @@ async def test_a_caught_error_keeps_the_other_changes_of_the_script(client):
     assert await client("EXISTS", "b") == 0
 
 
-async def test_a_script_that_one_node_has_loaded_is_known_to_all(redis):
-    client, other = await redis.connect("node1"), await redis.connect("node2")
+async def test_a_script_that_one_node_has_loaded_is_known_to_all(client, other):
     digest = await client("SCRIPT", "LOAD", "return 42")
     assert await client("EVAL", "", 0) is None, "an empty script must not remove the loaded scripts"
 
@@ -194,9 +193,8 @@ async def test_scripts_of_different_clients_have_separate_limits(redis, short_lo
     assert [1] * 19 == told[1:]
 
 
-async def test_a_lagging_node_finds_a_loaded_script(redis):
+async def test_a_lagging_node_finds_a_loaded_script(redis, client, other):
     """A client may load a script on one node and immediately run it on another node."""
-    client, other = await redis.connect("node1"), await redis.connect("node2")
     node, missed = redis.cluster.replica("node2"), []
     carry_out, node.carry_out = node.carry_out, lambda *entry: missed.append(entry) or {}
     digest = await client("SCRIPT", "LOAD", "return 1")

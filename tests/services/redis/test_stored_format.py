@@ -24,12 +24,20 @@ async def check_replies(redis):
     assert await run_all(redis, [command for command, _ in RECORDED.replies]) == RECORDED.replies
 
 
-async def test_recorded_entries_give_the_recorded_snapshot_and_replies(redis):
+async def test_recorded_entries_give_the_recorded_snapshot_and_replies(redis, other):
+    """A restore of these values, and of one that exceeds a snapshot row, gives the same rows and sizes."""
     for entry in RECORDED.entries:
         redis.cluster.log.append(entry)
 
-    assert list(redis.cluster.replica().machine.snapshot()) == RECORDED.snapshot
+    original, restored = redis.cluster.replica("node1"), redis.cluster.replica("node2")
+    assert list(original.machine.snapshot()) == RECORDED.snapshot
     await check_replies(redis)
+
+    await other("RPUSH", "list", "x" * 100_000)
+    with restored.behind_a_snapshot():
+        pass
+    assert list(restored.machine.snapshot()) == list(original.machine.snapshot())
+    assert restored.machine.inner.statistics() == original.machine.inner.statistics()
 
 
 async def test_recorded_snapshot_has_every_kind_and_gives_the_recorded_replies(redis):

@@ -26,12 +26,6 @@ async def keeper(redis):
     return await keeping(redis)
 
 
-@pytest.fixture
-async def writer(redis):
-    """Returns a client that is connected to another node."""
-    return await redis.connect("node2")
-
-
 def forget(*keys):
     return [b"invalidate", list(keys) or None]
 
@@ -46,21 +40,21 @@ async def quiet(client):
     [("SET", "a", 2), ("DEL", "a"), ("INCR", "a"), ("EXPIRE", "a", 100), ("MSET", "b", 1, "a", 1), ("FLUSHALL",)],
     ids=lambda change: change[0],
 )
-async def test_a_change_sends_one_invalidation(keeper, writer, change):
-    await writer("SET", "a", 1)
+async def test_a_change_sends_one_invalidation(keeper, other, change):
+    await other("SET", "a", 1)
     assert b"1" == await keeper("GET", "a")
 
-    await writer(*change)
+    await other(*change)
     told = await keeper.heard()
-    await writer("SET", "a", 3)
+    await other("SET", "a", 3)
 
     assert (Pushed, forget(b"a")) == (type(told), told)
     assert await quiet(keeper)
 
 
-async def test_a_tag_invalidation_and_an_expiry_send_invalidations(redis, keeper, writer):
+async def test_a_tag_invalidation_and_an_expiry_send_invalidations(redis, keeper, other):
     await redis.cluster.post("/cache/put", {"key": "a", "val": 1, "tags": ["t"]})
-    await writer("SET", "b", 1, "PX", 1000)
+    await other("SET", "b", 1, "PX", 1000)
     await keeper("MGET", "a", "b")
 
     await redis.cluster.post("/cache/invalidate", {"tag": "t"})
@@ -69,15 +63,15 @@ async def test_a_tag_invalidation_and_an_expiry_send_invalidations(redis, keeper
     assert forget(b"b") == await keeper.heard()
 
 
-async def test_a_change_during_a_read_is_invalidated_after_the_reply(redis, keeper, writer):
+async def test_a_change_during_a_read_is_invalidated_after_the_reply(redis, keeper, other):
     """The read gets its value from a fill entry. The write is applied before the result of that entry arrives."""
-    await writer("SET", "a", 1)
+    await other("SET", "a", 1)
     way = redis.cluster.log.way = asyncio.Event()
     index = redis.cluster.log.index
 
     keeper.writer.write(said("GET", "a"))
     await eventually(lambda: redis.cluster.log.index > index)
-    writer.writer.write(said("SET", "a", 2))
+    other.writer.write(said("SET", "a", 2))
     await eventually(lambda: redis.cluster.log.index > index + 1)
     way.set()
 
@@ -110,13 +104,13 @@ async def test_a_snapshot_and_the_loss_of_the_leader_invalidate_all_keys(redis, 
     assert forget() == await keeper.heard()
 
 
-async def test_noloop_reports_only_the_changes_of_other_clients(redis, writer):
+async def test_noloop_reports_only_the_changes_of_other_clients(redis, other):
     keeper = await keeping(redis, "BCAST", "NOLOOP")
 
     for command in (("SET", "a", 1), ("DEL", "a"), ("INCR", "a"), ("MSET", "a", 1, "b", 2)):
         await keeper(*command)
     assert await quiet(keeper)
-    await writer("SET", "a", 2)
+    await other("SET", "a", 2)
 
     assert forget(b"a") == await keeper.heard()
 
@@ -131,13 +125,13 @@ async def test_noloop_reports_only_the_changes_of_other_clients(redis, writer):
         ("OPTOUT", ["CLIENT CACHING NO", "GET a", "CLIENT CACHING NO", "PING", "GET b"], [b"b"]),
     ],
 )
-async def test_the_options_select_the_keys_that_are_invalidated(redis, writer, options, commands, invalidated):
+async def test_the_options_select_the_keys_that_are_invalidated(redis, other, options, commands, invalidated):
     """The keys do not exist yet when the client reads them."""
     keeper = await keeping(redis, *options.split())
     for command in commands:
         await keeper(*command.split())
 
-    await writer("MSET", "user:1", 1, "a", 1, "b", 1, "c", 1, "team:1", 1)
+    await other("MSET", "user:1", 1, "a", 1, "b", 1, "c", 1, "team:1", 1)
 
     assert forget(*invalidated) == await keeper.heard()
 
@@ -151,46 +145,46 @@ async def test_a_full_tracking_table_invalidates_the_oldest_key(monkeypatch, kee
     assert forget(b"a") == await keeper.heard()
 
 
-async def test_too_many_pending_invalidations_invalidate_all_keys(monkeypatch, keeper, writer):
+async def test_too_many_pending_invalidations_invalidate_all_keys(monkeypatch, keeper, other):
     monkeypatch.setattr(tracking, "CHANGED_BYTES_MAX", 2 * tracking.CHANGED_OVERHEAD_BYTES)
     await keeper("MGET", "a", "b", "c")
 
-    await writer("MSET", "a", 1, "b", 1, "c", 1)
+    await other("MSET", "a", 1, "b", 1, "c", 1)
 
     assert forget() == await keeper.heard()
 
 
-async def test_a_slow_client_gets_its_invalidations_when_it_reads_again(redis, keeper, writer):
+async def test_a_slow_client_gets_its_invalidations_when_it_reads_again(redis, keeper, other):
     (connection,) = [each for each in redis.listeners["node1"]._open if each.session.tracked]
     await keeper("MGET", "a", "b")
     connection.pause_writing()
 
-    await writer("SET", "a", 1)
-    await writer("SET", "b", 1)
+    await other("SET", "a", 1)
+    await other("SET", "b", 1)
     connection.resume_writing()
 
     assert forget(b"a", b"b") == await keeper.heard()
 
 
-async def test_tracking_off_frees_all_tracking_state(redis, monkeypatch, keeper, writer):
+async def test_tracking_off_frees_all_tracking_state(redis, monkeypatch, keeper, other):
     monkeypatch.setattr(tracking, "DROPPED_PER_SLICE_MAX", 2)
     found = redis.cluster.hosts["node1"].parts[Tracking]
     await keeper("MGET", *"abcde")
     assert 5 == len(found._readers)
 
     await keeper("CLIENT", "TRACKING", "OFF")
-    await writer("SET", "e", 1)
+    await other("SET", "e", 1)
 
     assert await quiet(keeper)
     assert ({}, 0, []) == (found._readers, found._bytes, found._unsubscribe)
 
 
-async def test_pending_invalidations_are_dropped_when_tracking_ends(redis, keeper, writer):
+async def test_pending_invalidations_are_dropped_when_tracking_ends(redis, keeper, other):
     """The client may have switched to RESP2, where it would read an invalidation as the reply to its next command."""
     (connection,) = [each for each in redis.listeners["node1"]._open if each.session.tracked]
     await keeper("GET", "a")
     connection.pause_writing()
-    await writer("SET", "a", 1)
+    await other("SET", "a", 1)
 
     forget_all(connection.session)
     connection.resume_writing()

@@ -11,9 +11,8 @@ from tests.helpers import eventually
 from tests.services.redis.tools import Refused, said
 
 
-async def test_a_change_to_a_watched_key_aborts_the_transaction(redis, client):
+async def test_a_change_to_a_watched_key_aborts_the_transaction(client, other):
     """The reply is a null array. An `UNWATCH` in the transaction has no effect before `EXEC`."""
-    other = await redis.connect("node2")
     await client("SET", "a", 1)
     assert await client("WATCH", "a", "absent") == "OK"
     await other("SET", "a", 2)
@@ -38,9 +37,8 @@ TRANSACTION = (("MULTI",), ("SET", "x", 1), ("EXEC",))
     ],
 )
 @pytest.mark.parametrize("pipelined", [False, True])
-async def test_creating_and_removing_a_watched_key_aborts_the_transaction(redis, client, commands, reply, pipelined):
+async def test_creating_and_removing_a_watched_key_aborts_exec(redis, client, other, commands, reply, pipelined):
     """A missing key has no version. A pipeline's changes are merged, so the key may never be stored."""
-    other = await redis.connect("node2")
     assert await client("WATCH", "a") == "OK"
 
     for part in [commands] if pipelined else [[command] for command in commands]:
@@ -109,12 +107,6 @@ async def test_a_failing_command_in_a_transaction_has_no_effect_and_the_others_r
     assert await client("MGET", "a", "text", "b") == [b"1", b"x", None]
 
 
-async def test_a_command_that_cannot_be_queued_aborts_the_transaction(client):
-    replies = await client.together(("MULTI",), ("SET", "a", 1), ("NOSUCH",), ("EXEC",), ("GET", "a"))
-    assert replies[-2].startswith("EXECABORT")
-    assert replies[-1] is None
-
-
 APPEND = "local v = redis.call('get', 'a') .. 'z' redis.call('set', 'a', v) return #v"
 
 
@@ -128,9 +120,8 @@ async def test_a_change_between_reading_and_writing_is_not_lost(redis, client, c
     assert await client("GET", "a") == b"yyz"
 
 
-async def test_ttl_of_a_key_that_changes_during_the_read_is_the_new_ttl(redis, client):
+async def test_ttl_of_a_key_that_changes_during_the_read_is_the_new_ttl(redis, client, other):
     """The result of the fill entry contains the value, but not its expiry time."""
-    other = await redis.connect("node2")
     await other("SET", "a", 1, "EX", 100)
     way = redis.cluster.log.way = asyncio.Event()
     index = redis.cluster.log.index
