@@ -30,18 +30,6 @@ def threads(node, long_breaker_timeouts):
         yield client
 
 
-async def test_two_functions_with_the_same_bare_template_have_their_own_values(other):
-    @other.cache().cached(key="{a}", required=True)
-    async def double(a: int) -> int:
-        return 2 * a
-
-    @other.cache().cached(key="{a}", required=True)
-    async def square(a: int) -> int:
-        return a * a
-
-    assert [10, 25, 10, 25] == [await double(5), await square(5), await double(5), await square(a=5)]
-
-
 def test_two_blocking_functions_with_the_same_bare_template_have_their_own_values(threads):
     cached = threads.cache().cached(key="{a}", required=True)
     double, square = cached(lambda a: 2 * a), cached(lambda a: a * a)
@@ -50,7 +38,7 @@ def test_two_blocking_functions_with_the_same_bare_template_have_their_own_value
     assert [15, 20] == [cached(lambda a, factor=factor: factor * a)(5) for factor in (3, 4)]
 
 
-async def test_arguments_of_different_types_have_their_own_values(other, threads):
+async def test_functions_and_argument_types_with_the_same_bare_template_have_their_own_values(other, threads):
     computed = []
 
     @threads.cache().cached(key="{a}", required=True)
@@ -63,7 +51,7 @@ async def test_arguments_of_different_types_have_their_own_values(other, threads
         computed.append(a)
         return repr(a)
 
-    assert [*map(repr, ALIKE * 2)] == [await awaited(each) for each in ALIKE * 2]
+    assert [*map(repr, ALIKE * 2)] == [await awaited(each) for each in ALIKE] + [await awaited(a=a) for a in ALIKE]
     assert [*map(repr, ALIKE * 2)] == await asyncio.to_thread(lambda: [*map(blocking, ALIKE * 2)])
     assert repr(ALIKE * 2) == repr(computed), "each function computed each value once"
 

@@ -44,7 +44,7 @@ def count(cache) -> None:
         with pytest.raises(ValueError, match="not found"):
             change("nobody")
     assert "nobody" not in cache
-    cache.set("count", 10)
+    assert cache.add("count", 10) and "count" in cache
     assert [15, 14, -6] == [cache.incr("count", 5), cache.decr("count"), cache.decr("count", 20)]
     assert [2, None, -6] == [cache.incr_version("count"), cache.get("count"), cache.get("count", version=2)]
     assert [1, -6] == [cache.decr_version("count", version=2), cache.get("count")]
@@ -110,6 +110,7 @@ def lock(cache) -> None:
     with cache.lock("report", timeout=60) as held:
         assert not cache.lock("report").acquire(blocking=False)
         assert [True, True, True] == [held.extend(60), held.reacquire(), held.owned()]
+    assert not held.locked()
     assert held.acquire(blocking=False)
     cache.delete("report")
     with pytest.raises(LockNotOwnedError):

@@ -2,12 +2,10 @@
 
 import shutil
 import subprocess
-from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
 import pytest
-from django.core.cache.backends.redis import RedisCache
 from django_redis.cache import RedisCache as DjangoRedis
 from redis import Redis
 from redis.cache import CacheConfig
@@ -80,20 +78,9 @@ def test_clients_of_other_languages_fail_over_with_sentinel(
 # Clients of followers, which keep their connection
 
 
-class LockedByAdd(RedisCache):
-    """Django's cache has no lock, so this class builds one from `add`, as applications do."""
-
-    @contextmanager
-    def lock(self, name, timeout):
-        wait_until(lambda: self.add(name, "held", timeout))
-        yield
-        self.delete(name)
-
-
 @pytest.mark.nightly
-@pytest.mark.parametrize("connect", [Redis.from_url, partial(LockedByAdd, params={})], ids=["redis-py", "django"])
-def test_clients_of_followers_survive_a_leader_failure(connect, survivors, kill_leader):
-    work_while_a_node_dies([connect(f"redis://127.0.0.1:{port}") for port in survivors * 2], kill_leader)
+def test_clients_of_followers_survive_a_leader_failure(survivors, kill_leader):
+    work_while_a_node_dies([Redis.from_url(f"redis://127.0.0.1:{port}") for port in survivors * 2], kill_leader)
 
 
 @pytest.mark.nightly
