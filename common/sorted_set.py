@@ -183,7 +183,7 @@ class SortedSet(Generic[Item]):
 
     def _split(self, index: int) -> None:
         chunk = self._chunks[index]
-        # From the last chunk, split off only one item. Adding in ascending order then gives full, not half, chunks.
+        # From the last chunk, split off only one item. Otherwise, ascending inserts would leave all chunks half full.
         half = CHUNK_MAX if index == len(self._chunks) - 1 else CHUNK_MAX // 2
         self._chunks[index : index + 1] = [chunk[:half], chunk[half:]]
         self._lasts[index : index + 1] = [chunk[half - 1], chunk[-1]]

@@ -90,7 +90,7 @@ SYSTEM_THREADS: Threads = SystemThreads()
 
 
 def on_thread_error(report: Callable[[str, BaseException], None]) -> None:
-    """Installs a hook that calls `report(thread name, error)` whenever a thread dies of an uncaught exception."""
+    """Makes each thread that dies of an uncaught exception call `report(thread name, error)` first."""
 
     def hook(died: threading.ExceptHookArgs) -> None:
         report(died.thread.name if died.thread else "", died.exc_value or died.exc_type())

@@ -198,7 +198,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
             context.damaged[group] = damage
             event = f"data is {damage.fault}: this node takes no part in the group"
             logger.critical(event, group=group, problem=damage.problem, advice=damage.advice)
-    # Save the cluster id only now that the groups' directories are locked. Earlier, another node might be using them.
+    # Save the cluster id only after locking the groups' directories. The locks prove that no other node uses them.
     await context.cluster.maybe_keep()
     context.nodes = nodes
     scrape.watch_host(context)
@@ -389,8 +389,8 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
             election_timeout_max_ms=settings.election_timeout_max_ms,
             lease_ms=settings.cache_lease_ms if SERVICES[group].has_leases else 0,
             lease_drift_percent=settings.cache_lease_drift_percent,
-            # The leader retains this much log for a follower that receives a snapshot. The log after the snapshot may
-            # already be `snapshot_bytes` long. Doubling that leaves room for writes during the transfer.
+            # The most log that the leader retains for a follower that receives a snapshot. The log after the snapshot
+            # may already be `snapshot_bytes` long. Doubling that leaves room for writes during the transfer.
             catch_up_bytes_max=max(settings.catch_up_bytes_max, 2 * settings.snapshot_bytes),
         ),
         voters=() if settings.join else tuple(sorted(settings.cluster)),

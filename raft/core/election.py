@@ -29,9 +29,9 @@ def reset_deadline(raft: Server) -> None:
 
 
 def postpone_after_lost_pre_vote(raft: Server) -> None:
-    """Schedules an early retry of a failed pre-vote. The peers may have had longer logs. Or they may have received
-    one more heartbeat from the old leader than this node did, and will soon grant the pre-vote. In that case,
-    waiting for another full election timeout would double the failover time."""
+    """Schedules an early retry of a failed pre-vote. The peers may have rejected it because their logs are longer,
+    or because they were still in contact with the old leader. That contact may end just one heartbeat interval
+    later. Waiting for another full election timeout would then double the failover time."""
     if raft.election.leader_lost:
         reset_deadline(raft)
         return
@@ -184,7 +184,7 @@ def _reply(raft: Server, request: RequestVote, *, granted: bool) -> None:
 
 
 def on_request_vote_reply(raft: Server, message: RequestVoteReply) -> None:
-    """Counts a reply of the current round. If a rejection had a higher term, `RaftCore.receive` has handled that."""
+    """Counts a reply of the current round. If the voter's term is higher, `RaftCore.receive` has adopted it."""
     expected = Role.PRE_CANDIDATE if message.pre_vote else Role.CANDIDATE
     if raft.state.role is not expected or message.sequence != raft.election.round_sequence:
         return

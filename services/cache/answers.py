@@ -192,7 +192,7 @@ Found = dict[str, Any]
 
 def hit_of(coherence: Coherence, line: Line, share: int = 1) -> Found:
     """Returns the read result for a line that this node serves from its own memory (a local hit). `share` is the
-    number of values in the response. These values share one limit on how much of a Redis collection is shown."""
+    number of values in the response. The more values there are, the less of each Redis collection is shown."""
     state = line.directory.state_of(coherence.node_id)
     value = Raw(line.value if type(line.value) is bytes else json_of(line.value, share))
     return {"hit": True, "val": value, "state": state, "version": line.version, "source": "local"}

@@ -239,7 +239,7 @@ async def _encoded(scrape: Scrape, encode: Callable[[Any], bytes]) -> bytes:
 
 
 def _encoder(accept: str) -> tuple[Callable[[Any], bytes], str]:
-    """Returns the encoder and content type for an `Accept` header. Uses the default if its `version` is invalid."""
+    """Returns the encoder and content type for an `Accept` header. A malformed header selects Prometheus text."""
     try:
         return choose_encoder(accept)
     except (TypeError, ValueError):

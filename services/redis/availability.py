@@ -49,8 +49,8 @@ class _Peer:
     since_ms: float | None = None
     #: Local time of the last reply.
     replied_ms: float = -inf
-    #: Local time halfway through the first failed probe, or None if the last probe got a reply. If other peers have
-    #: replied since this time, the fault lies with this peer and not with this node's own network.
+    #: Local time halfway through the first failed probe, or None if the last probe got a reply. If a majority has
+    #: replied since this time, this node's own network was working, so the peer counts as failed.
     failed_ms: float | None = None
     #: Set to end the pause before the next probe.
     is_urgent: asyncio.Event = field(default_factory=asyncio.Event)
@@ -130,7 +130,7 @@ class Availability:
 
     def _reaches_majority(self, after_ms: float) -> bool:
         """Returns True if a majority has replied since `after_ms`. Without a majority, this node itself may be cut
-        off from the network. It must then not treat a silent peer as failed."""
+        off from the network. Treating a silent peer as failed could then direct clients away from a healthy node."""
         peers = self._peers.items()
         replied = [node for node, peer in peers if peer.failed_ms is None and peer.replied_ms >= after_ms]
         return self._is_majority([self._node.id, *replied])

@@ -30,7 +30,7 @@ READ_KEYS_MAX = 10_000
 _WHILE_SUBSCRIBED = frozenset(
     {"subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset"}
 )
-#: A command that is too large for one log entry, such as a huge `HSET`, runs in parts of this many fields or members.
+#: A command that is too much work at once, such as a huge `HSET`, runs in parts of this many fields or members.
 ITEMS_PER_PART = 500
 ZADD_FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 

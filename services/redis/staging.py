@@ -94,7 +94,8 @@ class StagedChanges:
         now_ms: this node's estimate of the Raft group's clock, on which keys expire.
         find_script: returns the text of a loaded script by its digest.
         is_upgraded: all members of the group support collections and messages.
-        is_partial: makes `replica()` raise `RowNotRead`, because this node's copy of the cache may be outdated.
+        is_partial: this node's copy of the cache may be outdated, and the caller will not rerun the commands after
+            the copy has caught up. `replica()` then raises `RowNotRead`.
     """
 
     def __init__(
@@ -134,8 +135,8 @@ class StagedChanges:
         self.commands = self.steps = 0
         #: For `WATCH` on a missing key: the commit fails if the key has existed at any time since this log index.
         self.absent_since = 0
-        #: True if all writing commands so far consume elements, as `LPOP` does. The batch may then exceed the memory
-        #: quota of pinned keys, so that workers can still empty a job queue when the cache is full.
+        #: True if all writing commands so far consume elements, as `LPOP` does. The batch may then use a reserve
+        #: above the memory quota of pinned keys, so that workers can still empty a job queue when the cache is full.
         self.uses_reserve = True
         # The remaining attributes describe the current command, transaction or script.
         self.database = 0
@@ -385,7 +386,7 @@ class StagedChanges:
         self._change((name, before[1], ttl_ms, before[3], _stays_pinned(before, ttl_ms)))
 
     def remove(self, key: bytes, *, is_deletion: bool = True) -> None:
-        """Removes a key. With `is_deletion=False`, keyspace notifications report no deletion, as after `RENAME`."""
+        """Removes a key. `is_deletion=False` suppresses the keyspace notification `del`, as `RENAME` requires."""
         name = self.name(key)
         before = self.changes.get(name)
         if before is not None and before[1] is None:

@@ -2,7 +2,7 @@
 
 A request that must wait, such as for a lock, is a *waiter*. Its row first holds `{"waiting": True}` and later the
 final result. If the request is cancelled, its effect is undone, even if it already got the lock. Its row is then
-removed too, so that a retry with the same key runs as a new request.
+removed, as after every undone effect, so that a retry with the same key runs as a new request.
 
 A response is stored for ten minutes of cluster time (the group's replicated clock) from the first use of its key.
 If the table exceeds its limits, the oldest rows are evicted early; `forgotten_early` counts them.

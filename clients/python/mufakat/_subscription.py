@@ -24,7 +24,7 @@ logger = logging.getLogger("mufakat")
 
 
 class Subscription:
-    """Subscribes on the first call of `next`. Once established, the subscription reconnects until it is closed.
+    """Subscribes on the first call of `next`. Once established, it reconnects until it or the client is closed.
 
     Args:
         body: returns the request body. It is called again for each new node.
@@ -91,7 +91,7 @@ class Subscription:
         return [] if self._events is None else self._events.drain()
 
     def allow(self, count: int) -> None:
-        """Lets the node send `count` more events. Does nothing during a failover: `credit` is asked again then."""
+        """Lets the node send `count` more events. Does nothing during a failover: the next node gets new credit."""
         if self._events is not None:
             self._events.allow(count)
 
@@ -123,7 +123,7 @@ class _Outage:
         self._recovery_timer: asyncio.TimerHandle | None = None
 
     def on_subscribed(self) -> None:
-        """Starts a timer that ends the outage, because a working subscription may never get an event that ends it."""
+        """Starts a timer that ends the outage. An event would also end it, but an idle subscription gets none."""
         if self._has_warned:
             self._recovery_timer = asyncio.get_running_loop().call_later(BEGUN_SECONDS, self.end)
 

@@ -23,7 +23,7 @@ from mufakat.errors import Unavailable
 
 Result = TypeVar("Result")
 
-#: A call of the sync client runs as a task in the event loop thread. This tells the task which thread made the call.
+#: The thread that called the sync client. The call runs as a task in another thread, which reads this variable.
 THREAD: ContextVar[object] = ContextVar("mufakat_thread", default=None)
 
 OWN_THREAD_ERROR = (

@@ -20,7 +20,7 @@ work that must run only once; a release can mark it as done. Each of these rules
 - Every grant, even a shared one, gets a unique fencing token that is higher than all earlier tokens. The log index
   cannot serve as the token, because one entry may grant a key, remove the hold and grant the key again.
 - All times are cluster time (the clock in the log entries). A hold ends at `expires_ms`. A request times out at its
-  `deadline_ms`. It is never granted later, even if it was blocked only by a hold that had already expired.
+  `deadline_ms`, even if the hold that blocked it had expired earlier and was just not removed yet.
 - A ttl starts at the grant, not at the request.
 - One log entry removes only a bounded number of expired holds and requests, and later entries remove the rest.
   Expired items never affect a result, because each command first removes the expired items of its key.
@@ -299,8 +299,8 @@ class LockMachine(MultiLock):
         return "granted"
 
     def _granted_with(self, hold: Hold, waiter: str) -> list[Hold]:
-        """Returns `hold` and the holds granted with it, as far as cancelling the request `waiter` still affects them.
-        Holds that are granted together have consecutive tokens, at most `LOCKS_MAX`, so this checks only nearby ones.
+        """Returns the holds of the same grant as `hold` that cancelling the request `waiter` can still undo.
+        One grant issues at most `LOCKS_MAX` consecutive tokens, so only the tokens near `hold.token` are checked.
         """
         tables = self._tables
         held = tables.held_by(hold.owner)
