@@ -50,7 +50,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: test test-long test-nightly test-all test-deployment test-docker lint docs demo screenshots
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http
-.PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache bench-hit-ratio
+.PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
 .PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade
 .PHONY: base-image release lock clean
 
@@ -193,9 +193,6 @@ bench-network: $(DEV)  ## measure writes and elections on slow networks and disk
 
 bench-cache: $(DEV)  ## measure how long a frozen node delays the writes of a cache line that it holds
 	$(BIN)/python -m bench.costs.cache
-
-bench-hit-ratio: $(DEV)  ## compare the hit ratio of a bounded node with an ideal LRU on a Zipf trace
-	$(BIN)/python -m bench.costs.hit_ratio
 
 chaos-clients: $(DEV)  ## measure the pauses of Redis and SQS clients in four languages under faults: ONLY=text FAULT=name
 	@$(BIN)/python -m tests.chaos.clients $(if $(ONLY),--only "$(ONLY)") $(if $(FAULT),--fault "$(FAULT)")

@@ -2,6 +2,7 @@
 
 import sys
 from collections import OrderedDict
+from functools import lru_cache
 from random import Random
 
 import pytest
@@ -101,13 +102,37 @@ def test_missing_policy_package_raises_an_error_that_names_the_setting(monkeypat
     held_lines("lru").put("a", LocalLine(1, 10))
 
 
-async def test_node_respects_cache_lines_max():
-    """An evicted line can be read again with an ordinary fill."""
+def holder(**settings) -> tuple[SharedLog, Coherence]:
+    """Returns the log of a cache group, and the `Coherence` of its node `node1`."""
     log = SharedLog("cache")
     node = Replica("node1", log)
-    context = NodeContext(Settings(cache_lines_max=1), Metrics(), "boot", {"cache": node})
+    context = NodeContext(Settings(**settings), Metrics(), "boot", {"cache": node})
     routes.attach(context, node)
-    coherence = context.parts[Coherence]
+    return log, context.parts[Coherence]
+
+
+@pytest.mark.parametrize(("policy", "ratio_min"), [("lru", 1), ("w-tinylfu", 1.03)])
+async def test_cache_for_a_tenth_of_the_keys_hits_as_often_as_an_ideal_lru(policy, ratio_min):
+    """The keys follow Zipf(1.0). The first 30,000 reads fill the cache and are not counted."""
+    log, coherence = holder(cache_policy=policy, cache_lines_max=1_000)
+    keys = [f"key-{rank}" for rank in range(1, 10_001)]
+    versions = {key: log.apply(Put(key, b"1", "node1"))["node1"]["version"] for key in keys}
+    ideal, is_hit = lru_cache(1_000)(str), []
+
+    for key in Random(2).choices(keys, [1 / rank for rank in range(1, len(keys) + 1)], k=80_000):
+        if len(is_hit) == 30_000:
+            ideal_before = ideal.cache_info().hits
+        ideal(key)
+        is_hit.append(coherence.may_serve(key) is not None)
+        if not is_hit[-1]:
+            coherence.grant(key, versions[key])
+
+    assert sum(is_hit[30_000:]) >= ratio_min * (ideal.cache_info().hits - ideal_before) > 30_000
+
+
+async def test_node_respects_cache_lines_max():
+    """An evicted line can be read again with an ordinary fill."""
+    log, coherence = holder(cache_lines_max=1)
 
     for key in ("a", "b"):
         written = log.apply(Put(key, b"1", "node1"))["node1"]
