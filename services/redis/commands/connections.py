@@ -172,18 +172,30 @@ def client(session: Session, arguments: Arguments) -> Any:
     if subcommand == b"INFO":
         return _described(session)
     if subcommand == b"LIST":
-        sessions = session.call.context.parts[Sessions]
-        if session.call.is_limited:
-            sessions = [each for each in sessions if each.connection.usage.user == session.connection.usage.user]
-        if rest[:1] and rest[0].upper() == b"ID":
-            wanted = {*map(integer, rest[1:])}
-            sessions = [each for each in sessions if each.id in wanted]
-        return b"".join(map(_described, sessions))
+        return b"".join(map(_described, _listed(session, rest)))
     if subcommand in (b"NO-EVICT", b"NO-TOUCH"):
         return OK
     if subcommand in TRACKING_SUBCOMMANDS:
         return TRACKING_SUBCOMMANDS[subcommand](session, rest)
     return _help("CLIENT", _CLIENT)
+
+
+def _listed(session: Session, words: Arguments) -> list[Session]:
+    """Returns the sessions that `CLIENT LIST` shows. `words` is its filter: `ID id ...`, `TYPE type`, or empty."""
+    sessions = list(session.call.context.parts[Sessions])
+    if session.call.is_limited:
+        sessions = [each for each in sessions if each.connection.usage.user == session.connection.usage.user]
+    if len(words) > 1 and words[0].upper() == b"ID":
+        wanted = {integer(word, "Invalid client ID") for word in words[1:]}
+        return [each for each in sessions if each.id in wanted]
+    if len(words) == 2 and words[0].upper() == b"TYPE":
+        kind = words[1].lower()
+        if kind not in (b"normal", b"pubsub", b"master", b"replica", b"slave"):
+            raise RedisError(f"ERR Unknown client type '{text_of(words[1])}'")
+        return [each for each in sessions if kind == (b"pubsub" if each.subscriptions else b"normal")]
+    if words:
+        raise RedisError("ERR syntax error")
+    return sessions
 
 
 def _described(session: Session) -> bytes:

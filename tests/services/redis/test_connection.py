@@ -152,3 +152,15 @@ async def test_client_list_shows_the_open_connections_of_the_node(redis, client)
 
     assert [b"name=worker" in line for line in (await client("CLIENT", "LIST")).splitlines()] == [False, True]
     assert (await client("CLIENT", "LIST", "ID", await worker("CLIENT", "ID"))).count(b"\n") == 1
+
+
+async def test_client_list_filters_by_type(redis, client):
+    subscriber = await redis.connect()
+    await subscriber("SUBSCRIBE", "news")
+    own = await client("CLIENT", "INFO")
+
+    assert await client("CLIENT", "LIST", "TYPE", "normal") == own
+    assert own + await client("CLIENT", "LIST", "TYPE", "pubsub") == await client("CLIENT", "LIST") != own
+    assert await client("CLIENT", "LIST", "TYPE", "replica") == b""
+    assert await client("CLIENT", "LIST", "TYPE", "x") == "ERR Unknown client type 'x'"
+    assert await client("CLIENT", "LIST", "TYPE") == "ERR syntax error"
