@@ -18,7 +18,7 @@ OWN_DESCRIPTORS = 64
 PEER_CONNECTIONS_MAX = 128
 #: Extra client connections above the limit, only for health checks and metric scrapes.
 SPARE_CONNECTIONS = 16
-#: Maximum number of client streams (such as watches) relayed to other nodes. Each uses an outgoing connection.
+#: Maximum number of client WebSockets that this node relays to other nodes. Each also uses an outgoing connection.
 RELAYS_MAX = 1_000
 #: Maximum listen backlog. The event loop may accept this many connections in one go, and each takes a descriptor.
 BACKLOG_MAX = 128
@@ -36,7 +36,7 @@ class ConnectionQuotas:
     clients: int
     spare: int
     peers: int
-    #: Connections to other nodes for relayed streams.
+    #: Connections to other nodes for relayed WebSockets.
     relays: int
     #: Listen backlog of each listener.
     backlog: int

@@ -25,8 +25,9 @@ class NodeConfig:
     #: command may exceed the byte limit.
     proposals_max: int = 10_000
     proposals_bytes_max: int = 64 << 20
-    #: A snapshot is taken when the entries since the last snapshot reach one of these limits. `snapshot_work` is
-    #: their CPU cost, in units of about 10 us. It keeps the replay after a restart short. A large state raises it.
+    #: A snapshot is taken when the entries since the last snapshot reach one of these limits. `snapshot_work`
+    #: limits the CPU time of applying them, in units of about 10 us, so that a restart replays the log in a few
+    #: seconds. For a large state, the node uses a higher limit than `snapshot_work`.
     snapshot_entries: int = 100_000
     snapshot_bytes: int = 64 << 20
     snapshot_work: int = 500_000

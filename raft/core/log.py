@@ -87,7 +87,8 @@ class RaftLog:
         return self._ends[-1] - self._base_bytes if self._ends else 0
 
     def first_within(self, to: Index, *, entries_max: int, bytes_max: int) -> Index:
-        """Returns the index where the longest range up to `to` within both limits starts; `to + 1` if none fits."""
+        """Counts entries backward from `to`, while they fit both limits. Returns the lowest index that fits, or
+        `to + 1` if no entry fits."""
         least = self._bytes_up_to(to) - bytes_max
         first = self.compacted_index + 1
         if least > self._base_bytes:

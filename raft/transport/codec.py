@@ -106,7 +106,7 @@ def _to_wire(message: PeerMessage) -> Any:
         row = [AppendEntries.__struct_config__.tag, *astuple(message)]
         row[1 + _ENTRIES_AT] = tuple(map(_ENTRY_FIELDS, message.entries))
         if not message.time_ms:
-            # Omit the last field, `time_ms`. Old releases cannot decode that field, so it is 0 in messages to them.
+            # Old releases cannot decode the last field, `time_ms`. Messages to them have 0 there, so omit a 0.
             del row[-1]
         return row
     if type(message) is InstallSnapshot:
@@ -184,7 +184,7 @@ def decode_chunk_reply(data: bytes) -> SnapshotChunkReply:
 
 
 def encode_for(group: str, message: PeerMessage) -> bytes:
-    """Encodes a message as one element of a stream frame."""
+    """Encodes a message as one element of a WebSocket frame."""
     return pack_known((group, _to_wire(message)))
 
 
@@ -222,8 +222,8 @@ def encode_admission_request(request: JoinRequest) -> bytes:
 def encode_admission_reply(reply: JoinReply, *, to_version0: bool = False) -> bytes:
     """Encodes a join reply. Omits `begins` if it has its default, because earlier releases do not know that field.
 
-    Set `to_version0` if the requester runs the old release `fc3f489`, which cannot decode the newer fields. They are
-    then omitted if this node has data. Without a readable reply, the requester would create a second Raft group.
+    Set `to_version0` if the requester runs the old release `fc3f489`, which cannot decode the newer fields. If this
+    node has data, it then omits these fields. Otherwise the requester would miss the reply and create a second group.
     """
     values = astuple(reply)
     if to_version0 and reply.verdict != EMPTY:

@@ -18,6 +18,7 @@ of collection are sorted by key. Logs and snapshots contain these layouts, so th
                         "x", id                   [field, value, ...]
                         "z"                       [last id, highest deleted id, number of added entries]
 
+In a stream, "x" is an entry and "p" a pending (unacknowledged) entry. "o" indexes the pending entries by consumer.
 The parts of a key are concatenated. A group or consumer name has a 4-byte length prefix, unless it is the last part.
 A checksum is the CRC-32 of the field or member (4 bytes). Scans use it as a cursor, which stays valid while the
 collection changes. Scores (8 bytes) and ids (16 bytes) are encoded to sort numerically. Brackets mean msgpack.

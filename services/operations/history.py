@@ -41,7 +41,7 @@ class ToldHistory(Answer, kw_only=True):
     """`columns` maps each metric to its values, oldest first. All lists have the same length. A value covers one
     interval of `seconds` seconds. It is null if the node was stalled, had just started, or had nothing to measure.
     `ends_at` is the end of the newest interval, in seconds since 1970 by this node's clock. Each Raft group has
-    these columns: `requests_per_s` (all responses of this node); `refused_per_s` (responses with 429 or 5xx);
+    these columns: `requests_per_s` (HTTP and WebSocket responses); `refused_per_s` (responses with 429 or 5xx);
     `write_p50_ms` and `write_p99_ms` (from proposal to result); `read_p50_ms` and `read_p99_ms` (read-only requests).
     The latencies exclude waiting for a lock or a message. They include the time that a cache read waits for another
     client to compute the value. The other columns are `lock.held`, `lock.waiting`; `queue.depth`, `queue.in_flight`

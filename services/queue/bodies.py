@@ -350,7 +350,7 @@ def enqueue_batch_of(body: EnqBatchBody, bounds: Bounds) -> EnqueueBatch:
 def _batch_of(
     items: list[EnqItem], field: str, queue_default: str, bounds: Bounds
 ) -> tuple[tuple[NewFields, ...], tuple[More, ...]]:
-    """Returns the basic fields and the optional fields of each message. The second tuple is empty if unneeded."""
+    """Returns the messages' basic fields and optional fields. The second tuple is empty if no message has any."""
     messages: list[NewFields] = []
     more: list[More] = []
     for number, item in enumerate(items):

@@ -3,7 +3,7 @@
 A command takes one of three paths:
 
     GET of a locally cached value   gets its reply at once, without an asyncio task
-    other commands on keys          run in a batch that is replicated as one log entry, usually without a task
+    commands that write keys        run in a batch that is replicated as one log entry, usually without a task
     all other commands              run in an asyncio task, which ends when no command is left
 
 Two rules limit memory use. While a command runs, the connection stops reading. While the client does not read its

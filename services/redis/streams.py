@@ -26,7 +26,7 @@ PART_MAX = (1 << 64) - 1
 ID_MAX = (1 << 128) - 1
 #: Maximum length of the name of a group or consumer. Each pending entry repeats both names.
 NAME_BYTES_MAX = 256
-#: For a command's work limit, reading an entry counts as much as this many strings. Its fields count extra.
+#: A command may read only a limited number of elements. An entry counts as this many elements, plus its fields.
 ENTRY_WEIGHT = 8
 
 _unpack = known_unpacker(list[Any])
@@ -99,7 +99,7 @@ def count_unread(group: bytes, value: Collection | None) -> int | None:
 
 
 class Stream(Container):
-    """A stream. Its `State` is stored right after the newest entry, so one splice can add an entry and update it."""
+    """A stream. Its `State` is the last element, so one splice can both append an entry and replace the state."""
 
     __slots__ = ()
 

@@ -1,4 +1,4 @@
-"""Reads SQS attributes and tags from a queue's labels (key-value metadata). Attribute names have `LABEL_PREFIX`."""
+"""Reads a queue's labels (key-value metadata). Labels that start with `sqs/` are SQS attributes; others are tags."""
 
 from mufakat_server.services.queue.replicated.state import Queue
 

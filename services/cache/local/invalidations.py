@@ -11,9 +11,9 @@ to entry 7 is not withheld for B, because B applies the entry before it responds
 Otherwise a read at node C could return the new value while B still serves the old value.
 
 Lines can have tags, and one entry can invalidate all lines with a tag. The tag is tracked like a key (`tag_key`). The
-response waits for the holders of these lines, and for all nodes that are already pending. The lines stay in memory,
-but a node stops serving them when it applies the entry. The next entry that uses such a line removes it, which makes
-its holders pending as usual. So later entries never need to wait for the tag.
+response to that entry waits for the holders of these lines, and for all nodes that are already pending. The lines
+stay in memory, but a node stops serving them when it applies the entry. The next entry that uses such a line removes
+the line, which makes its holders pending as usual. So later entries never need to wait for the tag.
 
 A blocker is a pending `(key, node)` pair. Each withheld response is filed under one of its blockers, and is checked
 again only when that blocker is gone. Checking all responses every time would take seconds, because thousands can be

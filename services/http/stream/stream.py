@@ -7,7 +7,7 @@ A request ends in one of these ways:
     `$cancel`             a response with status 499
     disconnect            the request is cancelled, as when an HTTP client disconnects
 
-Flow control: a request may send only as many events as the client has allowed with `$credit` (its *credit*).
+Flow control: each event uses one unit of *credit*. The client grants credit in the request, and more with `$credit`.
 """
 
 import asyncio

@@ -3,7 +3,7 @@
 The clients of a stopped node have lost their connections, so their requests must not get a lock. When a node
 starts, it removes the requests of its own earlier boots (runs of its process). While a node is down, the leader
 removes that node's requests after `waiter_gone_ms` without contact. If the node was only partitioned, it later
-proposes the requests again (`services.lock.local.waiting`). Its clients then lose only their place in the queue.
+proposes the requests again (`services.lock.local.waiting`). Its clients lose only their place in the wait list.
 """
 
 import asyncio
@@ -43,7 +43,7 @@ def absent_nodes(node: RaftNode, gone_ms: int) -> list[str]:
 
 
 async def _drop_own(node: RaftNode, command: DropWaiters) -> None:
-    """Retries the command until it succeeds. Applying it twice is harmless: it affects only earlier boots."""
+    """Retries the command until it succeeds. Applying it twice is harmless: it keeps this boot's requests."""
     while True:
         try:
             return await _drop(node, command)

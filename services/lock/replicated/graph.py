@@ -8,8 +8,8 @@ of A. Grants, releases and cancellations only remove edges, so only a new waiter
 each new waiter therefore keeps the graph acyclic. A request that would close a cycle is rejected, unless moving it
 ahead of other waiters avoids the cycle (module `reordering`).
 
-A waiter for a lock with slots (a semaphore) can get its slot from any holder, even one outside the cycle. Such a
-cycle is not always a deadlock, so the search also checks whether the owner would really wait forever.
+A cycle through a lock with slots (a semaphore) is not always a deadlock, because a holder outside the cycle can free
+a slot. For such a cycle, the search also checks whether the requester would really wait forever.
 
 The search visits at most `STEPS_MAX` holders and waiters. If it needs more, the request is rejected, because it
 might close an undetected cycle.
@@ -22,7 +22,7 @@ from mufakat_server.common.large_dict import TextDict
 from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Maximum number of holders and waiters that one search visits: two locks with 10,000 holders and 10,000 waiters.
+#: Maximum number of visits in one search. Enough for two locks, each with 10,000 holders and 10,000 waiters.
 STEPS_MAX = 40_000
 #: Maximum number of holds and waiters that `may_be_waited_for` visits.
 LOOKED_BACK_MAX = 1_000
@@ -100,7 +100,7 @@ class Search:
                 reached[owner] = waiter
                 for other in waits.get(owner, {}).values():
                     if blocks_all and other.key == key and other.arrived_index < waiter.arrived_index:
-                        # `other` is ahead of `waiter` in the same list, so whatever blocks it also blocks `waiter`.
+                        # `other` is ahead of `waiter` in the same list, so the scan for `waiter` covers both.
                         continue
                     live = other if other.deadline_ms > now_ms else other.at(now_ms)
                     if live is not None:
@@ -200,7 +200,7 @@ def may_be_waited_for(tables: LockTables, request: Waiter) -> bool:
     """Returns True if an owner that blocks `request` may itself wait for the requester, directly or indirectly.
 
     This check follows the edges backward from the requester. It is cheap, because usually few owners wait for the
-    requester, even if the request joins a long wait list. After `LOOKED_BACK_MAX` steps, it gives up with True.
+    requester, even if the request joins a long wait list. After `LOOKED_BACK_MAX` steps, it stops and returns True.
     """
     keys, reached, pending, steps = set(request.keys), {request.owner}, [request.owner], 0
     while pending:

@@ -67,7 +67,7 @@ class QueueContents:
         self.queue_calendar: DeadlineCalendar[str] = DeadlineCalendar()
         #: Number of queues in `queue_calendar`.
         self.queues_due = 0
-        #: The queues that this entry changed (a dict as an ordered set). Their `due_ms` must be recomputed.
+        #: The queues that this entry changed (a dict as an ordered set). Each gets a new `due_ms` after the command.
         self.changed_queues: dict[Queue, None] = {}
         #: The next full hour of cluster time, at which idle queues are deleted.
         self.forget_at_ms = 0
@@ -77,7 +77,7 @@ class QueueContents:
         self.expiry_budget = 0
         #: Message groups that may need a new active message (a dict as an ordered set).
         self.changed_groups: dict[tuple[Queue, str], None] = {}
-        #: Bytes of the deduplication ids of all queues.
+        #: Bytes of the deduplication ids that are reserved for a time window, in all queues.
         self.dedup_bytes = 0
         #: Discarded containers. Freeing them takes time, so each entry frees only a few.
         self.garbage: list[Any] = []
@@ -292,7 +292,7 @@ class QueueContents:
         if message.state != DEAD and (dedup_id := message.details.reserved_id):
             queue.ids.reserve_until_done(dedup_id, message_id)
         if message.state == READY:
-            # Groups are served in the order of these calls. A delayed message must not give its group an early place.
+            # Groups are served in the order of `changed_groups`. A delayed message must not add its group too early.
             self._note_group(queue, message)
 
     def _move_details(self, queue: Queue, message_id: int, new: Message) -> None:
