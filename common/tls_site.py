@@ -4,7 +4,7 @@
                    └──otherwise──> listener without TLS; it rejects most requests unless `is_plain_served`
 
 The listener's own limits apply only after the handshake, so this module limits the number and duration of handshakes.
-If too many are pending, it finds the client address with the most handshakes, and aborts the oldest of them.
+If too many are pending, it finds the client address with the most handshakes and aborts that client's oldest one.
 """
 
 import asyncio

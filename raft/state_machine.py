@@ -41,8 +41,8 @@ class ApplyContext(Struct):
     part: int = 0
     #: Extra CPU cost of this entry in *work units* (see `spend`). The entry and each event already cost 1.
     work: int = 0
-    #: Steps of long-running work done in this entry, such as granting locks to waiting requests. At a limit, the
-    #: state machine leaves the rest to later entries. Unlike `work`, this count therefore affects replicated state.
+    #: Counts this entry's steps of a long job, such as granting locks to waiting requests. When the count reaches a
+    #: limit, the job continues in later entries. Unlike `work`, this count therefore affects replicated state.
     steps: int = 0
 
     def spend(self, things: int) -> None:

@@ -4,11 +4,12 @@ A configuration takes effect as soon as it is in the log (thesis 4.1). Without a
 committed nor reverted, and the group would be stuck. The leader puts each voter into one of three classes:
 
     silent    has replied to no message that was sent within the last election timeout
-    alive     is not silent, and has replied to a message sent in this term and after the change was requested
+    alive     is not silent, and has replied to a message that was sent in this term
     unknown   any other voter, for example just after an election
 
-An unknown voter becomes alive or silent within an election timeout. Until then the caller must retry. A reply from
-before the request proves little, because the voter may have failed since. Only removals check the request time.
+An unknown voter becomes alive or silent within an election timeout. Until then the caller must retry. Before a voter
+is removed, "alive" also requires a reply to a message sent after the removal was requested. An older reply proves
+little, because its sender may have failed since.
 """
 
 from collections.abc import Sequence

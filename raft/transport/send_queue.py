@@ -2,7 +2,8 @@
 
 Each Raft group has one lane for client commands that are forwarded to the leader, and one for all other messages. On
 a slow link, one group may have megabytes to send. With lanes, other groups do not wait behind that data, and a
-follower's replies do not wait behind its forwarded commands. A group's Raft messages share a lane and stay in order.
+follower's replies do not wait behind its forwarded commands. A group's Raft messages share a lane, so a message never
+overtakes the log entries that it refers to.
 """
 
 from collections import deque
@@ -12,8 +13,8 @@ from collections.abc import Iterator
 #: because a leader stops sending when about 8 MiB (`inflight_bytes_max`) are unacknowledged by the follower.
 LANE_MAX = 4096
 LANE_BYTES_MAX = 16 << 20
-#: The byte limit of a lane for forwarded commands. It is small, so that further commands wait in the caller, which
-#: retries them. If a command times out there, it was never sent, so its client knows that it was not executed.
+#: The byte limit of a lane for forwarded commands. A command that does not fit is not sent, and the caller retries.
+#: The limit is small, because a client can be told "not executed" after a timeout only if its command was not sent.
 FORWARDED_BYTES_MAX = 256 << 10
 
 

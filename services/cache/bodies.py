@@ -75,7 +75,7 @@ class KeyBody(Struct, forbid_unknown_fields=True):
 class ReadBody(Struct, forbid_unknown_fields=True):
     """Reads one key. With `stale_ok`, the read never waits, but the result may be outdated and is then marked as
     stale. With `wait` or `lease_ttl` (in seconds), the first client that misses the key gets a *fill lease*: the
-    exclusive right to compute the value. Other clients wait for that value."""
+    exclusive right to compute the value. Other clients wait up to `wait` seconds for that value."""
 
     NOT_BOTH: ClassVar = (("stale_ok", "wait"), ("stale_ok", "lease_ttl"))
 

@@ -4,7 +4,7 @@ A row shows one key and the state of each node's cached copy (MESI: modified, ex
 
 A listing is a linearizable read, but it does not wait until other nodes have invalidated their copies. So a row may
 show a write that is not acknowledged yet. The row's `pending` lists the nodes that may still serve the old value.
-It comes from the leader, in one query for all rows, and is null if no leader replies.
+Only the leader knows these nodes. It is asked once for all rows, and `pending` is null if it does not reply.
 """
 
 from collections.abc import Iterable

@@ -54,7 +54,7 @@ class Exit:
 def process_exit(data_dir: Path, seen: LockState, log: Sequence[str]) -> Exit | None:
     """Explains the end of a node that ran without Docker. Returns None if it stopped cleanly and left no reason."""
     run = load_run(data_dir)
-    # Ignore a record from an earlier run. The last process writes none if it ends early or runs an older release.
+    # Ignore a record from an earlier run. It remains if the last process ended early or ran an older release.
     if run is not None and (not seen.started or run.started != seen.started):
         run = None
     if run is not None and run.reason:

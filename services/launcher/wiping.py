@@ -14,7 +14,7 @@ from mufakat_server.services.launcher.errors import ClusterError, format_os_erro
 #: Maximum number of failures that the error message lists.
 NAMED_MAX = 3
 
-#: The symbolic links to follow, by depth: any link in TOPOLOGY (None), `data` in NODE, and group names in `data`.
+#: The names of the symbolic links to follow at the levels NODE, `data` and GROUP. None means any name.
 _FOLLOWED: tuple[frozenset[str] | None, ...] = (None, frozenset({"data"}), frozenset(GROUPS))
 
 

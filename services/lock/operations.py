@@ -236,8 +236,8 @@ async def list_locks(call: Call, body: bodies.ListQuery) -> Listed:
 async def graph(call: Call, body: bodies.GraphQuery) -> Graph:
     """Show the wait-for graph of owners and locks.
 
-    By default, the graph has all locks that have waiters. If you name a lock or an owner, it has only what is
-    connected to it, nearest first. Each node reports only the deadlocks that it has seen since it started.
+    By default, the graph has all locks that have waiters. If you name a lock or an owner, you get only the part of
+    the graph around it, nearest first. Each node reports only the deadlocks that it has seen since it started.
     """
     key, owner = bodies.centre_of(body, call.context)
     machine = await call.linearizable()

@@ -1,7 +1,7 @@
 """Restores a Raft group from a backup by writing the data directories of stopped nodes.
 
 All nodes get the same initial snapshot, the same members and the same new `life`. A life is an id that distinguishes
-the restored group from the original. The whole backup is verified before the first write. No data is overwritten.
+the restored group from the original. The backup is verified and loaded before any write. No data is overwritten.
 
 A restored group must not reuse a counter value: a fencing token, message id, receipt, log index or version. Clients
 may have received such values from the original group or from an earlier restore. Each counter therefore jumps to a
@@ -44,8 +44,8 @@ NUMBERS_SKIPPED = 10_000_000
 NUMBERS_MAX = 2**53
 #: Maximum time by which this host's clock may be behind the timestamp of the backup.
 CLOCK_BEHIND_US_MAX = NUMBERS_SKIPPED // 2
-#: All nodes must be restored within one day of the first. Later, an empty directory may belong to a node that has
-#: already voted in the restored group and then lost its disk. If it were restored, it could vote twice in one term.
+#: All nodes must be restored within one day of the first node. After that, an empty directory may belong to a node
+#: that voted in the restored group and then lost its disk. A restore could make that node vote twice in one term.
 LIFE_AGE_US_MAX = 86_400_000_000
 
 

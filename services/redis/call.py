@@ -39,7 +39,7 @@ class RedisCall(Call):
     def use_token(self, token: Token | None) -> None:
         self.token = token
         self.is_limited = token is not None and token.is_limited
-        #: The client may use only keys and channels with one of these prefixes. They apply in every database.
+        #: The client may use only keys and channels with one of these prefixes, in every Redis database.
         self.key_prefixes = tuple(map(str.encode, self.prefixes))
 
     def check_role(self, needed: Right, arguments: list[bytes]) -> None:

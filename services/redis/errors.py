@@ -1,8 +1,8 @@
 """Maps the `reason` of an API error to a Redis error code.
 
 Client libraries act on these codes. After `LOADING` they retry the request. After `READONLY` they must switch to
-another node, which Sentinel clients do automatically. Libraries look only at the code, so the rest of the error
-message may differ from the message in Redis.
+another node, which Sentinel clients do automatically. For these errors, libraries look only at the code, so the rest
+of the message may differ from the message in Redis.
 """
 
 from collections.abc import Mapping

@@ -108,7 +108,7 @@ class Process:
         self.tasks: dict[asyncio.Task[Any], None] = {}
         #: Callbacks that run when the process is killed.
         self.on_death: list[Callable[[], None]] = []
-        #: The objects of a killed process. If they were garbage collected, their `finally` blocks would run.
+        #: Keeps the objects of a killed process alive. Garbage collection would run their `finally` blocks.
         self._remains: list[Any] = []
 
     def time(self) -> float:

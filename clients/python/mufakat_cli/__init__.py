@@ -6,7 +6,7 @@
     site                      queries every node and combines the responses
     elections, findings       the election timeline of `watch`, and the checks of `doctor`
     running                   runs a program while a lock is held, or for each message of a queue
-    guard, guarded            a helper process that stops the program of `lock run` if the lock is lost
+    guard, guarded            a helper process that stops the program of `lock run` when the lock ends
     periods                   for `--once`, which runs a job once per period (such as a day): finds the period
     live                      views that refresh, and `--watch`
     output                    prints tables, values and JSON, and escapes control characters

@@ -46,7 +46,7 @@ INTEGER_MAX = 2**63 - 1
 
 #: Event topic: one `ResultKeys` for each command.
 RESULT_TOPIC = "cache.answer"
-#: Event topic: `(index, nodes that may cache any line)` for each `Barrier`, a command that changes no line.
+#: Event topic: `(index, nodes that may have cached lines)` for each `Barrier`, a command that changes no line.
 BARRIER_TOPIC = "cache.barrier"
 #: A `Barrier` has no key, so its `ResultKeys` event uses this key. Real keys cannot contain control characters.
 BARRIER_KEY = "\1"
@@ -63,7 +63,7 @@ _EVICTION_BEHIND = {
     "detail": "The cache is removing old lines to make room for large ones; try again in a moment.",
 }
 
-#: `(key, value, expires_at, tags, is_pinned)` of a line that a `Commit` (the atomic write of Redis commands) stores.
+#: `(key, value, expires_at, tags, is_pinned)` of a line that a `Commit` (an atomic write of several keys) stores.
 Written = tuple[str, bytes | Collection, int | None, tuple[str, ...], bool]
 
 #: `detail` of the error for too many pinned lines (lines that are never evicted).

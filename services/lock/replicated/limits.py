@@ -12,7 +12,7 @@ from mufakat_server.services.replicated.limits import Limit, text_bytes
 HOLD_OVERHEAD_BYTES = 512
 #: Measured memory use of one entry in a wait list.
 WAITER_OVERHEAD_BYTES = 640
-#: Measured memory use of one client request: a waiting one, or a granted one whose response may be undelivered.
+#: Measured memory use of one client request. It counts while it waits, and while its grant may be undelivered.
 LISTENER_OVERHEAD_BYTES = 240
 
 LIMITS = (

@@ -13,7 +13,7 @@ from mufakat_server.services.replicated.limits import text_bytes
 
 #: How long a done period is remembered unless a newer one replaces it. Over a year, to support yearly jobs.
 KEPT_MS = 400 * 24 * 3600 * 1000
-#: Maximum number of expired records that one log entry removes. An entry never adds more, so the cleanup keeps up.
+#: Maximum number of expired records that one log entry removes. That is enough: an entry adds at most 8 records.
 FORGOTTEN_PER_ENTRY_MAX = 8
 #: Measured memory use of one record, without its strings.
 OVERHEAD_BYTES = 320

@@ -1,4 +1,4 @@
-"""Log commands that move messages between queues. For their format, see `services.queue.replicated.commands`."""
+"""Log commands that move messages between queues. The format rules in `services.queue.replicated.commands` apply."""
 
 from typing import ClassVar, NamedTuple
 

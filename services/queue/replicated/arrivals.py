@@ -19,7 +19,7 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 
 Answer = dict[str, Any]
 
-#: `More` has the optional fields of a message: `(group, dedup_id, until_done, headers)`. Here none of them is set.
+#: A `More` tuple has a message's optional fields: `(group, dedup_id, until_done, headers)`. In `PLAIN` all are empty.
 PLAIN: More = ("", "", False, b"")
 
 #: Name suffix of a FIFO queue. From log version `FIFO_SINCE` on, a delayed message in such a queue blocks the later
@@ -116,8 +116,8 @@ class NewMessages:
             if dedup_id and queue.dedup is not None:
                 store.free(queue, dedup_id)
             if group and not new[3]:
-                # Message groups become deliverable in the order of `changed_groups`. Insert this group now, or
-                # `store.free` for a later message could insert its group first. (`new[3]` is the delay.)
+                # Message groups become deliverable in the order of `changed_groups`. Insert this group now.
+                # Otherwise a later `store.free` call could insert another group first. (`new[3]` is the delay.)
                 store.changed_groups[queue, group] = None
             if dedup_id and until_done:
                 queue.ids.reserve_until_done(dedup_id, message_id)
