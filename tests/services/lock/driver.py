@@ -2,14 +2,7 @@
 
 from itertools import count
 
-from mufakat_server.services.lock.replicated.commands import (
-    Acquire,
-    AcquireMany,
-    CancelWait,
-    DropWaiters,
-    ForceRelease,
-    Release,
-)
+from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, DropWaiters, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.lock.replicated.wait_lists import OUTCOME_TOPIC, WaitOutcome
 from tests.helpers import eventually
@@ -28,11 +21,6 @@ class Driver(MachineLog):
     def events(self) -> list[tuple[str, WaitOutcome]]:
         """The notifications that the last entry sent to waiting requests."""
         return [event for event in self.context.events if event[0] == OUTCOME_TOPIC]
-
-    @property
-    def decided(self) -> list[tuple[str, dict]]:
-        """The results that the last entry decided for waiters, as (waiter id, result)."""
-        return self.context.decided
 
     def advance(self, after_ms: int) -> list[tuple[str, WaitOutcome]]:
         super().advance(after_ms)
@@ -70,21 +58,11 @@ class Driver(MachineLog):
     def release(self, owner: str, key: str = "k", *, done: bool = False) -> dict:
         return self.apply(Release(key, owner, done=done))
 
-    def force_release(self, key: str = "k", owner: str | None = None) -> dict:
-        return self.apply(ForceRelease(key, owner))
-
     def cancel(self, owner: str, waiter: str, key: str = "k") -> dict:
         return self.apply(CancelWait(key, owner, waiter))
 
     def drop_waiters(self, node: str, boot_kept: str = "") -> dict:
         return self.apply(DropWaiters(node, boot_kept))
-
-    def holders(self) -> list[str]:
-        """Returns the holders of `k` in token order, in upper case if exclusive and in lower case if shared."""
-        return [
-            held["owner"].upper() if held["mode"] == "exclusive" else held["owner"].lower()
-            for held in self.machine.status("k")["holders"]
-        ]
 
     def line(self, key: str = "k") -> list[str]:
         return [waiter["owner"] for waiter in self.machine.status(key)["waiters"]]

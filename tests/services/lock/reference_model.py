@@ -165,32 +165,16 @@ class ReferenceLocks:
         )
         for hold in own:
             if (hold["exclusive"] or not command.exclusive) and not is_for_other:
-                if not command.waiter or not hold["unheard"]:
-                    return self.hear_of(hold, command.ttl_ms)
-                if command.ttl_ms is not None:
-                    hold["expires_ms"] = self.now_ms + command.ttl_ms
-                hold["unheard"].append(command.waiter)
-                return {**granted(hold), "waiter": hold["waiter"]}
+                return self.grant_again([hold], command, granted)
         if command.period and command.period == self.done_period(command.key):
             return {"ok": False, "reason": "done"}
         ahead = [wait for wait in self.line if wait["key"] == command.key]
-        asked = {"key": command.key, "exclusive": command.exclusive, "slots": slots, "take": take}
+        place = self.new_place(command) | {"key": command.key, "period": command.period, "slots": slots, "take": take}
+        asked = {**place, "exclusive": command.exclusive}
         if not own and not ahead and self.fits(asked):
-            waiter = command.waiter
-            unheard = [waiter] if waiter else []
-            what = (command.key, command.owner, command.exclusive, command.node, command.ttl_ms, command.period)
-            answer = self.grant(*what, slots, take, waiter, unheard)
-            self.events += [(waiter, answer)] if waiter else []
-            return answer
+            return self.tell_at_once(command, granted(self.grant(asked)))
         if not command.wait_ms:
             return {"ok": False, "reason": "locked"}
-        request = {
-            "id": command.waiter,
-            "exclusive": command.exclusive,
-            "deadline_ms": self.now_ms + command.wait_ms,
-            "node": command.node,
-            "boot": command.boot,
-        }
         self.settle_place(command.key, command.owner)
         if is_for_other:
             return {"ok": False, "reason": "deadlock"}
@@ -199,24 +183,11 @@ class ReferenceLocks:
             if wait["owner"] == command.owner and different:
                 return {"ok": False, "reason": "deadlock"}
             if wait["owner"] == command.owner and (wants_exclusive(wait) or not command.exclusive):
-                wait["requests"].append(request)
-                wait["ttl_ms"] = wait["ttl_ms"] if command.ttl_ms is None else command.ttl_ms
-                return {"waiting": True, "waiter": wait["id"]}
-        wait = {
-            "id": command.waiter,
-            "key": command.key,
-            "owner": command.owner,
-            "ttl_ms": command.ttl_ms,
-            "period": command.period,
-            "slots": slots,
-            "take": take,
-            "many": (),
-            "requests": [request],
-        }
-        return self.stand([wait])
+                return self.join(wait, place)
+        return self.stand([place])
 
     def acquire_many(self, command: AcquireMany) -> dict:
-        owner, waiter = command.owner, command.waiter
+        owner = command.owner
         for key, _ in command.locks:
             self.settle(key, owner)
         own = [hold for key, _ in command.locks for hold in self.on(key) if hold["owner"] == owner]
@@ -224,22 +195,12 @@ class ReferenceLocks:
             hold["exclusive"] or not (exclusive or hold["slots"])
             for hold, (_, exclusive) in zip(own, command.locks, strict=True)
         ):
-            return self.hear_of_all(own, command)
-        request = {
-            "id": waiter,
-            "exclusive": command.exclusive,
-            "deadline_ms": self.now_ms + command.wait_ms,
-            "node": command.node,
-            "boot": command.boot,
-        }
-        common = {"id": waiter, "owner": owner, "ttl_ms": command.ttl_ms, "period": "", "slots": 0, "take": 1}
-        common |= {"many": command.locks, "requests": [request]}
+            return self.grant_again(own, command, granted_all)
+        common = self.new_place(command) | {"many": command.locks}
         places = [{**common, "key": key, "exclusive": exclusive} for key, exclusive in command.locks]
         lined = {wait["key"] for wait in self.line}
         if not own and all(place["key"] not in lined and self.fits(place) for place in places):
-            answer = self.grant_all(places, command.node, [waiter] if waiter else [])
-            self.events += [(waiter, answer)] if waiter else []
-            return answer
+            return self.tell_at_once(command, granted_all(*map(self.grant, places)))
         if not command.wait_ms:
             return {"ok": False, "reason": "locked"}
         for place in places:
@@ -247,14 +208,29 @@ class ReferenceLocks:
             for wait in [wait for wait in self.line if (wait["key"], wait["owner"]) == (place["key"], owner)]:
                 if set(wait["many"]) != set(command.locks):
                     return {"ok": False, "reason": "deadlock"}
-                wait["requests"].append(request)
-                for each in self.line:
-                    if each["id"] == wait["id"] and command.ttl_ms is not None:
-                        each["ttl_ms"] = command.ttl_ms
-                return {"waiting": True, "waiter": wait["id"]}
+                return self.join(wait, place)
             if any(hold["key"] == place["key"] for hold in own):
                 return {"ok": False, "reason": "deadlock"}
         return self.stand(places)
+
+    def new_place(self, command: Acquire | AcquireMany) -> dict:
+        """Returns a waiter for the command, without a key."""
+        request = {"id": command.waiter, "exclusive": command.exclusive, "node": command.node, "boot": command.boot}
+        request["deadline_ms"] = self.now_ms + command.wait_ms
+        place = {"id": command.waiter, "owner": command.owner, "ttl_ms": command.ttl_ms, "requests": [request]}
+        return place | {"period": "", "slots": 0, "take": 1, "many": ()}
+
+    def tell_at_once(self, command: Acquire | AcquireMany, answer: dict) -> dict:
+        self.events += [(command.waiter, answer)] if command.waiter else []
+        return answer
+
+    def join(self, wait: dict, new: dict) -> dict:
+        """Adds the request of `new` to a waiter of the same owner."""
+        wait["requests"] += new["requests"]
+        for each in self.line:
+            if each["id"] == wait["id"] and new["ttl_ms"] is not None:
+                each["ttl_ms"] = new["ttl_ms"]
+        return {"waiting": True, "waiter": wait["id"]}
 
     def stand(self, places: list[dict]) -> dict:
         """Adds a request to its wait lists, at the end or ahead of other waiters if that resolves a cycle."""
@@ -311,8 +287,9 @@ class ReferenceLocks:
                     found.add(wait["owner"])
         return found
 
-    def hear_of_all(self, holds: list[dict], command: AcquireMany) -> dict:
-        waiter = holds[0]["waiter"] if command.waiter and holds[0]["unheard"] else ""
+    def grant_again(self, holds: list[dict], command: Acquire | AcquireMany, answer_of) -> dict:
+        """Answers a request for locks that its owner holds already."""
+        shared = {"waiter": holds[0]["waiter"]} if command.waiter and holds[0]["unheard"] else {}
         for hold in holds:
             if command.waiter and hold["unheard"]:
                 if command.ttl_ms is not None:
@@ -320,31 +297,22 @@ class ReferenceLocks:
                 hold["unheard"].append(command.waiter)
             else:
                 self.hear_of(hold, command.ttl_ms)
-        return {**granted_all(holds), "waiter": waiter} if waiter else granted_all(holds)
+        return answer_of(*holds) | shared
 
-    def grant_all(self, places: list[dict], node: str, unheard: list[str]) -> dict:
-        for place in places:
-            what = (place["key"], place["owner"], place["exclusive"], node, place["ttl_ms"], "", 0, 1)
-            self.grant(*what, place["id"], [*unheard])
-        return granted_all(self.holds[-len(places) :])
-
-    def grant(self, key, owner, exclusive, node, ttl_ms, period, slots, take, waiter, unheard) -> dict:
+    def grant(self, place: dict) -> dict:
+        """Turns a waiter into a hold and returns the hold."""
         self.last_token += 1
         hold = {
+            **{name: place[name] for name in ("key", "owner", "period", "slots", "take")},
             "token": self.last_token,
-            "key": key,
-            "owner": owner,
-            "exclusive": exclusive,
-            "node": node,
-            "expires_ms": None if ttl_ms is None else self.now_ms + ttl_ms,
-            "waiter": waiter,
-            "unheard": unheard,
-            "period": period,
-            "slots": slots,
-            "take": take,
+            "exclusive": wants_exclusive(place),
+            "node": place["requests"][-1]["node"],
+            "expires_ms": None if place["ttl_ms"] is None else self.now_ms + place["ttl_ms"],
+            "waiter": place["id"],
+            "unheard": [request["id"] for request in place["requests"] if request["id"]],
         }
         self.holds.append(hold)
-        return granted(hold)
+        return hold
 
     def hear_of(self, hold: dict, ttl_ms: int | None) -> dict:
         if ttl_ms is not None:
@@ -438,32 +406,13 @@ class ReferenceLocks:
             if not line or not self.fits(line[0]):
                 return late
             head = line[0]
-            if head["many"]:
-                places = [wait for wait in self.line if wait["id"] == head["id"]]
-                firsts = [next(wait for wait in self.line if wait["key"] == place["key"]) for place in places]
-                if any(first is not place for first, place in zip(firsts, places, strict=True)):
-                    return late
-                if not all(map(self.fits, places)):
-                    return late
-                self.end_place(head)
-                ids = [request["id"] for request in head["requests"]]
-                answer = self.grant_all(places, head["requests"][-1]["node"], ids)
-                self.events += [(id, answer) for id in ids]
-                self.decided.append((head["id"], answer))
-                continue
-            self.line.remove(head)
-            answer = self.grant(
-                key,
-                head["owner"],
-                wants_exclusive(head),
-                head["requests"][-1]["node"],
-                head["ttl_ms"],
-                head["period"],
-                head["slots"],
-                head["take"],
-                head["id"],
-                [request["id"] for request in head["requests"]],
-            )
+            places = [wait for wait in self.line if wait["id"] == head["id"]]
+            firsts = [next(wait for wait in self.line if wait["key"] == place["key"]) for place in places]
+            if firsts != places or not all(map(self.fits, places)):
+                return late
+            self.end_place(head)
+            holds = [self.grant(place) for place in places]
+            answer = granted_all(*holds) if head["many"] else granted(*holds)
             self.events += [(request["id"], answer) for request in head["requests"]]
             self.decided.append((head["id"], answer))
 
@@ -514,7 +463,7 @@ def soonest(wait: dict) -> int:
     return min(request["deadline_ms"] for request in wait["requests"])
 
 
-def granted_all(holds: list[dict]) -> dict:
+def granted_all(*holds: dict) -> dict:
     return {"ok": True, "locks": [{"key": hold["key"], **granted(hold)} for hold in holds]}
 
 

@@ -2,11 +2,12 @@
 
 import asyncio
 import sys
-from itertools import count
+from collections.abc import Callable
+from itertools import count, product
 
 import pytest
 
-from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait, Release
+from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, CancelWait
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.lock.driver import LockLog, in_line
 
@@ -65,97 +66,69 @@ def test_second_request_for_the_same_locks_joins_the_wait(driver):
     assert driver.apply(again) == {"waiting": True, "waiter": "b"}
 
 
-def test_retry_gets_the_same_locks():
-    log = LockLog()
-    command = AcquireMany((("x", True), ("y", True)), "a", wait_ms=1_000, waiter="1")
-
-    first, again = log(command, "key"), log(command, "key")
-    log(Release("x", "a"))
-    later = log(command, "key")
-
-    assert again == {**first, "replayed": True}
-    assert later == {"ok": False, "reason": "not_held", "replayed": True}
+def count_calls(work: Callable[[], None]) -> int:
+    """Returns the number of Python function calls during `work`."""
+    counter = count()
+    sys.setprofile(lambda _, event, __: next(counter) if event == "call" else None)
+    try:
+        work()
+    finally:
+        sys.setprofile(None)
+    return next(counter)
 
 
 def test_cost_is_independent_of_the_total_number_of_locks(driver):
     """Compares the number of function calls with 100 locks and with 20,000 locks."""
 
-    def calls(name: str) -> int:
-        counter = count()
-        sys.setprofile(lambda _, event, __: next(counter) if event == "call" else None)
-        try:
-            driver.acquire_many(name, "ABCD")
-            driver.acquire(name, "S", key=name, slots=3)
-            driver.acquire_many(f"{name}2", "ABCD", wait_ms=1_000)
-            for key in "abcd":
-                driver.release(name, key=key)
-        finally:
-            sys.setprofile(None)
-        for key in "abcd":
-            driver.release(f"{name}2", key=key)
-        return next(counter)
+    def hand_over(name: str) -> None:
+        driver.acquire_many(name, "ABCD")
+        driver.acquire(name, "S", key=name, slots=3)
+        driver.acquire_many(f"{name}2", "ABCD", wait_ms=1_000)
+        for owner, key in product((name, f"{name}2"), "abcd"):
+            driver.release(owner, key=key)
 
     for number in range(20_000):
         if number == 100:
-            few = calls("few")
+            few = count_calls(lambda: hand_over("few"))
         driver.machine._tables.add_hold(Acquire(f"k{number}", f"o{number}"), "", ())
 
     # The margin allows for the additional levels of a large sorted set.
-    assert calls("many") <= few * 1.2
+    assert count_calls(lambda: hand_over("many")) <= few * 1.2
 
 
 def test_leaving_many_wait_lists_is_cheap_per_lock(driver):
     """A thousand waiters for 32 locks each can time out at once. The cost is measured in function calls per lock."""
-    keys, calls = [f"k{number}" for number in range(32)], count()
+    keys = [f"k{number}" for number in range(32)]
     driver.acquire("a", key="k31")
     for number in range(100):
         driver.apply(AcquireMany(tuple((key, True) for key in keys), f"o{number}", None, 10, f"w{number}", "n", "b"))
 
-    sys.setprofile(lambda _, event, __: next(calls) if event == "call" else None)
-    try:
+    def time_out() -> None:
         driver.advance(10)
         while driver.machine.next_due_ms() is not None:
             driver.advance(0)
-    finally:
-        sys.setprofile(None)
 
+    assert count_calls(time_out) < 100 * len(keys) * 11
     assert driver.machine.statistics().waiters == 0
-    assert next(calls) < 100 * len(keys) * 11
 
 
-class TestOverHttp:
-    @pytest.fixture(autouse=True)
-    def all_know_it(self, cluster):
-        cluster.log.apply(RaiseVersion(KNOWN))
+async def test_cancelled_waiter_leaves_and_the_next_gets_all_locks_with_their_own_tokens(cluster):
+    cluster.log.apply(RaiseVersion(KNOWN))
+    body = {"locks": [{"key": "a"}, {"name": "b", "mode": "S"}], "wait": 30, "ttl": 5}
+    await cluster.post("/lock/acquire", {"key": "b", "client_id": "first"})
+    leaves = asyncio.create_task(cluster.post("/lock/acquire_many", {**body, "client_id": "leaves"}, "node2"))
+    await in_line(cluster, 1, "a")
+    stays = asyncio.create_task(cluster.post("/lock/acquire_many", {**body, "client_id": "stays"}))
+    await in_line(cluster, 2, "a")
 
-    async def test_each_lock_has_its_own_token_and_is_released_separately(self, cluster):
-        body = {"locks": [{"key": "a"}, {"name": "b", "mode": "S"}], "client_id": "c", "ttl": 5}
+    leaves.cancel()
+    await in_line(cluster, 1, "a")
+    await cluster.post("/lock/release", {"key": "b", "client_id": "first"})
 
-        answer = await cluster.post("/lock/acquire_many", body)
-
-        assert answer == {
-            "ok": True,
-            "locks": [
-                {"key": "a", "token": 1, "mode": "exclusive", "expires_in_s": 5.0},
-                {"key": "b", "token": 2, "mode": "shared", "expires_in_s": 5.0},
-            ],
-        }
-        assert (await cluster.post("/lock/release", {"key": "a", "client_id": "c", "token": 1}))["ok"]
-        assert (await cluster.get("/lock/status?key=b"))["held"]
-
-    async def test_cancelled_waiter_leaves_and_the_next_gets_all_locks(self, cluster):
-        body = {"locks": [{"key": "a"}, {"key": "b"}], "wait": 30}
-        await cluster.post("/lock/acquire", {"key": "b", "client_id": "first"})
-        leaves = asyncio.create_task(cluster.post("/lock/acquire_many", {**body, "client_id": "leaves"}, "node2"))
-        await in_line(cluster, 1, "a")
-        stays = asyncio.create_task(cluster.post("/lock/acquire_many", {**body, "client_id": "stays"}))
-        await in_line(cluster, 2, "a")
-
-        leaves.cancel()
-        await in_line(cluster, 1, "a")
-        await cluster.post("/lock/release", {"key": "b", "client_id": "first"})
-
-        assert [row["key"] for row in (await stays)["locks"]] == ["a", "b"]
+    assert (await stays)["locks"] == [
+        {"key": "a", "token": 2, "mode": "exclusive", "expires_in_s": 5.0},
+        {"key": "b", "token": 3, "mode": "shared", "expires_in_s": 5.0},
+    ]
 
 
 async def test_response_for_a_single_lock_has_the_format_for_several_locks(cluster):

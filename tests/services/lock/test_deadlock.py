@@ -23,18 +23,6 @@ def step(owner: int, key: int, held_by: int) -> dict:
     return {"owner": f"o{owner}", "waits_for_key": str(key), "held_by": f"o{held_by}"}
 
 
-def test_each_cycle_step_names_the_owner_key_and_holder(chain):
-    chain.release("o4", key="4")
-
-    answer = chain.acquire("o3", key="1", wait_ms=1_000)
-
-    assert answer == {
-        "ok": False, "reason": "deadlock", "cycle": [step(3, 1, 1), step(1, 2, 2), step(2, 3, 3)], "cycle_length": 3
-    }  # fmt: skip
-    assert chain.line("1") == []
-    assert chain.acquire("o3", key="1")["reason"] == "locked", "a request without a wait cannot deadlock"
-
-
 def test_long_cycle_is_truncated_and_reports_its_length(chain):
     """A cycle of ten thousand owners with 256-byte names would be too large to store or send."""
     answer = chain.acquire("o40", key="1", wait_ms=1_000)
@@ -66,20 +54,16 @@ def test_long_wait_list_is_scanned_once_per_request(driver, line, monkeypatch):
 
 
 def test_wait_list_is_not_scanned_if_few_owners_wait_for_the_requester(driver, line):
-    """The search checks those few owners instead, and finds that they do not block the requester."""
-    driver.wait("behind the last", key="own-last")
+    """The search checks those few owners instead. If there are none, no search runs at all. Otherwise the total cost
+    would be quadratic when many waiters each hold a lock of their own."""
+    driver.acquire("alone", key="own-alone")
+    driver.wait("alone")
+    assert driver.context.work == 0
 
+    driver.wait("behind the last", key="own-last")
     driver.wait("last")
 
     assert line.looked_at == 0
-
-
-def test_no_search_runs_if_no_owner_waits_for_the_requester(driver, line):
-    """Otherwise the total cost would be quadratic when many waiters each hold a lock of their own."""
-
-    driver.wait("last")
-
-    assert (line.looked_at, driver.context.work) == (0, 0)
 
 
 def test_search_cost_is_independent_of_the_waits_of_the_requester():

@@ -271,21 +271,10 @@ async def _run(seed: int) -> World:
     return world
 
 
-async def _end_all() -> None:
-    left = asyncio.all_tasks() - {asyncio.current_task()}
-    for task in left:
-        task.cancel()
-    await asyncio.gather(*left, return_exceptions=True)
-
-
 @seeds(10, nightly=30)
 def test_granted_clients_hold_the_lock_and_disconnects_leak_nothing(seed):
-    loop = VirtualTimeLoop()
-    try:
-        world = loop.run_until_complete(_run(seed))
-    finally:
-        loop.run_until_complete(_end_all())
-        loop.close()
+    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        world = runner.run(_run(seed))
 
     tables = world.newest().machine.inner._tables
     assert world.granted > 10

@@ -9,7 +9,7 @@ from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.lock.replicated import machine as machine_module
 from mufakat_server.services.lock.replicated import wait_lists
-from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, Release
+from mufakat_server.services.lock.replicated.commands import Acquire, AcquireMany, ForceRelease, Release
 from mufakat_server.services.lock.replicated.machine import LockMachine
 from mufakat_server.services.lock.replicated.wait_lists import STEPS_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
 from mufakat_server.services.replicated.envelope import encode_command
@@ -48,14 +48,15 @@ class TestResults:
         assert "held with 3 `slots`, and you asked with 5" in refused["detail"] == driver.told()["new"]["detail"]
         assert [(holder["slots"], holder["take"]) for holder in refused["holders"]] == [(3, 2)]
 
-    def test_rejection_lists_a_bounded_number_of_holders(self, driver):
-        """Rejections are stored with their idempotency keys, so they must not list ten thousand readers."""
+    def test_rejection_and_force_release_list_a_bounded_number_of_holders(self, driver):
+        """Results are stored with their idempotency keys, so they must not list ten thousand readers."""
         for number in range(50):
             driver.acquire(f"reader{number}", "S")
 
-        answer = driver.acquire("writer", "X")
+        refused, forced = driver.acquire("writer", "X"), driver.apply(ForceRelease("k", None))
 
-        assert (len(answer["holders"]), answer["holder_count"]) == (16, 50)
+        assert [holder["owner"] for holder in refused["holders"]] == [f"reader{number}" for number in range(16)]
+        assert (refused["holder_count"], forced["released_count"], forced["released"]) == (50, 50, refused["holders"])
 
     def test_validate_reports_a_token_as_valid_fenced_or_not_held(self, driver):
         old = driver.acquire("a")["token"]
@@ -72,17 +73,6 @@ class TestResults:
         }  # fmt: skip
         assert not driver.machine.validate("another key", new)["valid"]
 
-    def test_force_release_lists_the_released_holders(self, driver):
-        driver.acquire("a", "S")
-        driver.acquire("b", "S")
-        driver.wait("c")
-
-        answer = driver.force_release()
-
-        assert (answer["ok"], answer["released_count"]) == (True, 2)
-        assert [holder["owner"] for holder in answer["released"]] == ["a", "b"]
-        assert driver.holders() == ["C"]
-
 
 class TestWaiting:
     @pytest.mark.parametrize("late_by_ms", [0, 1, 10_000])
@@ -96,7 +86,7 @@ class TestWaiting:
 
         driver.advance(100 + late_by_ms)
 
-        assert driver.holders() == []
+        assert driver.machine.status("k")["holders"] == []
         assert [body["reason"] for body in driver.told().values()] == ["timeout"]
         assert driver.told()["b"]["current"] is None
 

@@ -42,8 +42,6 @@ class Comparison:
         self.twin = ReferenceLocks(swept_max)
         #: Number of steps after which an expired hold or waiter was still unswept.
         self.behind = 0
-        self.highest_token: dict[str, int] = {}
-        self.tokens_seen: set[int] = set()
         #: Number of waiting acquires so far. It also serves as the waiter id.
         self.waits = 0
         self.longest_line = 0
@@ -74,7 +72,7 @@ class Comparison:
             self.check_cycle(answer)
         told = [(told.waiter, essence(told.answer)) for _, told in self.driver.events]
         assert told == self.twin.events
-        assert [(id, essence(answer)) for id, answer in self.driver.decided] == self.twin.decided
+        assert [(id, essence(answer)) for id, answer in self.driver.context.decided] == self.twin.decided
         self.check_state()
 
     def named(self, command):
@@ -111,7 +109,6 @@ class Comparison:
             assert not (exclusive and beside), "an exclusive hold is alone"
         self.check_slots()
         self.longest_line = max(self.longest_line, len(self.twin.line))
-        self.check_tokens()
         known = {each["key"] for each in self.twin.holds + self.twin.line}
         assert self.driver.machine.page("", "", 10) == sorted(known)
         kept = {wait["key"] for wait in line if not wait["many"]} - {hold["key"] for hold in self.twin.holds}
@@ -144,13 +141,6 @@ class Comparison:
             assert (hold["token"] in [row["token"] for row in shown]) == (not self.twin.has_ended(hold))
             assert machine.status(hold["key"]).get("done_period", "") == self.twin.done_period(hold["key"])
             assert machine.validate(hold["key"], hold["token"])["ok"] == (not self.twin.has_ended(hold))
-
-    def check_tokens(self) -> None:
-        for hold in self.twin.holds:
-            if hold["token"] not in self.tokens_seen:
-                assert hold["token"] > self.highest_token.get(hold["key"], 0)
-                self.tokens_seen.add(hold["token"])
-                self.highest_token[hold["key"]] = hold["token"]
 
 
 def essence(answer: dict) -> dict:

@@ -1,4 +1,4 @@
-"""Tests the lock routes: field aliases, responses, errors, waiting and metrics."""
+"""Tests the lock routes: errors, times, waiting and metrics. `tests/released` covers the normal cases."""
 
 import asyncio
 
@@ -8,7 +8,6 @@ from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.replicated.limits import SetLimits
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.helpers import eventually
-from tests.services.cluster import Cluster
 from tests.services.lock.driver import in_line
 from tests.services.tiers import STREAM_AT_NIGHT
 
@@ -123,20 +122,6 @@ class TestResponses:
         assert cluster.replica("node2").read_rounds == 3
 
 
-class TestList:
-    async def test_pages_follow_the_order_of_the_keys(self, cluster):
-        for key in ("b2", "a1", "b1", "b3", "c1", "b4"):
-            await cluster.post("/lock/acquire", {"key": key, "client_id": "a"})
-
-        first = await cluster.get("/lock/list?prefix=b&limit=3")
-        second = await cluster.get(f"/lock/list?prefix=b&limit=3&after={first['next']}")
-
-        assert [row["key"] for row in first["locks"]] == ["b1", "b2", "b3"]
-        holder = {"owner": "a", "mode": "exclusive", "node": "node1", "token": 6, "expires_in_s": None}
-        row = {"key": "b4", "mode": "exclusive", "holders": [holder], "holder_count": 1, "queue_length": 0}
-        assert (second["locks"], second["next"]) == ([row], None)
-
-
 class TestWaiting:
     async def test_waiter_is_shown_in_the_status_and_answered_by_a_release_at_another_node(self, cluster):
         await cluster.post("/lock/acquire", {"key": "k", "client_id": "a", "ttl": 60})
@@ -167,56 +152,49 @@ class TestWaiting:
         assert cluster.machine.status("k")["queue_length"] == 0
 
 
-class TestPeriods:
-    @pytest.fixture(autouse=True)
-    def all_know_periods(self, cluster: Cluster) -> None:
-        cluster.log.apply(RaiseVersion(KNOWN))
+async def test_waiter_on_another_node_learns_that_the_period_is_done(cluster):
+    cluster.log.apply(RaiseVersion(KNOWN))
+    body = {"key": "k", "client_id": "a", "period": "2026-12-20"}
+    await cluster.post("/lock/acquire", body)
+    waiting = asyncio.create_task(cluster.post("/lock/acquire", {**body, "client_id": "b", "wait": 60}, "node2"))
+    await in_line(cluster, 1)
 
-    async def test_waiter_on_another_node_learns_that_the_period_is_done(self, cluster):
-        body = {"key": "k", "client_id": "a", "period": "2026-12-20"}
-        await cluster.post("/lock/acquire", body)
-        waiting = asyncio.create_task(cluster.post("/lock/acquire", {**body, "client_id": "b", "wait": 60}, "node2"))
-        await in_line(cluster, 1)
+    await cluster.post("/lock/release", {"key": "k", "client_id": "a", "done": True})
 
-        await cluster.post("/lock/release", {"key": "k", "client_id": "a", "done": True})
-
-        assert await waiting == {"ok": False, "reason": "done"}
-        assert (await cluster.get("/lock/status?key=k"))["done_period"] == "2026-12-20"
-
-    async def test_a_release_with_done_needs_a_period(self, cluster):
-        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
-
-        answer = await cluster.post("/lock/release", {"key": "k", "client_id": "a", "done": True}, status=400)
-
-        assert "`done`" in answer["detail"]
-        assert (await cluster.get("/lock/status?key=k"))["held"]
+    assert await waiting == {"ok": False, "reason": "done"}
 
 
-class TestRetries:
-    async def test_replayed_rejection_advises_to_use_a_new_key(self, cluster):
-        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
-        body, headers = {"key": "k", "client_id": "b"}, {"Idempotency-Key": "one"}
-        first = await cluster.post("/lock/acquire", body, headers=headers)
+async def test_a_release_with_done_needs_a_period(cluster):
+    cluster.log.apply(RaiseVersion(KNOWN))
+    await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
 
-        again = await cluster.post("/lock/acquire", body, headers=headers, node="node2")
+    answer = await cluster.post("/lock/release", {"key": "k", "client_id": "a", "done": True}, status=400)
 
-        assert "detail" not in first
-        assert (again["reason"], again["replayed"]) == ("locked", True)
-        assert "new key" in again["detail"]
+    assert "`done`" in answer["detail"]
 
 
-class TestMetrics:
-    async def test_request_is_counted_on_the_node_that_served_it(self, cluster):
-        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
-        await cluster.post("/lock/acquire", {"key": "k", "client_id": "b"})
-        await cluster.post("/lock/release", {"key": "k", "client_id": "a"})
-        await cluster.post("/lock/release", {"key": "k", "client_id": "a"})
-        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a", "mode": "S"})
-        await cluster.post("/lock/acquire", {"key": "k", "client_id": "a", "wait": 1}, status=409)
+async def test_replayed_rejection_advises_to_use_a_new_key(cluster):
+    await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
+    body, headers = {"key": "k", "client_id": "b"}, {"Idempotency-Key": "one"}
+    first = await cluster.post("/lock/acquire", body, headers=headers)
 
-        served = cluster.hosts["node1"].metrics.served
-        elsewhere = cluster.hosts["node2"].metrics.served
-        value = cluster.hosts["node1"].metrics.registry.get_sample_value
-        assert (served.locks_acquired, served.locks_failed, served.locks_released) == (2, 2, 1)
-        assert (elsewhere.locks_acquired, elsewhere.locks_failed) == (0, 0)
-        assert [value(name) for name in ("lock_deadlocks_total", "locks_held", "lock_waiters")] == [1, 1, 0]
+    again = await cluster.post("/lock/acquire", body, headers=headers, node="node2")
+
+    assert "detail" not in first
+    assert (again["reason"], again["replayed"]) == ("locked", True)
+    assert "new key" in again["detail"]
+
+
+async def test_request_is_counted_on_the_node_that_served_it(cluster):
+    await cluster.post("/lock/acquire", {"key": "k", "client_id": "a"})
+    await cluster.post("/lock/acquire", {"key": "k", "client_id": "b"})
+    await cluster.post("/lock/release", {"key": "k", "client_id": "a"})
+    await cluster.post("/lock/release", {"key": "k", "client_id": "a"})
+    await cluster.post("/lock/acquire", {"key": "k", "client_id": "a", "mode": "S"})
+    await cluster.post("/lock/acquire", {"key": "k", "client_id": "a", "wait": 1}, status=409)
+
+    served = cluster.hosts["node1"].metrics.served
+    elsewhere = cluster.hosts["node2"].metrics.served
+    assert (served.locks_acquired, served.locks_failed, served.locks_released) == (2, 2, 1)
+    assert (elsewhere.locks_acquired, elsewhere.locks_failed) == (0, 0)
+    assert [cluster.metric(name) for name in ("lock_deadlocks_total", "locks_held", "lock_waiters")] == [1, 1, 0]
