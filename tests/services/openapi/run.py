@@ -17,7 +17,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from tests.cluster.tools import call, free_node_port, wait_until
+from tests.cluster.tools import free_node_port, is_ready, wait_until
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[2]
@@ -41,13 +41,6 @@ def node(folder: Path) -> Iterator[int]:
     finally:
         process.kill()
         process.wait()
-
-
-def is_ready(port: int) -> bool:
-    try:
-        return call(port, "/readyz")[0] == 200
-    except OSError:
-        return False
 
 
 def run(port: int, *options: str) -> subprocess.CompletedProcess[str]:

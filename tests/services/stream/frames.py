@@ -24,6 +24,7 @@ from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 from typing import Any
+from unittest import TestCase
 from unittest.mock import patch
 
 from aiohttp import ClientWebSocketResponse, WSMsgType
@@ -245,24 +246,6 @@ def left(context: NodeContext, tasks: int) -> dict[str, float]:
     return {name: number for name, number in found.items() if number}
 
 
-class Faults(logging.Handler):
-    """A context manager that collects the errors that libraries log through `logging`."""
-
-    def __init__(self) -> None:
-        super().__init__(logging.ERROR)
-        self.lines: list[str] = []
-
-    def __enter__(self) -> Faults:
-        logging.getLogger().addHandler(self)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        logging.getLogger().removeHandler(self)
-
-    def emit(self, record: logging.LogRecord) -> None:
-        self.lines.append(self.format(record))
-
-
 async def run(seed: int, frames: int) -> Counter[str]:
     """Sends `frames` frames to a new node and returns the response counts.
 
@@ -273,7 +256,8 @@ async def run(seed: int, frames: int) -> Counter[str]:
     blocks: list[int] = []
     # Extend the close timeout, because a stalled test host can make a client slow.
     patient = patch.object(stream, "CLOSE_SECONDS_MAX", SECONDS_MAX)
-    with TemporaryDirectory() as folder, capture_logs() as lines, Faults() as faults, patient:
+    no_library_errors = TestCase().assertNoLogs(level=logging.ERROR)
+    with TemporaryDirectory() as folder, capture_logs() as lines, no_library_errors, patient:
         app = node_app(Path(folder), snapshot_entries="500", log_retained_bytes_max="0")
         async with serving(app) as client:
             await ready(client)
@@ -285,7 +269,7 @@ async def run(seed: int, frames: int) -> Counter[str]:
                 with suppress(AssertionError):
                     await eventually(lambda: not left(app[CONTEXT], tasks))
                 assert left(app[CONTEXT], tasks) == {}
-                assert faults.lines + [line for line in lines if line["log_level"] in ("error", "critical")] == []
+                assert [line for line in lines if line["log_level"] in ("error", "critical")] == []
                 lines.clear()
                 gc.collect()
                 blocks.append(sys.getallocatedblocks())

@@ -6,11 +6,10 @@ from typing import Any
 
 import pytest
 from aiohttp import WSMsgType, WSServerHandshakeError
-from aiohttp.test_utils import make_mocked_request
 
 from mufakat_server.services.http.guard import TOKEN_SUBPROTOCOL
 from mufakat_server.services.http.stream import relay
-from mufakat_server.services.http.stream.relay import CLIENT_HEADER, signed, verified
+from mufakat_server.services.http.stream.relay import CLIENT_HEADER, signed
 from mufakat_server.services.http.stream.route import SUBPROTOCOL
 from mufakat_server.services.web_app import STREAMS
 from tests.helpers import eventually
@@ -49,38 +48,40 @@ async def greeting_of(served: Served, path: str, **options: Any) -> Any:
     return socket, greeting
 
 
-async def test_a_node_lists_the_other_nodes_and_relays_streams_to_them(near):
-    _, own = await greeting_of(near, "/stream")
-    socket, greeting = await greeting_of(near, "/stream?node=far")
-    await socket.send_json([[1, "lock.echo", {"text": "é"}]])
-
-    assert own["nodes"] == ["node1", "far", "dead"]
-    assert greeting["node"] == "far"
-    assert await socket.receive_json() == [[1, 200, {"ok": True, "text": "é"}]]
-
-
-async def test_a_node_that_only_another_node_knows_is_reached_via_that_node(near):
-    async with toy_node(node_id="first", cluster="first=127.0.0.1:8000",
-                        site_nodes=f"node1=127.0.0.1:{near.client.port}") as first:  # fmt: skip
+async def test_a_node_lists_the_nodes_that_it_knows_and_relays_streams_to_them_or_via_them(near):
+    assert (await greeting_of(near, "/stream"))[1]["nodes"] == ["node1", "far", "dead"]
+    site = f"node1=127.0.0.1:{near.client.port}"
+    async with toy_node(node_id="first", cluster="first=127.0.0.1:8000", site_nodes=site) as first:
         socket, greeting = await greeting_of(first, "/stream?node=far&via=node1")
-        await socket.send_json([[1, "lock.echo", {"text": "a"}]])
+        await socket.send_json([[1, "lock.echo", {"text": "é"}]])
 
         assert greeting["node"] == "far"
-        assert await socket.receive_json() == [[1, 200, {"ok": True, "text": "a"}]]
+        assert await socket.receive_json() == [[1, 200, {"ok": True, "text": "é"}]]
         assert (await greeting_of(first, "/stream?node=dead&via=node1"))[1]["reason"] == "unreachable"
         assert (await greeting_of(first, "/stream?node=nobody&via=node1"))[1]["reason"] == "no_such_route"
         assert (await greeting_of(first, "/stream?node=node1&via=first"))[1]["node"] == "node1"
-        with pytest.raises(WSServerHandshakeError, match=r"^404"):
-            await first.client.ws_connect("/stream?node=node1&via=nobody")
+        for query in ("node=nobody", "node=node1&via=nobody"):
+            with pytest.raises(WSServerHandshakeError, match=r"^404"):
+                await first.client.ws_connect(f"/stream?{query}")
 
 
-@pytest.mark.parametrize(("key", "recorded"), [(SECRET, "10.0.0.7"), ("another-secret", "127.0.0.1")])
-async def test_a_second_relay_passes_on_the_client_address_only_if_it_is_signed(key, recorded):
+@pytest.mark.parametrize(
+    ("secret", "header", "recorded"),
+    [
+        (SECRET, signed("10.0.0.7", SECRET), "10.0.0.7"),
+        (SECRET, signed("10.0.0.7", "another-secret"), "127.0.0.1"),
+        (SECRET, signed("10.0.0.7", SECRET).replace("10.0.0.7", "10.0.0.8"), "127.0.0.1"),
+        ("", signed("10.0.0.7", ""), "127.0.0.1"),
+    ],
+    ids=["signed", "another secret", "another address", "no secret"],
+)
+async def test_a_relay_passes_on_a_client_address_only_if_it_is_signed(secret, header, recorded):
+    """The record of a forced release contains the client's address, so a client must not be able to forge it."""
     async with (
-        toy_node(node_id="far", cluster="far=127.0.0.1:8000", cluster_secret=SECRET) as far,
-        toy_node(site_nodes=f"far=127.0.0.1:{far.client.port}", cluster_secret=SECRET) as near,
+        toy_node(node_id="far", cluster="far=127.0.0.1:8000", cluster_secret=secret) as far,
+        toy_node(site_nodes=f"far=127.0.0.1:{far.client.port}", cluster_secret=secret) as near,
     ):
-        socket, _ = await greeting_of(near, "/stream?node=far", headers={CLIENT_HEADER: signed("10.0.0.7", key)})
+        socket, _ = await greeting_of(near, "/stream?node=far", headers={CLIENT_HEADER: header})
 
         assert [each.asked_from for each in far.client.server.app[STREAMS]._streams] == [recorded]
         await socket.close()
@@ -115,11 +116,6 @@ async def test_an_unreachable_node_is_reported_on_the_stream(near):
     assert (await socket.receive(timeout=10)).data == 1013
 
 
-async def test_an_unknown_node_returns_404(near):
-    with pytest.raises(WSServerHandshakeError, match=r"^404"):
-        await near.client.ws_connect("/stream?node=nobody")
-
-
 async def test_the_target_node_checks_the_token():
     async with (
         toy_node(node_id="far", cluster="far=127.0.0.1:8000", auth_tokens=f"reader:{TOKEN}") as far,
@@ -133,18 +129,6 @@ async def test_the_target_node_checks_the_token():
         assert (await socket.receive_json())[0][1] == 403
         _, refusal = await greeting_of(near, "/stream?node=far")
         assert refusal["reason"] == "unauthenticated"
-
-
-def test_a_forwarded_client_address_requires_the_cluster_secret():
-    """The record of a forced release contains the client's address, so a client must not be able to forge it."""
-    said = signed("10.0.0.7", "a-secret-of-the-cluster")
-    honest = make_mocked_request("GET", "/stream", headers={CLIENT_HEADER: said})
-    forged = make_mocked_request("GET", "/stream", headers={CLIENT_HEADER: said.replace("10.0.0.7", "10.0.0.8")})
-
-    assert verified(honest, "a-secret-of-the-cluster") == "10.0.0.7"
-    assert verified(forged, "a-secret-of-the-cluster") is None
-    assert verified(make_mocked_request("GET", "/stream"), "a-secret-of-the-cluster") is None
-    assert verified(make_mocked_request("GET", "/", headers={CLIENT_HEADER: signed("10.0.0.7", "")}), "") is None
 
 
 async def test_the_number_of_relayed_streams_is_limited(far, near):

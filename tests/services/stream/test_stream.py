@@ -222,27 +222,7 @@ async def test_a_client_that_does_not_read_is_disconnected(served, monkeypatch):
     assert served.toys.taken_back
 
 
-# Authentication
-
-TOKENS = "reader:token-of-reader,client:token-of-client,admin:token-of-admin"
-
-
-def bearing(role: str) -> dict[str, str]:
-    return {"Authorization": f"Bearer token-of-{role}"}
-
-
-async def test_the_token_of_the_handshake_determines_the_role():
-    async with toy_node(auth_tokens=TOKENS) as served:
-        with pytest.raises(WSServerHandshakeError, match="401"):
-            await served.connect()
-        socket = await served.connect(headers=bearing("reader"))
-        await ask(socket, [1, "lock.echo"], [2, "lock.numbers", {"count": 0}])
-
-        answers = {number: (status, body) for number, status, body in await told(socket, 2)}
-
-    assert (answers[1][0], answers[1][1]["reason"]) == (403, "forbidden")
-    assert "role `client`" in answers[1][1]["detail"]
-    assert answers[2][0] == 200
+# Authentication. `tests/access` checks every operation with every kind of token.
 
 
 async def test_an_untrusted_origin_cannot_open_a_stream(served):
@@ -259,19 +239,20 @@ def offering(token: str) -> dict[str, str]:
 
 async def test_a_token_can_be_sent_as_a_subprotocol():
     """The WebSocket API of browsers cannot set an `Authorization` header."""
-    async with toy_node(auth_tokens=TOKENS) as served:
+    async with toy_node(auth_tokens="client:token-of-client") as served:
         for headers in (offering("wrong"), {"Sec-WebSocket-Protocol": f"{SUBPROTOCOL}, {TOKEN_SUBPROTOCOL}%%"}):
             with pytest.raises(WSServerHandshakeError, match="401"):
                 await served.connect(headers=headers)
         socket = await served.connect(headers=offering("token-of-client"))
         await ask(socket, [1, "lock.echo"], [2, "lock.fail"])
 
-        answers = {number: status for number, status, _ in await told(socket, 2)}
+        allowed, refused = sorted(await told(socket, 2))
 
         # Basic credentials for a proxy must not be mistaken for an access token.
         await served.connect(headers={**offering("token-of-client"), "Authorization": "Basic dXNlcjpwYXNz"})
 
-    assert answers == {1: 200, 2: 403}
+    assert (allowed[1], refused[1], refused[2]["reason"]) == (200, 403, "forbidden")
+    assert "role `admin`" in refused[2]["detail"]
     assert socket._response.headers["Sec-WebSocket-Protocol"] == SUBPROTOCOL
 
 
