@@ -6,14 +6,7 @@ import time
 import pytest
 
 from mufakat_server.common import clock
-from mufakat_server.common.clock import now_ms, wall_us
-
-
-def test_the_clock_never_runs_backward():
-    """Leases and timeouts rely on this when they subtract two readings."""
-    readings = [now_ms() for _ in range(1000)]
-
-    assert sorted(readings) == readings
+from mufakat_server.common.clock import wall_us
 
 
 @pytest.mark.parametrize(

@@ -77,60 +77,50 @@ def test_overrides_win_over_variables():
     assert (settings.heartbeat_ms, settings.log_level, settings.groups) == (70, "debug", ("lock",))
 
 
-def test_the_repr_of_the_settings_hides_secrets():
-    """Settings may appear in logs and tracebacks."""
+def test_neither_the_repr_of_the_settings_nor_an_error_shows_a_secret():
+    """Both may appear in logs and tracebacks."""
     settings = load_settings({}, {"cluster_secret": SECRET, "auth_tokens": "admin:token-of-admin"})
+    with pytest.raises(SettingsError) as caught:
+        load_settings({"MUFAKAT_AUTH_TOKENS": "admin:hush"})
 
     assert SECRET not in repr(settings)
     assert "token-of-admin" not in repr(settings)
+    assert "hush" not in str(caught.value)
+
+
+INVALID_VALUES = {
+    "NODE_ID": ["node 1", "ñode"],
+    "GROUPS": ["lock,locks", "lock,lock", ","],
+    "CLUSTER": [
+        "node1", "node1=127.0.0.1", "node1=127.0.0.1:http", "node1=http://a:80", "node1=a:80,node1=b:80",
+        "node1=a:80,node2=a:80", "node2=127.0.0.1:8000", "node1=127.0.0.1:60000",
+    ],
+    "JOIN_AS": ["host"],
+    "CLIENT_PORT": ["70000"],
+    "REDIS_PORT": ["70000", "8000", "18000"],
+    "REDIS_SITE": ["127.0.0.1:6380"],
+    "SITE": ["queue", "queue=8100", "quque=127.0.0.1:8100", "queue=a:1;queue=b:2"],
+    "HEARTBEAT_MS": ["fifty", "0", "1.5"],
+    "LOG_LEVEL": ["loud"],
+    "LOG_FORMAT": ["xml"],
+    "AUTH_TOKENS": [
+        "token-without-role", "root:long-enough-token", "admin:short", "admin:the-same-token,reader:the-same-token",
+        "admin:change-this-too;client:and-this-as-well", "admin:change-this-too;Client:and-this-as-well",
+    ],
+    "ALLOWED_HOSTS": ["https://example.com"],
+    "CLUSTER_SECRET": ["short"],
+    "CLUSTER_ID": ["a b", "é", "x" * 61],
+    "ELECTION_TIMEOUT_MAX_MS": ["400"],
+    "LEADER_WAIT_MS": ["9000"],
+    "VALUE_BYTES_MAX": ["2000000"],
+    "HERTBEAT_MS": ["50"],
+    "TLS_CERT": ["certs/node1.pem"],
+    "TLS_OPTIONAL": ["true"],
+}  # fmt: skip
 
 
 @pytest.mark.parametrize(
-    ("variable", "text"),
-    [
-        ("MUFAKAT_NODE_ID", "node 1"),
-        ("MUFAKAT_NODE_ID", "ñode"),
-        ("MUFAKAT_GROUPS", "lock,locks"),
-        ("MUFAKAT_GROUPS", "lock,lock"),
-        ("MUFAKAT_GROUPS", ","),
-        ("MUFAKAT_CLUSTER", "node1"),
-        ("MUFAKAT_CLUSTER", "node1=127.0.0.1"),
-        ("MUFAKAT_CLUSTER", "node1=127.0.0.1:http"),
-        ("MUFAKAT_CLUSTER", "node1=http://a:80"),
-        ("MUFAKAT_CLUSTER", "node1=a:80,node1=b:80"),
-        ("MUFAKAT_CLUSTER", "node1=a:80,node2=a:80"),
-        ("MUFAKAT_CLUSTER", "node2=127.0.0.1:8000"),
-        ("MUFAKAT_CLUSTER", "node1=127.0.0.1:60000"),
-        ("MUFAKAT_JOIN_AS", "host"),
-        ("MUFAKAT_CLIENT_PORT", "70000"),
-        ("MUFAKAT_REDIS_PORT", "70000"),
-        ("MUFAKAT_REDIS_PORT", "8000"),
-        ("MUFAKAT_REDIS_PORT", "18000"),
-        ("MUFAKAT_REDIS_SITE", "127.0.0.1:6380"),
-        *(("MUFAKAT_SITE", text) for text in ("queue", "queue=8100", "quque=127.0.0.1:8100", "queue=a:1;queue=b:2")),
-        ("MUFAKAT_HEARTBEAT_MS", "fifty"),
-        ("MUFAKAT_HEARTBEAT_MS", "0"),
-        ("MUFAKAT_HEARTBEAT_MS", "1.5"),
-        ("MUFAKAT_LOG_LEVEL", "loud"),
-        ("MUFAKAT_LOG_FORMAT", "xml"),
-        ("MUFAKAT_AUTH_TOKENS", "token-without-role"),
-        ("MUFAKAT_AUTH_TOKENS", "root:long-enough-token"),
-        ("MUFAKAT_AUTH_TOKENS", "admin:short"),
-        ("MUFAKAT_AUTH_TOKENS", "admin:the-same-token,reader:the-same-token"),
-        ("MUFAKAT_AUTH_TOKENS", "admin:change-this-too;client:and-this-as-well"),
-        ("MUFAKAT_AUTH_TOKENS", "admin:change-this-too;Client:and-this-as-well"),
-        ("MUFAKAT_ALLOWED_HOSTS", "https://example.com"),
-        ("MUFAKAT_CLUSTER_SECRET", "short"),
-        ("MUFAKAT_CLUSTER_ID", "a b"),
-        ("MUFAKAT_CLUSTER_ID", "é"),
-        ("MUFAKAT_CLUSTER_ID", "x" * 61),
-        ("MUFAKAT_ELECTION_TIMEOUT_MAX_MS", "400"),
-        ("MUFAKAT_LEADER_WAIT_MS", "9000"),
-        ("MUFAKAT_VALUE_BYTES_MAX", "2000000"),
-        ("MUFAKAT_HERTBEAT_MS", "50"),
-        ("MUFAKAT_TLS_CERT", "certs/node1.pem"),
-        ("MUFAKAT_TLS_OPTIONAL", "true"),
-    ],
+    ("variable", "text"), [(f"MUFAKAT_{name}", text) for name, texts in INVALID_VALUES.items() for text in texts]
 )
 def test_an_invalid_value_is_rejected_with_the_variable_name(variable, text):
     with pytest.raises(SettingsError, match=variable) as caught:
@@ -171,14 +161,6 @@ def test_certificate_paths_expand_the_node_placeholder():
     settings = load_settings({"MUFAKAT_NODE_ID": "node7", **files})
 
     assert ("/c/node7.pem", "/c/node7.key", "/c/ca.pem") == (settings.tls_cert, settings.tls_key, settings.tls_ca)
-
-
-def test_errors_about_tokens_do_not_include_the_token():
-    """Startup errors are written to logs."""
-    with pytest.raises(SettingsError) as caught:
-        load_settings({"MUFAKAT_AUTH_TOKENS": "admin:hush"})
-
-    assert "hush" not in str(caught.value)
 
 
 def test_the_settings_table_documents_every_field():

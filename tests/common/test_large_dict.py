@@ -22,28 +22,18 @@ def test_sharded_dicts_behave_like_a_dict():
     assert sorted(numbers.values()) == sorted(expected.values())
 
 
-def test_a_copy_is_independent_of_the_original():
-    numbers = NumberDict()
-    for number in range(3 << PART_BITS):
-        numbers[number] = "old"
+def test_ascending_keys_keep_their_order_and_a_copy_is_independent_of_the_original():
+    numbers, keys = NumberDict(), range(3 << PART_BITS)
+    for number in keys:
+        numbers[number] = number
 
     copy = numbers.copy()
     numbers[1], copy[2] = "new", "other"
-    del numbers[3]
+    del numbers[3], copy[4]
     for number in range(1 << PART_BITS, 2 << PART_BITS):
         del numbers[number]
     numbers[1 << PART_BITS] = "again"
 
-    assert (copy[1], copy[2], copy[3], copy[1 << PART_BITS]) == ("old", "other", "old", "old")
-    assert len(copy) == 3 << PART_BITS
-    assert (numbers[1], numbers[2], numbers.get(3), numbers[1 << PART_BITS]) == ("new", "old", None, "again")
-
-
-def test_ascending_keys_keep_their_order():
-    numbers = NumberDict()
-    for number in range(0, 5 << PART_BITS, 100):
-        numbers[number] = number
-
-    del numbers[300]
-
-    assert list(numbers.values()) == [number for number in range(0, 5 << PART_BITS, 100) if number != 300]
+    assert list(copy.values()) == [0, 1, "other", 3, *keys[5:]]
+    assert len(copy) == len(keys) - 1
+    assert (numbers[1], numbers[2], numbers.get(3), numbers[1 << PART_BITS]) == ("new", 2, None, "again")

@@ -4,7 +4,7 @@ import asyncio
 import json
 import logging
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -83,6 +83,14 @@ class Raw:
             return await asyncio.wait_for(self.reader.read(), 20)
         except ConnectionResetError:
             return b""
+
+    async def trickling(self, data: bytes, reading: Awaitable[Any]) -> Any:
+        """Sends `data` repeatedly until `reading` is done, and returns its result."""
+        task = asyncio.ensure_future(reading)
+        while not task.done():
+            self.writer.write(data)
+            await asyncio.wait({task}, timeout=0.02)
+        return task.result()
 
 
 @asynccontextmanager
@@ -213,28 +221,17 @@ async def test_an_error_outside_the_middleware_is_also_json() -> None:
 # Slow and silent clients
 
 
-@pytest.mark.parametrize("sent", [b"", b"GET /livez HTTP/1.1\r\nHost: loc"])
-async def test_a_client_that_sends_no_request_is_disconnected(sent: bytes) -> None:
-    """Regression test: 400 of 400 silent clients were still connected after 60 s."""
-    async with serving(Served().app, header_timeout_s=0.2) as client, raw(client) as sender:
+@pytest.mark.parametrize(
+    ("sent", "trickle"),
+    [(b"", b""), (b"GET /livez HTTP/1.1\r\nHost: loc", b""), (b"GET /livez HTTP/1.1\r\n", b"A: a\r\n")],
+)
+async def test_a_client_that_does_not_complete_its_headers_is_disconnected(sent: bytes, trickle: bytes) -> None:
+    """Regression: 400 of 400 silent clients were still connected after 60 s. Trickling data gains no time."""
+    async with serving(Served().app, header_timeout_s=0.3) as client, raw(client) as sender:
         sender.writer.write(sent)
 
-        assert await sender.ended() == b""
+        assert await sender.trickling(trickle, sender.ended()) == b""
         await eventually(lambda: open_connections(client) == 0)
-
-
-async def test_trickling_headers_do_not_extend_the_timeout() -> None:
-    async with serving(Served().app, header_timeout_s=0.3) as client, raw(client) as sender:
-        sender.writer.write(b"GET /livez HTTP/1.1\r\n")
-
-        async def trickle() -> None:
-            while not sender.reader.at_eof():
-                sender.writer.write(b"A: a\r\n")
-                await asyncio.sleep(0.02)
-
-        trickling = asyncio.create_task(trickle())
-        assert await sender.ended() == b""
-        trickling.cancel()
 
 
 async def test_an_idle_client_is_disconnected() -> None:
@@ -265,12 +262,8 @@ async def test_a_stalled_body_returns_408(trickle: bytes) -> None:
     bounds = {"body_timeout_s": 0.15, "bytes_per_second_min": 10_000}
     async with serving(served.app, refused=refused, **bounds) as client, raw(client) as sender:
         sender.send(b"POST /read HTTP/1.1", HEAD + b"Content-Length: 100000", body=b"a" * 100)
-        answering = asyncio.create_task(sender.answer())
-        while not answering.done():
-            sender.writer.write(trickle)
-            await asyncio.sleep(0.05)
 
-        first, headers, answer = answering.result()
+        first, headers, answer = await sender.trickling(trickle, sender.answer())
         await sender.ended()
 
     assert (first, headers["connection"]) == ("HTTP/1.1 408 Request Timeout", "close")

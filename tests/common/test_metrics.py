@@ -39,23 +39,11 @@ def test_histograms_are_rendered_in_the_prometheus_format():
         assert f'rpc_latency_seconds_bucket{{le="{bound}",op="append_entries"}} {count}\n' in text(metrics)
 
 
-def test_watched_values_are_read_at_each_scrape():
-    """Reading a value such as the Raft term at scrape time prevents a stale gauge."""
-    metrics = Metrics()
-    term = {"lock": 3}
-    metrics.raft_term.watch(lambda: [((group,), value) for group, value in term.items()])
-    before = samples(metrics, "raft_term")
-
-    term["lock"] = 4
-
-    assert (before, samples(metrics, "raft_term")) == ({("lock",): 3.0}, {("lock",): 4.0})
-
-
-def test_counted_and_watched_parts_of_a_counter_add_up():
+def test_watched_values_are_read_at_each_scrape_and_added_to_counted_values():
     """A state machine and a route can contribute to the same counter."""
     metrics = Metrics()
     metrics.lock_deadlocks_total.add(2)
+    metrics.lock_deadlocks_total.watch(lambda: [((), watched)])
 
-    metrics.lock_deadlocks_total.watch(lambda: [((), 5)])
-
-    assert list(samples(metrics, "lock_deadlocks_total").values()) == [7.0]
+    for watched in (5, 6):
+        assert samples(metrics, "lock_deadlocks_total") == {(): 2 + watched}

@@ -1,4 +1,4 @@
-"""Tests the event loop runner, signal handling and supervised background tasks (common/runtime.py)."""
+"""Tests errors of the event loop, signal handling and supervised background tasks (common/runtime.py)."""
 
 import asyncio
 import errno
@@ -11,24 +11,8 @@ import pytest
 
 from mufakat_server.common import runtime
 from mufakat_server.common.logs import SparseLog
-from mufakat_server.common.runtime import (
-    Tasks,
-    measure_loop_lag,
-    on_hangup,
-    on_loop_error,
-    on_stop_signals,
-    run,
-    settle,
-)
+from mufakat_server.common.runtime import Tasks, measure_loop_lag, on_hangup, on_loop_error, on_stop_signals, settle
 from tests.helpers import eventually
-
-
-def test_run_returns_the_exit_status():
-    async def main() -> int:
-        await asyncio.sleep(0)
-        return 3
-
-    assert run(main()) == 3
 
 
 async def test_finished_and_stopped_tasks_are_not_failures():

@@ -1,22 +1,10 @@
-"""Tests the real implementations of threads and queues in common/threads.py."""
+"""Tests the queues of common/threads.py. `test_disk_space` checks that its threads are daemon threads."""
 
 import queue
-import threading
 
 import pytest
 
 from mufakat_server.common.threads import SYSTEM_THREADS
-from tests.helpers import WITHIN_SECONDS
-
-
-def test_threads_are_named_daemon_threads() -> None:
-    """A hanging disk must not prevent the node from exiting."""
-    found: queue.SimpleQueue[threading.Thread] = queue.SimpleQueue()
-
-    SYSTEM_THREADS.start("disk", lambda: found.put(threading.current_thread()))
-    thread = found.get(timeout=WITHIN_SECONDS)
-
-    assert (thread.name, thread.daemon) == ("disk", True)
 
 
 def test_only_a_bounded_queue_is_ever_full() -> None:

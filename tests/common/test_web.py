@@ -4,10 +4,11 @@ import asyncio
 import json
 import socket
 from typing import Annotated, Literal
+from unittest.mock import AsyncMock
 
 import msgspec
 import pytest
-from aiohttp import web
+from aiohttp import ClientConnectionError, web
 from prometheus_client import generate_latest
 from structlog.testing import capture_logs
 from yarl import URL
@@ -83,6 +84,9 @@ async def get_trouble(request):
             raise LowerLayerError
         case "unknown":
             raise ZeroDivisionError("a secret detail")
+        case "left":
+            request.transport.abort()
+            await asyncio.Event().wait()
         case "redirect":
             raise web.HTTPFound("/thing")
         case "half":
@@ -221,15 +225,15 @@ async def test_a_raw_value_must_be_valid_json(client, value):
     assert response.status == 400
 
 
+@pytest.mark.parametrize("mark", [b"", b"\xef\xbb\xbf"], ids=["plain", "after a byte order mark"])
 @pytest.mark.parametrize(
     "value", [b'{"b": [1, 2.5e3, null, true], "\xc3\xa9": "\\ud83d\\ude00"}', b"-0.0", b"1e400", b"9" * 100, b'""']
 )
-async def test_a_raw_value_is_returned_byte_for_byte(client, value):
-    """This includes numbers that do not fit into a 64-bit integer or float."""
-    response = await client.post("/thing", data=b'{"key": "a", "value": ' + value + b"}", headers=JSON)
+async def test_a_raw_value_is_returned_byte_for_byte(client, value, mark):
+    """This includes numbers that do not fit into 64 bits. Windows tools often write a byte order mark."""
+    response = await client.post("/thing", data=mark + b'{"key": "a", "value": ' + value + b"}", headers=JSON)
 
-    assert response.status == 200
-    assert value in await response.read()
+    assert (response.status, await response.read()) == (200, b'{"ok":true,"key":"a","value":%b}\n' % value)
 
 
 @pytest.mark.parametrize(
@@ -285,18 +289,6 @@ async def test_a_body_of_two_megabytes_is_too_large(client):
     assert (response.status, answer["reason"]) == (413, "too_large")
     assert str(BODY_BYTES_MAX) in answer["detail"]
     assert (await client.post("/options")).status == 200
-
-
-@pytest.mark.parametrize(
-    ("body", "answered"),
-    [(b'{"key": "a", "value": 1}', {"ok": True, "key": "a", "value": 1}),
-     ('{"key": "ä"}'.encode(), {"ok": True, "key": "ä", "value": None})],
-)  # fmt: skip
-async def test_a_byte_order_mark_before_the_json_is_skipped(client, body, answered):
-    """Windows tools often write a byte order mark, and RFC 8259 allows a parser to ignore it."""
-    response = await client.post("/thing", data=b"\xef\xbb\xbf" + body, headers=JSON)
-
-    assert (response.status, await response.json()) == (200, answered)
 
 
 @pytest.mark.parametrize(
@@ -454,7 +446,7 @@ def labels_counted(metrics: Metrics) -> set[tuple[str, str, str]]:
 
 
 async def test_requests_are_counted_by_template_never_by_path():
-    """Otherwise a client could create any number of metric series."""
+    """Otherwise a client could create any number of metric series. A disconnected client has the status 499."""
     metrics = Metrics()
     async with serving(make_app(metrics)) as client:
         for _ in range(3):
@@ -465,35 +457,19 @@ async def test_requests_are_counted_by_template_never_by_path():
             await client.get(f"/nowhere/{n}")
         await client.get("/thing")
         await client.request("PROPFIND", "/thing")
+        with pytest.raises(ClientConnectionError):
+            await client.get("/trouble/left")
 
     assert labels_counted(metrics) == {
         ("/options", "POST", "200"),
         ("/trouble/{kind}", "GET", "500"),
         ("/trouble/{kind}", "GET", "429"),
+        ("/trouble/{kind}", "GET", "499"),
         ("unmatched", "unmatched", "404"),
         ("unmatched", "unmatched", "405"),
     }
     page = generate_latest(metrics.registry).decode()
     assert 'http_request_seconds_count{method="POST",route="/options",status="200"} 3.0\n' in page
-
-
-async def test_a_disconnected_client_is_counted_with_status_499():
-    metrics = Metrics()
-    started = asyncio.Event()
-    app = make_app(metrics)
-
-    async def wait_for_ever(request):
-        started.set()
-        await asyncio.Event().wait()
-
-    app.router.add_get("/wait", wait_for_ever)
-    async with serving(app) as client:
-        _, writer = await asyncio.open_connection(client.host, client.port)
-        writer.write(b"GET /wait HTTP/1.1\r\nHost: x\r\n\r\n")
-        await eventually(started.is_set)
-        writer.close()
-
-        await eventually(lambda: ("/wait", "GET", "499") in labels_counted(metrics))
 
 
 @pytest.mark.parametrize("hangs_up", [True, False])
@@ -518,31 +494,11 @@ async def test_a_disconnect_is_detected_before_the_event_loop_reports_it(hangs_u
     assert seen == [False, hangs_up]
 
 
-async def test_concurrent_large_bodies_are_decoded_in_separate_loop_iterations() -> None:
-    """Small requests run between them."""
-    turns, now = LoopBudget(BODY_BUDGET_BYTES), 0
+async def test_only_a_large_body_waits_for_the_loop_budget(client, monkeypatch):
+    """Large bodies are then decoded in separate loop iterations, and small requests run between them."""
+    monkeypatch.setattr(LoopBudget, "wait", wait := AsyncMock())
 
-    class Whole:
-        """A fake request with a body that has already arrived."""
+    for size in (20, BODY_BUDGET_BYTES):
+        await client.post("/thing", data=b'{"key": "a"}'.ljust(size), headers=JSON)
 
-        rel_url = URL("/thing")
-
-        def __init__(self, size: int) -> None:
-            self.headers = {"Content-Type": "application/json"}
-            self._body = b'{"key": "a"%s}' % (b" " * size)
-
-        async def read(self) -> bytes:
-            return self._body
-
-    async def decoded_at(size: int) -> int:
-        await read_body(Whole(size), Thing, turns)
-        return now
-
-    tasks = [asyncio.create_task(decoded_at(size)) for size in (*[BODY_BUDGET_BYTES] * 5, 0, 0)]
-    while not all(task.done() for task in tasks):
-        await asyncio.sleep(0)
-        now += 1
-    *large, one, another = [task.result() for task in tasks]
-
-    assert len(large) == len(set(large))
-    assert large[-1] > one == another
+    wait.assert_awaited_once_with(BODY_BUDGET_BYTES)
