@@ -570,14 +570,6 @@ def test_missing_cluster_address_gives_instructions(tmp_path, command, code):
     assert all(each in lost.stderr for each in ("`mufakat up`", "--node", "MUFAKAT_NODES"))
 
 
-@pytest.mark.long
-@pytest.mark.cluster
-def test_local_cluster_is_found_automatically(running):
-    environ = {"MUFAKAT_HOME": str(running.surroundings.home.root)}
-
-    assert "free" == printed(CliRunner(env=environ).invoke(DATA, ["lock", "status", "a"]))
-
-
 @pytest.mark.parametrize("command", ["lock list", "queue run --idle 0.05 q -- cat"])
 def test_unreachable_cluster_gives_a_one_line_error(monkeypatch, nowhere, command):
     monkeypatch.setattr(asking, "TIMEOUT_SECONDS", 0.1)

@@ -191,12 +191,7 @@ def test_ctrl_c_reaches_a_command_once():
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(
-    ("ends", "printed"),
-    [
-        pytest.param("exit 0", "", marks=pytest.mark.long),
-        pytest.param("exit 7", "works\n", marks=pytest.mark.long),
-        pytest.param("kill -KILL $PPID; cat", "works\n", marks=pytest.mark.nightly),
-    ],
+    ("ends", "printed"), [("exit 0", ""), ("exit 7", "works\n"), ("kill -KILL $PPID; cat", "works\n")]
 )
 def test_waiter_runs_the_job_only_if_the_first_attempt_fails(key, ends, printed):
     """If the first host dies, the waiter starts after `--ttl`. A skip prints nothing, so cron sends no mail."""

@@ -3,6 +3,7 @@
 import asyncio
 import re
 import time
+from contextlib import suppress
 from itertools import count
 from typing import Any
 
@@ -17,6 +18,11 @@ async def is_free(client: mufakat.Client, key: str) -> bool:
     """Returns True if the lock has no holders and no waiters."""
     status = await client.ask("lock.status", {"key": key}, changes=False)
     return not status["held"] and not status["queue_length"]
+
+
+async def until_cancelled() -> None:
+    await asyncio.sleep(30)
+    pytest.fail("the block was not cancelled")
 
 
 async def test_lock_excludes_other_clients_and_other_tasks(mk, other, key):
@@ -44,29 +50,19 @@ async def test_a_wait_that_needs_several_requests_lasts_its_full_time(mk, other,
     assert time.monotonic() - began > 0.5
 
 
-async def test_lost_lock_cancels_its_block(mk, other, key):
-    """Other libraries had this bug: kazoo#565, curator#985."""
+@pytest.mark.parametrize("ignored", [(), asyncio.CancelledError], ids=["ends", "continues"])
+async def test_lost_lock_cancels_its_block(mk, other, key, ignored):
+    """A block that continues gets the error at its end. Other libraries had this bug: kazoo#565, curator#985."""
     with pytest.raises(mufakat.LockLost):
         async with mk.lock(key, ttl=0.6) as held:
             await other.ask("lock.force_release", {"key": key})
-            await asyncio.sleep(30)
+            with suppress(ignored):
+                await until_cancelled()
 
     assert held.lost
     assert not held.safe()
     with pytest.raises(mufakat.LockLost):
         held.ensure_held()
-
-
-async def test_block_that_ignores_cancellation_gets_lock_lost_at_its_end(mk, key):
-    """The caller must learn that its work may have overlapped with another holder's work."""
-    with pytest.raises(mufakat.LockLost):
-        async with mk.lock(key, ttl=0.6) as held:
-            await mk.ask("lock.force_release", {"key": key})
-            while not held.lost:
-                try:
-                    await asyncio.sleep(0.01)
-                except asyncio.CancelledError:
-                    continue
 
 
 async def test_forced_release_is_reported_even_before_the_next_renewal(mk, other, key):
@@ -188,7 +184,7 @@ async def test_program_continues_after_the_block_when_leadership_is_lost(mk, key
             tokens.append(me.token)
             assert not await me.sleep_or_lost(0)
             await mk.ask("lock.force_release", {"key": key})
-            await asyncio.sleep(30)
+            await until_cancelled()
 
     assert len(set(tokens)) == 2
 
@@ -242,7 +238,7 @@ async def test_all_locks_are_renewed_until_one_is_lost(other, key):
             assert not await held.sleep_or_lost(1)
             still_held = [not await is_free(other, name) for name in held.tokens]
             await other.ask("lock.force_release", {"key": f"{key}-b"})
-            await asyncio.sleep(30)
+            await until_cancelled()
 
     assert still_held == [True, True]
     assert await is_free(other, f"{key}-a")

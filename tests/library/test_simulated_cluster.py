@@ -4,8 +4,10 @@ import asyncio
 import subprocess
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
+from functools import wraps
 from typing import Any
 
 import pytest
@@ -17,6 +19,7 @@ import mufakat.sync
 from mufakat.taskiq import MufakatBroker, MufakatResultBackend
 from mufakat.testing import ClusterFailed, simulated_cluster
 from mufakat_server.services.simulation.cluster import SimulatedCluster
+from tests.library.scripted import concurrently
 
 EVENING = datetime(2026, 3, 1, 22, tzinfo=UTC)
 FAULTS = ("kill", "freeze", "cut")
@@ -28,52 +31,58 @@ def nodes() -> Iterator[SimulatedCluster]:
         yield nodes
 
 
+@pytest.fixture
+def mk(nodes: SimulatedCluster) -> mufakat.Client:
+    return mufakat.connect(nodes.addresses)
+
+
+def simulated(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+    """Runs an async test in the virtual time of `nodes`, and closes its client `mk` afterwards."""
+
+    async def story(**fixtures: Any) -> None:
+        async with fixtures.get("mk", nullcontext()):
+            await test(**fixtures)
+
+    return wraps(test)(lambda **fixtures: fixtures["nodes"].run(story(**fixtures)))
+
+
 @pytest.mark.parametrize("when", [{"delay": 36_000}, {"at": EVENING + timedelta(hours=10)}], ids=["delay", "at"])
-def test_message_delayed_by_ten_hours_arrives_on_time(nodes, when):
-    async def story() -> datetime:
-        async with mufakat.connect(nodes.addresses) as mk:
-            await mk.queue("mail").send("hello", **when)
-            async for message in mk.queue("mail").consume():
-                await message.ack()
-                break
-            return nodes.datetime.now(UTC)
+@simulated
+async def test_message_delayed_by_ten_hours_arrives_on_time(nodes, mk, when):
+    await mk.queue("mail").send("hello", **when)
+    async for message in mk.queue("mail").consume():
+        await message.ack()
+        break
 
-    came = nodes.run(story())
-
-    assert timedelta(0) <= came - EVENING - timedelta(hours=10) < timedelta(seconds=0.1)
+    assert timedelta(0) <= nodes.datetime.now(UTC) - EVENING - timedelta(hours=10) < timedelta(seconds=0.1)
 
 
 @pytest.mark.parametrize("fault", ["none", *(pytest.param(each, marks=pytest.mark.long) for each in FAULTS)])
-def test_idle_day_needs_few_simulation_events(nodes, fault):
+@simulated
+async def test_idle_day_needs_few_simulation_events(nodes, fault):
     """`services.simulation.skipping` must know each periodic task of a node, or that task is simulated all day."""
-
-    async def story() -> None:
-        if fault != "none":
-            await getattr(nodes, fault)(await nodes.leader("lock"))
-        await asyncio.sleep(86_400)
-
     before = nodes.world.loop.events
-    nodes.run(story())
+    if fault != "none":
+        await getattr(nodes, fault)(await nodes.leader("lock"))
+
+    await asyncio.sleep(86_400)
 
     assert nodes.world.loop.events - before < 30_000
 
 
-def test_scheduled_messages_arrive_on_time_at_a_small_constant_cost(nodes):
+@simulated
+async def test_scheduled_messages_arrive_on_time_at_a_small_constant_cost(nodes, mk):
     """Regression: each due time simulated 0.6 s of heartbeats, and left a cancelled timer that slowed all skips."""
     loop, late, costs = nodes.world.loop, [], []
 
-    async def story() -> None:
-        async with mufakat.connect(nodes.addresses) as mk:
-            await mk.queue("jobs").schedule("tick", cron="* * * * *", payload=1)
-            async for message in mk.queue("jobs").consume():
-                late.append(nodes.datetime.now(UTC).timestamp() % 60)
-                await message.ack()
-                if len(late) in (10, 110):
-                    costs.append((loop.events, len(loop._queue)))
-                if len(late) == 110:
-                    break
-
-    nodes.run(story())
+    await mk.queue("jobs").schedule("tick", cron="* * * * *", payload=1)
+    async for message in mk.queue("jobs").consume():
+        late.append(nodes.datetime.now(UTC).timestamp() % 60)
+        await message.ack()
+        if len(late) in (10, 110):
+            costs.append((loop.events, len(loop._queue)))
+        if len(late) == 110:
+            break
 
     (events_before, timers_before), (events, timers) = costs
     assert max(late) < 0.1
@@ -81,82 +90,66 @@ def test_scheduled_messages_arrive_on_time_at_a_small_constant_cost(nodes):
     assert timers - timers_before < 30
 
 
-def test_renewed_lock_lasts_all_night_and_an_unrenewed_lock_expires(nodes):
-    async def story() -> None:
-        async with mufakat.connect(nodes.addresses) as mk, mk.lock("A", ttl=600) as held:
-            await asyncio.sleep(36_000)
-            held.ensure_held()
-            body = {"key": "B", "client_id": "me", "ttl": 600}
-            assert (await mk.ask("lock.acquire", body))["ok"]
-            await asyncio.sleep(598)
-            assert (await mk.ask("lock.status", {"key": "B"}, changes=False))["held"]
-            await asyncio.sleep(3)
-            assert not (await mk.ask("lock.status", {"key": "B"}, changes=False))["held"]
-
-    nodes.run(story())
+@simulated
+async def test_renewed_lock_lasts_all_night_and_an_unrenewed_lock_expires(nodes, mk):
+    async with mk.lock("A", ttl=600) as held:
+        await asyncio.sleep(36_000)
+        held.ensure_held()
+        assert (await mk.ask("lock.acquire", {"key": "B", "client_id": "me", "ttl": 600}))["ok"]
+        for seconds, is_held in ((598, True), (3, False)):
+            await asyncio.sleep(seconds)
+            assert (await mk.ask("lock.status", {"key": "B"}, changes=False))["held"] == is_held
 
 
-def test_rate_limited_move_follows_virtual_time(nodes):
-    async def story() -> None:
-        async with mufakat.connect(nodes.addresses) as mk:
-            for number in range(3):
-                await mk.queue("letters").send(number)
-            await asyncio.sleep(3600)
-            await mk.ask("queue.move", {"queue": "letters", "to": "jobs", "per_second": 1})
-            await asyncio.sleep(1.5)
-            assert (await mk.queue("letters").stats())["ready"] == 1
-            await asyncio.sleep(3600)
-            assert (await mk.queue("jobs").stats())["ready"] == 3
-
-    nodes.run(story())
+@simulated
+async def test_rate_limited_move_follows_virtual_time(nodes, mk):
+    for number in range(3):
+        await mk.queue("letters").send(number)
+    await asyncio.sleep(3600)
+    await mk.ask("queue.move", {"queue": "letters", "to": "jobs", "per_second": 1})
+    await asyncio.sleep(1.5)
+    assert (await mk.queue("letters").stats())["ready"] == 1
+    await asyncio.sleep(3600)
+    assert (await mk.queue("jobs").stats())["ready"] == 3
 
 
-def test_skipped_time_survives_a_leader_change(nodes):
+@simulated
+async def test_skipped_time_survives_a_leader_change(nodes, mk):
     """The new leader continues from the last cluster time that the nodes received."""
+    await mk.queue("mail").send("hello", delay=3_600)
+    await asyncio.sleep(3_500)
+    await nodes.kill_leader("queue")
+    before_s = time.monotonic()
 
-    async def story() -> float:
-        async with mufakat.connect(nodes.addresses) as mk:
-            await mk.queue("mail").send("hello", delay=3_600)
-            await asyncio.sleep(3_500)
-            await nodes.kill_leader("queue")
-            before_s = asyncio.get_running_loop().time()
-            assert await mk.queue("mail").take(wait=200)
-            return asyncio.get_running_loop().time() - before_s
-
-    assert 90 < nodes.run(story()) < 110
+    assert await mk.queue("mail").take(wait=200)
+    assert 90 < time.monotonic() - before_s < 110
 
 
-def test_nodes_can_fail_and_recover(nodes):
-    async def story() -> None:
-        async with mufakat.connect(nodes.addresses) as mk:
-            failover = await nodes.kill_leader("cache")
-            assert failover.old != failover.new == await nodes.leader("cache")
-            assert 0 < failover.seconds < 10
-            await nodes.start(failover.old)
-            for fail, mend in ((nodes.freeze, nodes.thaw), (nodes.stop, nodes.start)):
-                node = await nodes.leader("cache")
-                await fail(node)
-                assert await mk.cache().incr(node) > 0
-                await mend(node)
-            await nodes.cut(await nodes.leader("cache"))
-            assert await mk.cache().incr("cut") == 1
-            await nodes.mend()
-
-    nodes.run(story())
+@simulated
+async def test_nodes_can_fail_and_recover(nodes, mk):
+    failover = await nodes.kill_leader("cache")
+    assert failover.old != failover.new == await nodes.leader("cache")
+    assert 0 < failover.seconds < 10
+    await nodes.start(failover.old)
+    for fail, mend in ((nodes.freeze, nodes.thaw), (nodes.stop, nodes.start)):
+        node = await nodes.leader("cache")
+        await fail(node)
+        assert await mk.cache().incr(node) > 0
+        await mend(node)
+    await nodes.cut(await nodes.leader("cache"))
+    assert await mk.cache().incr("cut") == 1
+    await nodes.mend()
 
 
 @pytest.mark.long
-def test_resumed_hosts_keep_their_timer_interval(nodes):
+@simulated
+async def test_resumed_hosts_keep_their_timer_interval(nodes):
     """Time was skipped while the hosts were suspended. A node with late timers would not start an election."""
-
-    async def story() -> None:
-        for node in nodes.nodes:
-            nodes.world.nodes[node].suspend()
-            await asyncio.sleep(25)
-            nodes.world.nodes[node].resume()
-            await asyncio.sleep(8)
-
-    nodes.run(story())
+    for node in nodes.nodes:
+        nodes.world.nodes[node].suspend()
+        await asyncio.sleep(25)
+        nodes.world.nodes[node].resume()
+        await asyncio.sleep(8)
 
     replicas = [replica for node in nodes.world.nodes.values() for replica in node.context.nodes.values()]
     assert max(replica.now_ms() - replica._last_wake_ms for replica in replicas) < 200
@@ -182,48 +175,41 @@ def test_python_clocks_follow_virtual_time_only_inside_the_simulation(nodes):
     assert 0 <= time.time() - before_s < 3_600
 
 
-def test_sync_worker_function_runs_in_virtual_time(nodes):
+@simulated
+async def test_sync_worker_function_runs_in_virtual_time(nodes, mk):
     """With a real thread, days of virtual time would pass before the function returns."""
     done = []
 
-    async def story() -> None:
-        async with mufakat.connect(nodes.addresses) as mk:
+    @mk.queue("mail").worker
+    def send(to: str) -> None:
+        time.sleep(20)
+        done.append((to, nodes.datetime.now(UTC) - EVENING))
 
-            @mk.queue("mail").worker
-            def send(to: str) -> None:
-                time.sleep(20)
-                done.append((to, nodes.datetime.now(UTC) - EVENING))
-
-            working = asyncio.create_task(mk.run())
-            await mk.queue("mail").send("arya@example.org")
-            await asyncio.sleep(3_600)
-            working.cancel()
-
-    nodes.run(story())
+    working = asyncio.create_task(mk.run())
+    await mk.queue("mail").send("arya@example.org")
+    await asyncio.sleep(3_600)
+    working.cancel()
 
     ((to, after),) = done
     assert to == "arya@example.org" and timedelta(seconds=20) <= after < timedelta(seconds=21)
 
 
-def test_delayed_taskiq_task_runs_an_hour_later(nodes):
-    async def story() -> timedelta:
-        broker = MufakatBroker(nodes.addresses).with_result_backend(MufakatResultBackend(nodes.addresses))
+@simulated
+async def test_delayed_taskiq_task_runs_an_hour_later(nodes):
+    broker = MufakatBroker(nodes.addresses).with_result_backend(MufakatResultBackend(nodes.addresses))
 
-        @broker.task
-        async def tell() -> float:
-            return nodes.datetime.now(UTC).timestamp()
+    @broker.task
+    async def tell() -> float:
+        return nodes.datetime.now(UTC).timestamp()
 
-        broker.is_worker_process = True
-        await broker.startup()
-        working = asyncio.create_task(run_receiver_task(broker))
+    broker.is_worker_process = True
+    await broker.startup()
+    async with concurrently(run_receiver_task(broker)):
         task = await AsyncKicker(tell.task_name, broker, {"delay": 3_600}).kiq()
         result = await task.wait_result(check_interval=60, timeout=4_000)
-        working.cancel()
-        await asyncio.wait({working})
-        await broker.shutdown()
-        return nodes.datetime.fromtimestamp(result.return_value, UTC) - EVENING
+    await broker.shutdown()
 
-    assert timedelta(hours=1) <= nodes.run(story()) < timedelta(hours=1, seconds=2)
+    assert 3_600 <= result.return_value - EVENING.timestamp() < 3_602
 
 
 def test_timeout_error_shows_where_the_test_is_waiting(nodes):
