@@ -4,10 +4,10 @@
           |  entries kept in memory ...                                                 |
 
 Entries up to `compacted_index` exist only in a snapshot. `applied <= commit <= last` and `durable <= last` always
-hold, and committed entries never change. When a disk write completes, its entries count as durable only if no later
-write replaces them. Comparing index and term would not detect this: one leader can replace entry A with B, and the
-next can restore A. When the first write of A completes, the pending write of B will still overwrite it (etcd's
-`async_storage_writes_append_aba_race`).
+hold, and committed entries never change. A written entry counts as durable only if no pending write replaces it.
+For example, one leader replaces entry A with B, and the next leader restores A. The disk writes are A, B, A. After
+the first write, the disk matches the log in index and term. But A is not durable yet, because the second write will
+overwrite it (etcd's `async_storage_writes_append_aba_race`).
 """
 
 from bisect import bisect_left

@@ -15,7 +15,7 @@
     HARD_STATE    u64 term, vote (UTF-8)
     ENTRY         u64 index, u64 term, u64 time_ms, data
     SNAPSHOT      u64 index, u64 term, u64 time_ms, u16 voters, u16 learners, then each id as a string (u8 length
-                  and UTF-8). Three optional parts follow. Each is written if it or a later part is set:
+                  and UTF-8). Three optional parts follow. Empty parts at the end are omitted:
                   (1) u16 counts of addresses and of incarnations (data directory ids), then (node, value) strings;
                   (2) the group identity `life` as a string; (3) u32 lease_ms
     RESET         like SNAPSHOT; discards all earlier entries

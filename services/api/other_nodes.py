@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def site_of(settings: Settings) -> Mapping[str, tuple[str, ...]]:
-    """Maps each group to its client addresses. The setting `site` overrides the default: all nodes of `cluster`."""
+    """Maps each group to its client addresses, from MUFAKAT_SITE. Hosted groups default to MUFAKAT_CLUSTER."""
     members = tuple(settings.address_of(node) for node in settings.cluster)
     return {**dict.fromkeys(settings.groups, members), **settings.site}
 

@@ -61,8 +61,8 @@ async def watch_changes(call: Call, query: WatchQuery) -> AsyncGenerator[list[Ev
     key = None if query.key is None else key_of(context, query.key)
     since = position_of(query.since)
     changes = context.parts[Changes]
-    # With `since`, a watch first scans past changes for about 1 ms, and many clients may reconnect at once. To keep
-    # the node responsive, only one such watch starts per event loop iteration: it takes the whole work budget.
+    # A watch with `since` spends about 1 ms scanning earlier changes, and many clients may reconnect at once. To
+    # keep the node responsive, let only one such watch start per event loop iteration.
     await changes.turns.wait(0 if since is None else EVENTS_PER_SLICE_MAX)
     watcher = changes.watch(key=key, prefix=query.prefix or "", since=since)
     checking = None
@@ -109,7 +109,7 @@ async def _is_current(call: Call) -> bool:
 async def _check_position(call: Call, watcher: Watcher) -> None:
     """Sends a gap if the start position is beyond the end of the log. The watch would otherwise stay silent.
 
-    The check is retried until there is a leader. The watch can stay open, because nothing changes without a leader.
+    The check needs a leader, and is retried until there is one. Until then no line changes, so waiting is safe.
     """
     while watcher.ended is None:
         if await _is_current(call):

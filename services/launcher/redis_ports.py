@@ -3,7 +3,7 @@
 Every node that hosts the cache has a Redis port. The first node uses the configured port, and the other Redis ports
 are spaced like the client ports: client ports 8200, 8201 and 8202 give 6380, 6381 and 6382. A node keeps its client
 port when members change, so it also keeps its Redis port. If another program uses one of the ports, the cluster
-starts with all Redis ports disabled. Otherwise a node could redirect a client to that program.
+starts with all Redis ports disabled, so that no node can redirect a Redis client to that program.
 """
 
 from collections.abc import Callable

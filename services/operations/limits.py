@@ -1,7 +1,7 @@
 """Implements `/admin/limits`, which shows and changes the limits of this node's groups.
 
 A change is one log entry (`services.replicated.limits`), so all nodes apply it at the same index. Null resets a
-limit to its default. Lowering a limit removes only cached values and the responses stored for idempotent retries.
+limit to its default. A lower limit removes no data, except cached values and responses kept for idempotent retries.
 """
 
 from collections.abc import Callable, Iterable, Mapping

@@ -6,7 +6,7 @@ from functools import lru_cache
 from mufakat_server.services.redis.replies import RedisError
 
 PATTERN_BYTES_MAX = 1024
-#: For estimating CPU time: matching does this many byte comparisons in one "step" of about 0.1 us.
+#: CPU time is estimated in steps of about 0.1 us. Pattern matching compares this many pairs of bytes per step.
 PAIRS_PER_STEP = 100
 
 

@@ -28,15 +28,15 @@ _ARRAY, _BULK = ord("*"), ord("$")
 #: Lookup tables for the most common array headers and bulk string headers.
 _COUNTS = {b"*%d" % count: count for count in range(1, 16)}
 _LENGTHS = {b"$%d" % length: length for length in range(1024)}
-#: Input with at least this many lines is probably a pipeline, for which there is a faster parser (`_split_uniform`).
+#: Input with at least this many lines is probably a pipeline, so a parser for pipelines is tried first.
 PIPELINE_LINES_MIN = 14
 #: Line prefixes of HTTP requests. They are rejected, because a web page can make a browser send HTTP to any port.
 _HTTP_PREFIXES = (b"POST ", b"GET /", b"HOST:")
 
-#: The start and the maximum size of input that may be a single `GET key`. Only such input goes to `key_of_read`.
+#: A single `GET key` has a fast path. It is tried only for input with this prefix and at most this size.
 GET_PREFIX = b"*2\r\n$3\r\n"
 READ_BYTES_MAX = 512
-#: Number of results that `key_of_read` memoizes.
+#: Number of parsed inputs that this fast path memoizes.
 READS_MAX = 16_384
 
 

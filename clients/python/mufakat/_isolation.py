@@ -25,8 +25,8 @@ from weakref import WeakKeyDictionary, WeakSet, ref
 
 from mufakat.errors import MufakatError
 
-#: Each of the two waits lasts at most this time multiplied by the suspect's delivery count. A suspect may crash the
-#: process only after long work. Because the limit grows, some later delivery runs alone until the crash.
+#: Each of the two waits lasts at most this time multiplied by the suspect's delivery count. The limit grows so that a
+#: suspect that takes a long time to crash the process is eventually still running alone when it does.
 LIMIT_SECONDS = 120.0
 #: Polling interval of the waits. Suspects are rare, and polling adds no cost to ordinary messages.
 POLL_SECONDS = 0.02
@@ -76,7 +76,7 @@ class Isolation:
         self.members: WeakKeyDictionary[Member, None] = WeakKeyDictionary()
         #: Tasks that are requeueing messages.
         self.returning: WeakSet[asyncio.Task[Any]] = WeakSet()
-        #: One timeout for each consumer that is waiting for messages. `prepare` makes these timeouts expire.
+        #: One timeout for each consumer that is waiting for messages. A new suspect makes them expire at once.
         self._waits: dict[asyncio.Timeout, None] = {}
         self._is_preparing = False
         self._suspect: ref[Work] | None = None

@@ -24,7 +24,7 @@ from mufakat._adapters import logger
 
 #: A cron task that is sent more than this many minutes late is not deduplicated. The queue may have forgotten its id.
 LATE_MINUTES_MAX = 3
-#: Number of recent occurrences for which a scheduler remembers how it numbered identical schedules.
+#: Identical schedules are numbered to get distinct ids. The numbering is kept for this many recent occurrences.
 REMEMBERED_MAX = 10_000
 
 
@@ -66,7 +66,7 @@ class Occurrences:
             return None
         if interval is not None:
             # Round the time as taskiq does, because its loop can wake up just before a full second.
-            # A late run and the next run can fall into the same period. A new `user` gives each run its own suffix.
+            # A late run and the next run can fall into the same period, so `object()` gives each run a new suffix.
             return self._numbered(task, str(round(now.timestamp()) // interval), interval, user=object())
         if task.time is None:
             minute = _due_minute(task, now)
@@ -74,7 +74,8 @@ class Occurrences:
         due = _in_utc(task.time).isoformat()
         if isinstance(source, LabelScheduleSource) or "schedule_id" not in task.model_fields_set:
             return self._numbered(task, due, inf, task.schedule_id)
-        # Use taskiq's id. A sent schedule is deleted from the source, so schedulers could disagree on the suffixes.
+        # Use the schedule's own id. Suffixes could differ between schedulers, because the source deletes a one-time
+        # schedule once it is sent, and a slower scheduler then sees fewer identical schedules.
         return Occurrence(task, f"{_digest((task.task_name, task.schedule_id))}@{due}", 60)
 
     def _numbered(self, task: ScheduledTask, due: str, spread_seconds: float, user: object) -> Occurrence:

@@ -47,9 +47,8 @@ class Tags:
         return self.live_count
 
     def add(self, index: int, key: str, tags: tuple[str, ...]) -> tuple[str, ...]:
-        """Indexes a line written at log index `index`. Returns `tags`, reusing the strings of other lines.
-
-        That saves memory. `sys.intern` is not used, because it would keep all tags in one large table.
+        """Indexes a line written at log index `index`. Returns a tuple equal to `tags` that shares its string
+        objects with other lines, to save memory. (`sys.intern` would keep all tags in one large table.)
         """
         others: dict[str, str] = {}
         for tag, part in zip(tags, self._parts_of(tags), strict=True):
@@ -62,7 +61,7 @@ class Tags:
 
     def _parts_of(self, tags: tuple[str, ...]) -> Iterator[dict[str, Generation | str]]:
         """Returns, for each tag, the shard (small dict) of `live` that contains it. Uses `map` for speed, because
-        one entry may add and remove 32,000 tags."""
+        applying one log entry may add and remove 32,000 tags."""
         return map(self.live.parts.__getitem__, map(PART_MASK.__and__, map(hash, tags)))
 
     def _add_to(self, part: dict[str, Generation | str], index: int, key: str, tag: str) -> str:

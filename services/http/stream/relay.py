@@ -4,8 +4,8 @@ A client such as the web page can therefore reach all nodes through one port. Fr
 stream are forwarded in both directions, with backpressure and without inspection. Both nodes check the token. The
 relay passes the client's address to the target node for its logs, signed with the cluster secret.
 
-If the node queue4 joined a Raft group later, only that group's nodes know its address. Other nodes reach queue4
-through such a node: `GET /stream?node=queue4&via=queue1`. `via` is not passed on, so there are at most two relays.
+Suppose that queue4 was added to a running Raft group, so only that group's nodes know its address. Other nodes reach
+it through one of them: `GET /stream?node=queue4&via=queue1`. `via` is not passed on, so there are at most two relays.
 
 The relay accepts the client's WebSocket before it connects to the target, and reports a failure in a frame such as
 `[[0, 503, {...}]]`. There are two reasons:

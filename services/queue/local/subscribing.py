@@ -1,7 +1,7 @@
 """Pushes messages to a subscribed consumer (`queue.consume`). *Credit* is how many more messages it can accept.
 
-    wait for credit ──> dequeue ──> send the messages ──> go to the end of the wait list
-                           └──queue is empty──> sleep in the wait list until a message is ready
+    wait for credit ──> dequeue ──> send the messages ──> line up again behind the other waiting consumers
+                           └──queue is empty──> sleep until a message is ready
 
 A delivered message stays in flight after its subscription or connection ends. When a connection breaks, the consumer
 has `GRACE_SECONDS` to reconnect and *extend* its deliveries (renew their visibility timeouts). Messages that it does
@@ -82,7 +82,7 @@ class AbandonedDeliveries(Cancellations[Delivery]):
 
     def _give_back(self, deliveries: tuple[Delivery, ...]) -> GiveBack:
         version = machine_of(self._node).version
-        # `seen` makes the deliveries count towards `max_deliveries`. Set it only if all nodes support the field.
+        # Make these deliveries count towards `max_deliveries`, but only if all nodes support the field for that.
         seen = version >= GiveBack.FIELDS_SINCE["seen"]
         due_ms = tuple(due_ms for _, _, due_ms in deliveries)
         return GiveBack(
@@ -205,6 +205,6 @@ async def _take(call: Call, command: Dequeue, unacked: Unacked) -> list[dict[str
     check(result)
     messages: list[dict[str, Any]] = result.get("messages", [])
     unacked.add(messages)
-    # `ask` set `call.undo` to requeue the messages on a disconnect. Clear it, because `unacked` now does that.
+    # A disconnect now requeues the messages through `unacked`. Remove the request's own requeue callback.
     call.undo = None
     return messages

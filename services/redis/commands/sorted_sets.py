@@ -22,7 +22,7 @@ from mufakat_server.services.redis.session import ZADD_FLAGS
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
 
-#: When a command's work is counted, a member with its score costs as much as this many plain elements.
+#: One command may process only a limited number of elements. A member with its score counts as this many.
 SCORED_WEIGHT = 5
 #: If a command removes more than this many members, and over half of the set, the set is rebuilt from the rest.
 REBUILT_MIN = 1000

@@ -1,8 +1,8 @@
 """Emulates the Lua scripts of the read-write lock in Symfony, a PHP framework.
 
-Symfony's scripts keep the holders in a sorted set, and would compare the clocks of different nodes. Also, older
-Mufakat releases had no sorted sets, and their locks must stay valid during an upgrade. So each script is recognized
-by its digest, and a function of this module runs instead. The lock is one JSON value:
+Each script is recognized by its digest, and a function of this module runs instead. The original scripts store the
+holders' expiry times in a sorted set, so a node would compare its clock with times from another node's clock. Also,
+locks from Mufakat releases without sorted sets must stay valid during an upgrade. Here, a lock is one JSON value:
 `{"is_exclusive": false, "holders": {"A": 0, "B": 2000}}`.
 
 Each holder is identified by a token. The key expires with its last holder, here A. The numbers are relative to that
@@ -132,7 +132,7 @@ def has_time(staged: StagedChanges, keys: list[bytes], arguments: list[bytes]) -
 
 
 #: Digest -> (replacement, minimum number of keys, minimum number of arguments). Each script has two rows. The first
-#: digest ignores formatting (`plain_digest_of`). The second is that of the exact text that Symfony sends.
+#: has the digest of the script with its formatting ignored, the second the digest of Symfony's exact text.
 _REPLACED: dict[str, tuple[Replacement, int, int]] = {
     "3f24c9fd8fd29d43ea8bf1dd2a430e035fd860fa": (lock_to_write, 1, 3),
     "6fdee501a3714553b74c0d67687b921b90b05d18": (lock_to_write, 1, 3),
