@@ -52,10 +52,9 @@ class DirectHandler(RequestHandler):
 
     def __init__(self, *arguments: Any, find: Find | None = None, **options: Any) -> None:
         super().__init__(*arguments, **options)
-        # aiohttp's parser and this handler each count the queued requests. The parser pauses when its count reaches
-        # the limit. The handler resumes it later, but only if the handler's count has reached the limit, too.
-        # The parser counts one request too many if a body arrives after its head. So lower the handler's limit by
-        # one. With equal limits, the parser could stay paused forever.
+        # Lower this handler's limit of queued requests by one, or aiohttp's parser could stay paused forever. The
+        # parser pauses when its own count reaches the limit. The handler resumes it only if the handler's count has
+        # reached the limit, too. But the parser counts one request too many if a body arrives after its head.
         self._max_msg_queue_size -= 1
         self._find = find
         self.usage = Usage("http", self._loop.time())
@@ -66,8 +65,8 @@ class DirectHandler(RequestHandler):
         self._answering: asyncio.Task[None] | None = None
         #: Bytes passed to aiohttp's parser since the last request boundary. None if the boundary is unknown.
         self._parsed_bytes: int | None = 0
-        #: The head of the request that starts at the last boundary. It is incomplete if the head is too long or
-        #: arrives in pieces. The next boundary then cannot be found, so this connection stops using the cache.
+        #: The head that follows the last request boundary. Its length is needed to find the next boundary. If a head
+        #: is too long or arrives in pieces, only a part is stored here, and the connection stops using the cache.
         self._head = b""
 
     def data_received(self, data: bytes) -> None:

@@ -30,7 +30,7 @@ from mufakat_server.raft.peer_messages import PeerMessage, SnapshotChunk, Snapsh
 from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, RejectedChunk, Storage
 
 CHUNK_BYTES = 256 << 10
-#: Maximum number of replies in one transfer that do not advance the offset, including an initial "start at 0".
+#: Maximum number of replies per transfer that do not advance the offset. A first reply with offset 0 counts too.
 SETBACKS_MAX = 4
 #: Backoff after a failed transfer. It doubles with each failure, up to the maximum.
 PAUSE_SECONDS_MIN = 0.05

@@ -40,7 +40,7 @@ class StartupRead:
         node = self._node
         if self._read is None and node.core.state.leader != NO_NODE:
             self._read = asyncio.get_running_loop().create_future()
-            # No task awaits this future. Without the callback, asyncio logs its error when the node stops.
+            # The read fails if the node stops. Fetch the exception, or asyncio logs it as "never retrieved".
             self._read.add_done_callback(asyncio.Future.exception)
             # Use no deadline. Each retry would get a higher read index, so a lagging node might never finish in time.
             node.reads.add(self._read, give_up_ms=maxsize)

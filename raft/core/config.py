@@ -25,9 +25,9 @@ class CoreConfig:
     lease_ms: int = 0
     #: Maximum difference between the clock rates of two nodes, in percent.
     lease_drift_percent: int = 5
-    #: The leader delays a new commit index by up to this time, to send it together with the next entries. This
-    #: halves the messages per write under load. A follower with a waiting client gets the index at once. A follower
-    #: where no client has waited recently gets it with the next heartbeat. 0 means: always send it at once.
+    #: How long the leader holds back a new commit index, to send it with the next entries; 0 disables all delays.
+    #: This halves the messages per write under load. A follower gets the index at once if a client waits for it
+    #: there. If no client has waited there recently, the index is held back longer, until the next heartbeat.
     commit_notice_ms: int = 5
     #: While the state machine has a pending timer, the leader appends an entry at this interval to store the cluster
     #: time (the group's replicated clock). After a restart of all nodes, that clock resumes from the last entry. So

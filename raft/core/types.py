@@ -71,8 +71,8 @@ class Configuration:
     learners: tuple[NodeId, ...] = ()
     #: Sorted `(id, "host:port")` pairs. The core stores them but does not use them.
     addresses: tuple[tuple[NodeId, str], ...] = ()
-    #: Sorted `(id, incarnation)` pairs. An incarnation is the unique id of a data directory, and is created outside
-    #: the core. A listed member must use exactly that directory. Other members are not bound to a directory yet.
+    #: Sorted `(id, incarnation)` pairs. An incarnation is the unique id of a data directory, created outside the
+    #: core. A member with a pair here must use that directory. A member without a pair is not bound to one yet.
     incarnations: tuple[tuple[NodeId, str], ...] = ()
     #: A unique id of the group, or empty if it has none yet. Once it is set, no log entry can change it. A group
     #: gets a new id when it is rebuilt by `mufakat restore` or `mufakat recover` (`raft.group_identity`).

@@ -35,7 +35,7 @@ class Table:
         return (each for each in self._rows if not each.group or each.group in groups)
 
     def paths(self, right: Right) -> frozenset[str]:
-        """Returns the paths that require exactly this role."""
+        """Returns the paths for which `right` is the lowest role that may call them."""
         return frozenset(path for each in self._rows if each.right == right for path in each.paths)
 
     def at(self, path: str) -> Operation | None:

@@ -199,7 +199,7 @@ async def invalidate(call: Call, body: bodies.InvalidateBody) -> answers.Invalid
     command = Invalidate(bodies.key_of(call.context, body.tag, "tag"))
     node = call.node()
     call.context.parts[WriteBatcher].close()
-    # Set `exact` only if all nodes support it. Otherwise the count may include expired and invalidated lines.
+    # With `exact`, the reported count omits expired and already invalidated lines. Set it if all nodes support it.
     exact = machine_of(node).version >= Invalidate.FIELDS_SINCE["exact"]
     return done_of(await call.replicate_at(node, replace(command, exact=exact), command), answers.Invalidated)
 

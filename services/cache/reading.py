@@ -2,7 +2,7 @@
 
 - A line that this node has cached is served without asking another node (a *local hit*, `source: local`).
 - Otherwise, a read with `stale_ok` is served from this node's replica, which may be outdated (`source: replica`).
-- A missing key needs a ReadIndex round but no log entry (`hit: false`). A recently removed key takes the next path.
+- A key that does not exist needs only a ReadIndex round (`hit: false`), unless the key was removed recently.
 - Any other read is a *fill*: a `Fill` command in the log, after which this node may cache the line. With `wait` or
   `lease_ttl`, a missing key always needs a fill, which may grant the fill lease (the right to compute the value).
 
@@ -43,7 +43,7 @@ FILL_RETRIES_MAX = 3
 RETRY_S_MAX = 1.0
 
 _ABSENT = {"hit": False, "val": None, "state": "I"}
-#: Represents a local hit in the list of results for `_count_reads`.
+#: A placeholder result for a local hit. It is used only to count the hit in the metrics.
 _HELD = {"hit": True}
 
 

@@ -1,7 +1,7 @@
 """Implements `member list`, `member add`, `member remove` and `scale`.
 
-A node is "managed" if commands such as `mufakat down` can stop it. A node from `member add` becomes managed if it
-runs on this host. Either the command starts the node (no address is given), or the user has started it manually.
+A node is "managed" if commands such as `mufakat down` can stop it. Without an address, `member add` starts a managed
+node on this host. With an address, it adds a manually started node, which becomes managed if it runs on this host.
 """
 
 import itertools
@@ -276,7 +276,7 @@ def _all_endpoints(context: LauncherContext, target: Target, node_id: str = "") 
         hosts = [member for member in view.nodes if target.group in member.node.groups]
         yield _endpoints(calls, hosts, target.group, node_id)
         return
-    # Nodes that host the same groups form one `Endpoints`. If one of them has `node_id`, yield only that one.
+    # Yield one `Endpoints` per set of nodes that host the same groups. If `node_id` is in a set, skip the others.
     kinds = dict.fromkeys(node.groups for node in backend.topology.nodes)
     own = [member.node.groups for member in view.nodes if member.node.id == node_id and member.node.groups in kinds]
     for groups in own or kinds:

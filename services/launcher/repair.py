@@ -1,6 +1,6 @@
 """Implements `mufakat repair`, which replaces a node's damaged data with data from the other nodes.
 
-    remove and add the member -> move the damaged files aside -> restart the node -> learner -> voter
+    remove the node from its group and add it again -> move its damaged files aside -> restart it -> it catches up
 
 Only data that the node itself rejects as damaged is moved, and nothing is deleted. A majority of the group must be
 healthy without this node, because such a majority has every acknowledged write.

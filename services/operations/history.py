@@ -39,7 +39,7 @@ class HistoryQuery(Struct, forbid_unknown_fields=True):
 
 class ToldHistory(Answer, kw_only=True):
     """`columns` maps each metric to its values, oldest first. All lists have the same length. A value covers one
-    interval of `seconds` seconds. It is null if the node was stalled, had just started, or had nothing to measure.
+    interval of length `seconds`. It is null if the node was stalled, had just started, or had nothing to measure.
     `ends_at` is the end of the newest interval, in seconds since 1970 by this node's clock. Each Raft group has
     these columns: `requests_per_s` (HTTP and WebSocket responses); `refused_per_s` (responses with 429 or 5xx);
     `write_p50_ms` and `write_p99_ms` (from proposal to result); `read_p50_ms` and `read_p99_ms` (read-only requests).
@@ -105,7 +105,7 @@ class Requests:
         self._by_http = metrics.http_request_seconds.children()
         self._by_stream = metrics.mufakat_stream_request_seconds.children()
         self._table = table
-        #: A cache of the histograms by group. `_known` is the number of histograms that existed when it was built.
+        #: Caches the histograms of each group. `_known` is the total number of histograms when the cache was built.
         self._counted: dict[str, list[RequestSeries]] = {}
         self._known = 0
 

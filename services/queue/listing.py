@@ -1,6 +1,6 @@
 """Builds the pages and totals of `/queue/list`.
 
-Each page scans all queues, in slices that keep the event loop responsive. See `services.api.ranking`.
+Each request scans all queues, in small slices so that other tasks can run in between.
 """
 
 from collections.abc import Callable, Iterator

@@ -29,7 +29,7 @@ from mufakat_server.services.node.leaderless import LEADERLESS_SECONDS
 
 #: Pause between two probes of a peer.
 PROBE_SECONDS = 0.2
-#: The timeout of a probe. If this node answers no probe for this long, its peers have declared it failed.
+#: The timeout of a probe. So if this node has been silent for this long, it assumes that its peers see it as failed.
 #: The value is a copy of `raft.transport.client.POST_TIMEOUT_S`, because this package may not import that module.
 SILENCE_MS = 1_000
 #: If a probe fails this late, well after its timeout, this process was paused. The peer is then not to blame.
@@ -49,8 +49,8 @@ class _Peer:
     since_ms: float | None = None
     #: Local time of the last reply.
     replied_ms: float = -inf
-    #: Local time halfway through the first failed probe, or None if the last probe got a reply. If a majority has
-    #: replied since this time, this node's own network was working, so the peer counts as failed.
+    #: Local time when the peer stopped replying (the middle of the first failed probe), or None while it replies.
+    #: The peer counts as failed once a majority has replied after this time, which shows that our network works.
     failed_ms: float | None = None
     #: Set to end the pause before the next probe.
     is_urgent: asyncio.Event = field(default_factory=asyncio.Event)

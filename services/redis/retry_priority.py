@@ -5,7 +5,7 @@ node that is far from the leader could lose every retry to closer nodes. So the 
 object that proposed it) gets priority: other nodes delay their commits on that key until its retry succeeds.
 Priority affects only fairness. The version checks of each commit protect the data.
 
-After a conflict, a slow command *claims* its keys. A claim is a priority that lasts longer and covers all these keys.
+After a conflict, a slow Redis command *claims* its keys: it gets priority for all of them, and for a longer time.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ class RetryPriority:
         node.subscribe(COMMITTED_TOPIC, self._on_committed)
 
     def claimed(self) -> set[str]:
-        """Returns the keys that other nodes have claimed. Keep them out of commits, or `wait` may take seconds."""
+        """Returns the keys that other nodes have claimed. A commit with such a key may have to wait for seconds."""
         return {key for keys, _ in self._claims.values() for key in keys} if self._claims else set()
 
     async def wait(self, names: Set[str]) -> bool:

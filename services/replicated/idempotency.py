@@ -1,8 +1,8 @@
 """Stores the response for each `Idempotency-Key` in the replicated state, one *row* per key.
 
 A request that must wait, such as for a lock, is a *waiter*. Its row first holds `{"waiting": True}` and later the
-final result. If the request is cancelled, its effect is undone, even if it already got the lock. Its row is then
-removed, as after every undone effect, so that a retry with the same key runs as a new request.
+final result. If the request is cancelled, its effect is undone, even if it already got the lock. Whenever the effect
+of a request is undone, its row is removed, so that a retry with the same key runs as a new request.
 
 A response is stored for ten minutes of cluster time (the group's replicated clock) from the first use of its key.
 If the table exceeds its limits, the oldest rows are evicted early; `forgotten_early` counts them.
@@ -29,12 +29,12 @@ LIMITS = (
         "Bytes of stored responses and their keys, plus 400 for each. Above this limit, the oldest are evicted.",
     ),
 )  # fmt: skip
-#: A larger response is replaced by `_TOO_LONG`. The largest real response, a popped queue message, fits.
+#: A larger response is replaced by a placeholder. The largest real response, a popped queue message, fits.
 ANSWER_BYTES_MAX = 5 << 20
 #: Maximum number of expired rows that are removed when one command is applied.
 FORGOTTEN_PER_ENTRY_MAX = 64
 #: Maximum number of rows evicted for one new row. That many rows always free enough space for the largest response.
-#: If an operator lowers a limit, the table may need more evictions, which later entries do.
+#: After an operator lowers a limit, that may be too few. Eviction then continues when the next rows are added.
 EVICTED_PER_ENTRY_MAX = 20_000
 #: The `reason` codes of temporary rejections. These results are not stored, so a retry can succeed.
 NOT_DONE = frozenset({"quota", "overloaded"})

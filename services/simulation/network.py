@@ -47,7 +47,7 @@ class Link:
 
 
 class Listening:
-    """A port on which a process listens. `transports.Server` is the asyncio server for it."""
+    """A port on which a process listens."""
 
     def __init__(self, process: Process, on_connection: Callable[[Socket], None]) -> None:
         self.process = process

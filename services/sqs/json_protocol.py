@@ -25,8 +25,8 @@ class JsonRequest:
 
     def read(self, kind: type[AnyShape]) -> AnyShape:
         """Decodes the body or raises `SqsError`. Ignores unknown members, which newer SDKs may send."""
-        # Estimate the number of strings cheaply: each has two unescaped quotes. In a string such as "a\\", the
-        # closing quote looks escaped and is not counted. So at worst, twice `STRINGS_MAX` strings pass this check.
+        # Estimate the number of strings cheaply, by counting the quotes that do not follow a backslash. A string has
+        # two of them, or only one if its text ends in a backslash. So up to twice `STRINGS_MAX` strings can pass.
         if self._body.count(b'"') - self._body.count(b'\\"') > 2 * STRINGS_MAX:
             raise SqsError("InvalidParameterValue", f"The request has more than {STRINGS_MAX} names and values.")
         try:

@@ -171,7 +171,7 @@ class Cluster:
     def read_pages(
         self, operation: str, rows: str, limit: int, *, page_max: int | None = None, **fields: Any
     ) -> dict[str, Any]:
-        """Reads pages until the field `rows` has `limit` items, and merges them. `next` is the cursor for more."""
+        """Merges pages into one response with up to `limit` items. `rows` names the field that holds the items."""
         found: list[Any] = []
         after = fields.pop("after", None)
         while True:

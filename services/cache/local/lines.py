@@ -27,7 +27,7 @@ USES_MAX = 64
 
 
 class LocalLine(Struct, eq=False, gc=False):
-    """A locally cached line. Before each use, `Coherence.hit` checks that it is still up to date."""
+    """A locally cached line. Before each use, the node checks that the line is still up to date."""
 
     version: int
     #: Bytes that count against the byte limit of the table.

@@ -1,9 +1,8 @@
 """Implements the cache's state machine, which applies commands deterministically.
 
-A command reads lines (keys with their values) through `_live`, so it never sees an expired or invalidated line. It
-changes lines only through the methods of `services.cache.replicated.store`. Each command ends by adding one
-`ResultKeys` event to `context.events`. Nodes cache values, so a node may still serve an old value of the command's
-keys. The event makes the leader delay the response until no node can do so.
+A *line* is a key with its value. A command never sees an expired or invalidated line, and changes lines only through
+the methods of the base class. Each command ends by emitting a `ResultKeys` event with its keys. The event makes the
+leader delay the response until no node can serve an old value of these keys from its local cache.
 """
 
 import re
@@ -190,9 +189,9 @@ class CacheMachine(LineStore):
         for text in command.scripts:
             self.scripts.load(text)
         answer = self._commit(context, command)
-        # If the result arrives late, the sending node uses this time to find the keys that have expired since.
+        # The proposing node needs this time to check whether a written key expired before the result reached it.
         answer["time_ms"] = context.time_ms
-        # Store the result for retries, but without `state`. A retry writes nothing, so its node must not get state M.
+        # Store the result for retries. Omit `state`, or `apply` would report the retrying node as a new writer.
         kept = {name: value for name, value in answer.items() if name not in ("state", "found")}
         self._last_commits.keep(command.sender, command.number, kept)
         context.events.append((COMMITTED_TOPIC, Committed(command.sender, answer.get("key", ""), command.claims)))

@@ -116,8 +116,8 @@ class NewMessages:
             if dedup_id and queue.dedup is not None:
                 store.free(queue, dedup_id)
             if group and not new[3]:
-                # Message groups become deliverable in the order of `changed_groups`. Insert this group now.
-                # Otherwise a later `store.free` call could insert another group first. (`new[3]` is the delay.)
+                # The message has no delay. Message groups become deliverable in the order of `changed_groups`, so
+                # add its group now, before `store.free` adds another group for a later message of this batch.
                 store.changed_groups[queue, group] = None
             if dedup_id and until_done:
                 queue.ids.reserve_until_done(dedup_id, message_id)

@@ -35,8 +35,8 @@ class DedupIds:
     __slots__ = ("_by_age", "_queued", "_recent", "bytes")
 
     def __init__(self) -> None:
-        #: Maps a `dedup_id` to the message id of its holder, or to a set if there are several holders. A sorted set
-        #: stores negated message ids, so that the newest message comes first.
+        #: Maps a `dedup_id` to the message id of its holder. Several holders are stored as a sorted set of negated
+        #: message ids, so that the newest message comes first.
         self._queued: ShardedTable[int | SortedSet[int]] = ShardedTable()
         #: Maps a `dedup_id` to its window reservation.
         self._recent: ShardedTable[Recent] = ShardedTable()

@@ -19,7 +19,7 @@ from mufakat_server.services.queue.replicated.messages import READY, Details, Fa
 from mufakat_server.services.queue.replicated.state import Queue
 from mufakat_server.services.queue.replicated.store import QueueStore
 
-#: Indexes in the snapshot row of a message. Index 0 is the id. The last two fields are optional.
+#: A snapshot stores a message as a list, its *row*: the id, then these fields. The last two may be missing.
 QUEUE, PAYLOAD, PRIORITY, ENQUEUED_MS, EXPIRES_MS, STATE, _, RECEIPT, DELIVERIES, CONSUMER, DETAILS = range(1, 12)
 
 #: When more message groups than this are collected for one queue, they are added to the queue early. Resizing a
@@ -36,8 +36,8 @@ class Restorer:
         self._orders: dict[tuple[str, int], Fifo] = {}
 
     def restore_messages(self, rows: Sequence[list[Any]], stamped_ms: dict[str, int]) -> None:
-        """Restores messages in id order. An old release copied the queue's `message_ttl` into each message. For its
-        snapshots, `stamped_ms` has that TTL by queue name, so that the copies can be removed."""
+        """Restores messages in id order. In a snapshot from an old release, messages have a copy of their queue's
+        TTL. `stamped_ms` then maps each queue name to that TTL, so that this method can remove the copies."""
         for name, run in groupby(rows, itemgetter(QUEUE)):
             queue = self._store.queues[name]
             for row in self._restore_fresh(queue, run):

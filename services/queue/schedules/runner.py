@@ -30,10 +30,10 @@ MISSED_AFTER_MS = 60_000
 CATCH_UP_MAX = 1_000
 #: Retry delay if a queue is full or this node cannot compute the due times.
 RETRY_MS = 10_000
-#: If a schedule is settled up to a time this far in the future, the clock has jumped back. The schedule restarts
-#: from now. The limit is lower for interval schedules ("every 10 s"), which have no time of day to fire twice.
+#: After the clock jumps back by more than this, a schedule restarts from now instead of waiting for the clock.
+#: A restart could fire "daily at 8:00" twice. "Every 10 s" has no such fixed time, so its limit is lower.
 CLOCK_WRONG_MS, CLOCK_WRONG_FOR_INTERVALS_MS = 3_600_000, 60_000
-#: The wall clock counts as changed if it gains or loses more than this against the monotonic clock (`clock_ms`).
+#: The wall clock counts as changed if it gains or loses more than this against the monotonic clock.
 CLOCK_SET_MS = 1_000
 #: Interval at which the leader reads its clocks and other nodes check for leadership.
 POLL_S = 0.5
@@ -131,8 +131,8 @@ def _firing_of(schedule: Scheduled, now_ms: int, since_ms: int, times: SharedTim
         # The node that accepted this schedule must have had a newer release or a newer time zone database.
         log.warning("schedule postponed: cannot compute its due times", schedule=spec.name, error=str(error))
         return Firing(spec.name, schedule.revision, (), 0, schedule.settled_ms, now_ms + RETRY_MS)
-    # Due times up to `missed_ms` count as missed. A busy leader may get here late, so do not count back from now.
-    # Count back from the time at which this check was due: `next_ms`, or `since_ms` if that is later.
+    # Due times up to `missed_ms` are missed. A busy leader's own delay must not count, so measure their age at the
+    # first moment when this leader could have fired: the schedule's `next_ms`, or `since_ms` if that is later.
     missed_ms = min(now_ms, max(schedule.next_ms, since_ms)) - MISSED_AFTER_MS
     missed = _missed(schedule, due_times, missed_ms)
     due = [*islice(_following(due_times, max(schedule.settled_ms, missed_ms), now_ms), most)]
