@@ -18,8 +18,8 @@ MESSAGE_BYTES_MAX = 8 << 20
 #: and the decoder would allocate memory for all of them in advance.
 ITEMS_MAX = 1 << 20
 
-#: A much faster `pack` without checks, for code that controls the types and sizes of its values. It also accepts
-#: sets and dates, which `unpack` cannot restore.
+#: Encodes a value as msgpack, much faster than `pack` below but without checks. The caller must ensure valid types
+#: and sizes. For example, sets and dates raise no error here, but `unpack` cannot restore them.
 pack_known: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
 
 #: The exception that a decoder from `known_unpacker` raises.

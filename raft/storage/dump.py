@@ -70,7 +70,7 @@ class Verification:
 class Found:
     """The result of `data_directories`: the directories that contain a Raft log."""
 
-    #: The searched directory if it contains a log. Otherwise its subdirectories, one for each Raft group.
+    #: One directory per Raft group: the directory that was searched if it has a log, or else its subdirectories.
     groups: tuple[Path, ...]
     #: Directories that a node does not open: old data kept after a repair or recovery, or incomplete new data.
     unused: tuple[Path, ...] = ()

@@ -4,7 +4,7 @@ A row shows one key and the state of each node's cached copy (MESI: modified, ex
 
 A listing is a linearizable read, but it does not wait until other nodes have invalidated their copies. So a row may
 show a write that is not acknowledged yet. The row's `pending` lists the nodes that may still serve the old value.
-Only the leader knows these nodes. It is asked once for all rows, and `pending` is null if it does not reply.
+Only the leader knows these nodes, so each listing sends it one query. Without a reply, `pending` is null.
 """
 
 from collections.abc import Iterable

@@ -56,9 +56,9 @@ def remove_command(member: str, address: str, group: str | None) -> None:
 @click.option("--group", default="lock", show_default=True, help="lock, queue or cache.")
 @click.argument("count", type=int, metavar="N")
 def scale_command(group: str, count: int) -> None:
-    """Add nodes to a group, or remove added nodes, until the group has N nodes.
+    """Add or remove nodes until a group has N nodes. The initial nodes are never removed.
 
-    The group stays available. If the nodes host several groups, a new node joins all of them.
+    The group stays available. If all nodes host the same groups, a new node joins all of these groups.
     """
     scale(LauncherContext.from_environ(), group, count)
 

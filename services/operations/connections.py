@@ -118,7 +118,7 @@ def _shown(context: NodeContext, connection: OpenConnection, now_s: float) -> Sh
         address=usage.address,
         protocol=usage.protocol,
         user=usage.user,
-        # A header can have bytes that are not UTF-8.
+        # The client's name may come from an HTTP header, which can contain invalid UTF-8. Replace such bytes.
         name=connection.client_name()[:NAME_LENGTH_MAX].encode(errors="replace").decode(),
         age_s=round(now_s - usage.opened_s, 1),
         requests=usage.requests,

@@ -66,8 +66,8 @@ class Empty(NotDone, kw_only=True):
 
 
 class NothingDelivered(Empty, kw_only=True):
-    """No message is ready. `msg_id` and `payload` are null; if `max` is greater than 1, `messages` is empty
-    instead."""
+    """No message is ready. If the request's `max` is greater than 1, the response has an empty `messages`.
+    Otherwise it has `msg_id` and `payload`, which are both null."""
 
     msg_id: str | UnsetType | None = UNSET
     payload: Raw | UnsetType | None = UNSET

@@ -52,7 +52,7 @@ class Container:
         return self.find(key)[0]
 
     def find_all(self, keys: Sequence[bytes], start: int = 0, stop: int | None = None) -> list[Found]:
-        """Returns `find(key)` for each key, but faster for many keys. All must lie between `start` and `stop`."""
+        """Like `find` for each key, but faster for many keys. Their positions must be between `start` and `stop`."""
         stop = self.count if stop is None else stop
         if len(keys) * FIND_STEPS <= (stop - start) * ELEMENT_STEPS or len(keys) == 1:
             return [self.find(key) for key in keys]
@@ -123,8 +123,8 @@ class Container:
     def scan(self, arguments: Arguments, prefix: bytes, stop: int) -> tuple[bytes, list[tuple[bytes, bytes]]]:
         """Runs one call of a scan. Returns the next cursor and the matching `(member, value)` pairs.
 
-        The elements before position `stop` are sorted by their keys, `prefix + checksum + member`. The cursor is the
-        next checksum, not a position. So it is valid on every node, and concurrent changes cannot hide a member.
+        Scans the elements before position `stop`. They are sorted by key: `prefix + checksum(member) + member`. The
+        cursor is a checksum, not a position, so it is valid on every node and concurrent changes skip no member.
         """
         cursor, count, pattern = scan_options(arguments)
         if cursor >> 8 * CHECKSUM_BYTES:

@@ -1,6 +1,7 @@
 """Replicates the changes of a batch of Redis commands as one `Commit` log entry, one commit at a time.
 
-A `Draft` is a collection (hash, list, ...) with uncommitted splices. A splice replaces a range of its elements.
+A *splice* replaces a range of elements in a collection (hash, list, ...). A `Draft` is a collection together with its
+uncommitted splices.
 """
 
 from collections.abc import Mapping, Set
@@ -20,9 +21,9 @@ from mufakat_server.services.replicated.machine import machine_of
 
 #: Maximum number of retries of a commit after an unknown outcome.
 RETRIES_MAX = 3
-#: Maximum cost of applying the commit of one large command, in *steps* (an arbitrary unit of CPU time). Such a
-#: commit may take about twice as long as other log entries are allowed to. The job queue BullMQ needs this much: it
-#: moves up to 1,000 jobs in one script, and makes no progress if that script fails.
+#: Maximum cost of applying the commit of one large command, in *steps* (an arbitrary unit of CPU time). This is about
+#: twice the limit for other log entries. The job queue BullMQ needs such a high limit: it moves up to 1,000 jobs in
+#: one script, and makes no progress if that script fails.
 ENTRY_STEPS_MAX = 1_500_000
 #: Steps to apply a commit: per key, per written or deleted key, per tag, per splice, and per element or message.
 KEY_STEPS, WRITE_STEPS, TAG_STEPS, SPLICE_STEPS, ELEMENT_STEPS = 50, 250, 50, 280, 10
@@ -70,8 +71,8 @@ class Sender:
     async def send(
         self, versions: Mapping[str, int], staged: StagedChanges, subscriptions: int | None
     ) -> dict[str, Any]:
-        """Commits `staged` if its keys still have these `versions`. If `subscriptions` is set, the table of
-        Pub/Sub subscriber counts must also have that version. Returns the result, or raises `RaftError`."""
+        """Commits `staged` if its keys still have these `versions`. Returns the result, or raises `RaftError`.
+        `subscriptions`, if set, is one more condition: the expected version of the Pub/Sub subscription table."""
         self.changing = staged.changes.keys()
         try:
             return await self._send(versions, staged, subscriptions)

@@ -4,12 +4,12 @@ Every node is a Sentinel, and any available node can be a master. A client shoul
 roles, because a frozen master cannot report its own failure. All nodes order the available nodes in the same way:
 longest available first. The master name that the client asks for selects a node:
 
-    `AGREED_NAME`    the first node. That node *declines* to answer as a Sentinel, so the client asks another node.
+    `mufakat-agreed` the first node. That node *declines* to answer as a Sentinel, so the client asks another node.
     a node id        that node; while it is unavailable, the available node with the next id
     any other name   the first node other than the Sentinel that is asked
 
 Some libraries reconnect and repeat their running commands if two Sentinels report different masters. They need
-`AGREED_NAME`, for which all Sentinels agree. It is not the default, because the client must know two Sentinels.
+`mufakat-agreed`, on which all agree. It is not the default: one Sentinel declines, so the client must know two.
 
 Without the setting `redis_site` (node id -> Redis address), a node always reports itself as the master.
 """
@@ -95,8 +95,8 @@ class Sentinel:
     def _choose(self, name: str, serving: dict[str, float]) -> str | None:
         if name in self._site:
             return min(serving, key=lambda node: (node < name, node), default=None)
-        # A node normally avoids choosing itself. For `AGREED_NAME` it avoids itself only if it is missing from
-        # `redis_site`. The other Sentinels cannot choose such a node, and all Sentinels must agree.
+        # Prefer another node as the master. For `AGREED_NAME`, all Sentinels must choose the same node, so this node
+        # is a normal candidate, unless it is missing from `redis_site` and the others therefore cannot choose it.
         avoided = self.node_id if name != AGREED_NAME or self.node_id not in self._site else None
         return min(serving, key=lambda node: (serving[node] == UNKNOWN, node == avoided), default=None)
 
@@ -163,8 +163,8 @@ class Sentinel:
         # Include the previous master. If it failed while no other node was available, that was never announced.
         down = {previous, *(node for node in before if node in self._site)} - self._serving.keys()
         up = {node for node in self._serving if node in self._site and node not in before}
-        # If `name` is a node id, clients may still use any node that once replaced that node as the master. So
-        # announce a switch away from every failed node.
+        # If `name` is a node id, such as n1, clients may still be connected to any node that was the master while n1
+        # was down. So announce a switch away from every failed node.
         replaced = down if name in self._site else {previous} - {master}
         for node in sorted(replaced):
             self._channels.announce(SWITCHED, "{} {} {} {}".format(name, *self._site[node], master_text).encode())

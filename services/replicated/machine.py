@@ -3,7 +3,7 @@
 `ReplicatedMachine` decodes commands (`services.replicated.envelope`), encodes snapshots, and returns the stored
 response for a repeated `Idempotency-Key`, marked with `"replayed": true`. Stored responses are replicated state, so
 they survive failovers, restarts and snapshots. It also tracks the *log version*, a number that tells which commands
-all members support. Log version 0 means that commands are applied exactly as the old release `fc3f489` did.
+all members support. With log version 0, the group behaves exactly like one old release, Git commit `fc3f489`.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 Row = list[Any]
 #: A snapshot chunk ends when it reaches this size.
 CHUNK_BYTES = 32 << 10
-#: A backup of a group with log version 0 starts with this chunk. Ordinary snapshots of version 0 omit the chunk,
-#: because release `fc3f489` must be able to read them.
+#: The first chunk of a backup if the group has log version 0. It records that version. Raft snapshots of such a
+#: group do not have this chunk, because release `fc3f489` must be able to read them.
 VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
 #: Topic of the event that reports a new log version.
 RAISED_TOPIC = "version.raised"
@@ -72,8 +72,8 @@ class ServiceMachine(Protocol):
         """Fills an empty state machine with the records of `snapshot`."""
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """Skips the next `count` ids or tokens, and all below `floor`. `mufakat restore` and `mufakat recover` can
-        lose the last log entries. Clients may still hold numbers from those entries, which must not be reused."""
+        """Advances the counters for ids and tokens by `count`, and at least to `floor`. This avoids reusing numbers
+        that clients got from log entries which `mufakat restore` or `mufakat recover` has lost."""
 
 
 class Version0Machine(ServiceMachine, Protocol):
@@ -173,8 +173,8 @@ class ReplicatedMachine:
         self, context: ApplyContext, command: Any, key: str, fingerprint: bytes
     ) -> dict[str, Any] | None:
         """Returns the result for a key that was used before, or None if the command must be applied."""
-        # The first request with this key may still be waiting, e.g. for a lock. A due timer may end that wait, so
-        # run the timers first. In a batched entry, only the first command (`part` 0) runs them.
+        # Run the due timers first, because they may change the stored response: the original request may be waiting
+        # for a lock and time out now. If an entry has several commands, only the first (`part` 0) runs the timers.
         if not context.part:
             self.inner.advance(context, None if type(command) in _COMMANDS else command)
             self._settle(context)

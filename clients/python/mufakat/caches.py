@@ -228,10 +228,10 @@ class Cache:
             async def load_user(id: int) -> dict[str, Any]: ...
 
         Args:
-            key: a `str.format` template for the cache key, filled with the function's arguments. If the template
-                has only placeholders and the cache has no prefix, the function's name and the argument types are
-                added to the key. Otherwise the key is used as written, so other code can use it too. In that case,
-                a call with the string "None" is not cached, because it would get the same key as a call with None.
+            key: a `str.format` template for the cache key, filled with the function's arguments. "user:{id}" gives
+                exactly "user:7", so other code can use the key too. A call with `id="None"` is not cached, because
+                it would get the same key as `id=None`. A template with only placeholders, such as "{id}", works
+                differently if the cache has no prefix: the key then includes the function's name and argument types.
             type: the type to convert the value to, such as a dataclass. The default is the function's return
                 annotation. Without an annotation, the value is returned as decoded JSON.
             lease: seconds that the function may take; see `get_or_set`.

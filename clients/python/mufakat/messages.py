@@ -47,8 +47,8 @@ FORGOTTEN_SECONDS = 10.0
 END_SECONDS = 2.0
 #: Delay before a message is redelivered after its handler failed.
 RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
-#: Request fields that nodes of older releases reject. If `unseen` is omitted, `give_back` counts as an attempt. If
-#: `consumed` is omitted, the messages of a dead process may be redelivered only after their visibility timeout.
+#: Request fields that nodes of older releases reject. `unseen` tells the node not to count a delivery as an attempt.
+#: `consumed` ties a message to this connection: if the process dies, it is requeued before its visibility timeout.
 LATER_FIELDS = frozenset({"unseen", "consumed", "reason"})
 #: Maximum length of a failure reason, in characters.
 REASON_MAX = 1_000
@@ -217,7 +217,7 @@ class Consumer(Holder):
 
     def __init__(self, client: ClientBase, queue: str, visibility: float, concurrency: int) -> None:
         self.client = client
-        #: The request sender at creation. `client.calls` is replaced in a new event loop and after a fork.
+        #: Sends requests. The client replaces its `calls` in a new event loop or after a fork; this is the original.
         self.calls: Calls = client.calls
         self.isolation: Isolation = client.isolation
         self._queue = queue
@@ -231,8 +231,8 @@ class Consumer(Holder):
         self.working: WeakSet[Message[Any]] = WeakSet()
         #: Number of unsettled messages in `_waiting` and `working`.
         self._count = 0
-        #: Maximum number of messages to request at once. `pause` sets it to 1, and each taken message adds 1.
-        #: Without this slow start, each of several suspects in a row would fetch a full buffer and requeue it.
+        #: Maximum number of messages to request at once. When a suspect arrives, the buffered messages are requeued
+        #: and this limit drops to 1. It grows by 1 per taken message, so that a further suspect requeues only a few.
         self._window = sys.maxsize
         #: Number of further messages that the consumer has room for, but has not requested because of `_window`.
         self._withheld = 0

@@ -81,7 +81,7 @@ async def end(process: asyncio.subprocess.Process) -> None:
 def add_signal_handlers(numbers: Iterable[signal.Signals], on_signal: Callable[[signal.Signals], None]) -> None:
     """Installs `on_signal` as the handler of each signal that is not ignored."""
     for number in numbers:
-        # `nohup` and a shell's `&` ignore some signals. A handler would keep the command from inheriting that.
+        # Leave ignored signals (as under `nohup` or a shell's `&`) alone, so that the command ignores them too.
         if signal.getsignal(number) is not signal.SIG_IGN:
             asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
 
@@ -90,7 +90,7 @@ class LockedCommand:
     """Runs a command while a lock is held. An instance is used once.
 
     Args:
-        lock_with: creates the lock, given the seconds to wait. Each call reads the current name of `period`.
+        lock_with: takes the seconds to wait, and returns a new lock object for the current value of `period.name`.
         wait: seconds to wait for the lock; None means no limit.
         period: with `--once`, the period (such as today) in which the command may succeed only once.
     """

@@ -10,18 +10,18 @@ so are the responses to later entries that use k. There is one exception: if B i
 to entry 7 is not withheld for B, because B applies the entry before it responds. Later entries must still wait for B.
 Otherwise a read at node C could return the new value while B still serves the old value.
 
-Lines can have tags, and one entry can invalidate all lines with a tag. The tag is tracked like a key (`tag_key`). The
-response to that entry waits for the holders of these lines, and for all nodes that are already pending. The lines
-stay in memory, but a node stops serving them when it applies the entry. The next entry that uses such a line removes
-the line, which makes its holders pending as usual. So later entries never need to wait for the tag.
+Lines can have tags. If entry 8 invalidates the tag t, the leader tracks t as if it were a key. The response to entry
+8 waits for the holders of all lines with that tag, and for all nodes that are already pending. A node stops serving
+these lines when it applies entry 8, but keeps them in memory. If entry 9 then uses such a line, it removes the line,
+which makes the holders pending for the line's own key. So entry 9 only has to check its keys, and not their tags.
 
-A blocker is a pending `(key, node)` pair. Each withheld response is filed under one of its blockers, and is checked
-again only when that blocker is gone. Checking all responses every time would take seconds, because thousands can be
-waiting for a stopped node. A blocker that is gone cannot block the response again: a new write blocks only later
-responses.
+A blocker is a pending `(key, node)` pair. The leader files each withheld response under one of its blockers, and
+checks the response again only when that blocker is gone. Checking all responses every time would take seconds,
+because thousands can be waiting for a stopped node. A response never has to wait for the same blocker twice, because
+a new write of the key delays only the responses from that write on.
 
-The leader tracks invalidations from the first entry of its term. Earlier invalidations are unknown, so a new leader
-sends no response while an old read lease may be valid (`raft.core.leases.is_open`).
+A new leader does not know which nodes are still pending from earlier terms. It therefore sends no response while a
+read lease from an earlier leader may still be valid (`raft.core.leases.is_open`).
 """
 
 from collections import deque

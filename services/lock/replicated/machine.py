@@ -7,8 +7,8 @@ work that must run only once; a release can mark it as done. Each of these rules
 - A request waits behind every earlier request that it conflicts with. While a key has waiters, even a shared
   request cannot skip the wait list. The order changes only to avoid a deadlock (see the module `reordering`).
 - An owner has at most one waiter per key. Its further requests join that waiter, and all are granted together.
-- A request is cancelled when its client disconnects. A hold ends if all requests that received it are cancelled,
-  unless the owner has shown that it knows about the hold, for example by renewing it.
+- A request is cancelled when its client disconnects, even if it was just granted. If all requests for a hold are
+  cancelled, the hold ends, unless the owner has shown that it knows about the hold, for example by renewing it.
 - If a holder requests the lock again, it gets the same fencing token, and the request's ttl (if any) starts now.
 - A shared hold cannot be upgraded. The owner's exclusive request fails with `locked`, or with `deadlock` if the
   request would wait.
@@ -20,7 +20,7 @@ work that must run only once; a release can mark it as done. Each of these rules
 - Every grant, even a shared one, gets a unique fencing token that is higher than all earlier tokens. The log index
   cannot serve as the token, because one entry may grant a key, remove the hold and grant the key again.
 - All times are cluster time (the clock in the log entries). A hold ends at `expires_ms`. A request times out at its
-  `deadline_ms`, even if the hold that blocked it had expired earlier and was just not removed yet.
+  `deadline_ms`. This applies even if the blocking hold expired before that deadline, but was not removed in time.
 - A ttl starts at the grant, not at the request.
 - One log entry removes only a bounded number of expired holds and requests, and later entries remove the rest.
   Expired items never affect a result, because each command first removes the expired items of its key.
@@ -63,7 +63,7 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 #: Maximum number of requests that one `DropWaiters` removes.
 DROPPED_PER_ENTRY_MAX = 1_000
-#: A request can lock several keys. From this log version on, cancelling it for one key ends its holds on all keys.
+#: From this version of the log format on, cancelling a request for several keys undoes all its holds, not just one.
 CANCELLED_TOGETHER_SINCE = 8
 #: A command may share a log entry with others only if its key has at most this many waiters. With up to 8 commands
 #: per entry, an entry then grants locks to at most 800 waiters, which blocks the node only briefly.
@@ -130,8 +130,8 @@ class LockMachine(MultiLock):
             return self._repeat_many(context, command, stored)
         if stored.get("waiting"):
             waiter = self._live_waiter(context, command.key, command.owner)
-            # Run the command again if the waiter is gone. Also do so if an exclusive retry finds a shared waiter:
-            # `_join` would make the waiter exclusive without checking whether that causes a deadlock.
+            # Run the command again if the waiter is gone, or if the command is exclusive and the waiter is shared.
+            # Simply adding the command to that waiter would make the waiter exclusive without a deadlock check.
             if waiter is None or (command.exclusive and not waiter.exclusive):
                 return None
             return self._join(context, command, waiter)
@@ -299,9 +299,9 @@ class LockMachine(MultiLock):
         return "granted"
 
     def _granted_with(self, hold: Hold, waiter: str) -> list[Hold]:
-        """Returns the holds of the same grant as `hold` that cancelling the request `waiter` can still undo.
-        One grant issues at most `LOCKS_MAX` consecutive tokens, so only the tokens near `hold.token` are checked.
-        """
+        """Returns the holds that the request with the id `waiter` got together with `hold`, except those that the
+        owner already knows about. A request for several keys gets up to `LOCKS_MAX` holds with consecutive tokens,
+        so only the tokens near `hold.token` are checked."""
         tables = self._tables
         held = tables.held_by(hold.owner)
         near = range(hold.token - LOCKS_MAX + 1, hold.token + LOCKS_MAX)
@@ -310,8 +310,7 @@ class LockMachine(MultiLock):
 
     def _undo(self, hold: Hold, waiter: str) -> bool:
         """Removes the request `waiter` from `hold.unheard`: the requests whose clients may not know of the grant.
-        If no request remains, ends the hold and returns True. The caller must then advance the wait list (`_serve`).
-        """
+        If no request remains, ends the hold and returns True. The caller must then advance the wait list."""
         unheard = tuple(id for id in hold.unheard if id != waiter)
         if unheard:
             self._tables.change_hold(hold, expires_ms=hold.expires_ms, unheard=unheard)

@@ -1,7 +1,7 @@
 """Dequeues messages for a request, immediately or by long polling.
 
-Taking a message needs a Raft log entry. Reporting an empty queue needs only a linearizable read. A dequeue drops
-expired messages on its way, but only a limited number per log entry. So the node may have to propose it repeatedly.
+Taking a message needs a Raft log entry. Reporting an empty queue needs only a linearizable read. A dequeue first
+drops expired messages, but only a limited number per log entry. So one request may need several log entries.
 
 A long-polling consumer sleeps in a wait list of this node until a message is ready, it times out, or it disconnects.
 
@@ -87,7 +87,7 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     Raises RaftError (see `RaftNode.propose`), or ApiError 429 if too many expired messages must be dropped first.
     """
     for _ in range(ATTEMPTS_MAX):
-        # `waits=True` keeps an empty result from being stored under the idempotency key and replayed to this loop.
+        # With `waits=True`, an empty result is not stored under the idempotency key, so the next attempt runs anew.
         result = await ask(call, replace(command, waits=True), command)
         # "waiting" with a "reason" means that an SQS queue has too many messages in flight. Retrying would not help.
         if "waiting" not in result or "reason" in result:
@@ -101,9 +101,9 @@ async def take(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
 async def _find_nothing(call: Call, command: Dequeue | Pop) -> dict[str, Any]:
     """Returns the result for an empty queue.
 
-    A request with an idempotency key still goes through the log, to store this result or to get the stored result.
-    Without that, a delayed earlier attempt of the request could later take a message that no client receives. (An
-    SQS `Receive` ignores a stored empty result. It accepts this risk, as Amazon SQS does.)
+    A request with an idempotency key still needs a log entry, which stores the empty result or finds an earlier one.
+    Otherwise a delayed earlier attempt of the request could arrive later and take a message that no client receives.
+    (This can still happen to an SQS `Receive`, which ignores a stored empty result. Amazon SQS has the same risk.)
     """
     return nothing_for(command) if call.given_key is None else await ask(call, command)
 
@@ -128,7 +128,7 @@ async def wait_ready(call: Call, node: RaftNode, queue: str, waiter: Waiter, giv
 
 async def ask(call: Call, command: Dequeue | Pop, original: Dequeue | Pop | None = None) -> dict[str, Any]:
     """Replicates `command` and returns its result. Requeues the messages if the client disconnects (see above).
-    `original` is the client's unmodified command. A retry with the same idempotency key must match `original`."""
+    If `command` is a modified copy of the client's command, pass that as `original`: retries are compared with it."""
     if isinstance(command, Pop) or call.given_key is not None:
         return await call.replicate_at(call.node(), command, original)
     undelivered = call.context.parts[UndeliveredMessages]
