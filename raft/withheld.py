@@ -21,8 +21,8 @@ class Withheld(Protocol):
     """Tracks, on the leader, the nodes that each withheld response waits for. The service implements it."""
 
     def begin(self) -> None:
-        """Called when this node becomes the leader. Responses that earlier leaders withheld need no tracking. The
-        new leader releases no response until the leases from earlier leaders can no longer serve stale data."""
+        """Called when this node becomes the leader. Responses that earlier leaders withheld need no tracking,
+        because the new leader releases nothing while a node may serve stale data under an earlier leader's lease."""
 
     def end(self) -> None:
         """Called when this node is no longer the leader."""
@@ -43,7 +43,7 @@ class Publisher:
         self._is_done: IsDone = partial(leases.is_done, core)
         #: The index of this leader's first entry in its term, or 0 if this node is not the leader.
         self._led_from = 0
-        #: All responses up to this index are released (0: unknown). `after_apply` is idle until more is applied.
+        #: All responses up to this index are released (0: unknown). Only a later entry needs a new publication.
         self._settled_index: Index = 0
 
     def before_apply(self, withheld: Withheld) -> None:

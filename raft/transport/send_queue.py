@@ -13,8 +13,8 @@ from collections.abc import Iterator
 #: because a leader stops sending when about 8 MiB (`inflight_bytes_max`) are unacknowledged by the follower.
 LANE_MAX = 4096
 LANE_BYTES_MAX = 16 << 20
-#: The byte limit of a lane for forwarded commands. A command that does not fit is not sent, and the caller retries.
-#: The limit is small, because a client can be told "not executed" after a timeout only if its command was not sent.
+#: The byte limit of a lane for forwarded commands. If the lane is full, a command is refused and the caller retries.
+#: The limit is small: after a timeout, the outcome of a queued command is unknown, but a refused one did not run.
 FORWARDED_BYTES_MAX = 256 << 10
 
 

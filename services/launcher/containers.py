@@ -41,7 +41,7 @@ from mufakat_server.services.version import VERSION
 #: The compose project name. docker/.env sets the same name for running compose directly.
 PROJECT_DEFAULT = "mufakat"
 
-#: The settings that name certificate and key files, and the mount point of their folder in a container.
+#: The settings that hold paths of TLS files. A container sees the folder of these files at `CERTIFICATES_MOUNT`.
 CERTIFICATE_VARIABLES = tuple(
     f"MUFAKAT_{port}TLS_{file}" for port in ("", "PEER_") for file in ("CERT", "KEY", "CA")
 )
@@ -60,7 +60,7 @@ PROGRESS_TEXTS = {
 #: The compose profile of the monitoring services. `compose down` stops them only if this profile is active.
 MONITORING = "monitoring"
 
-#: Volumes that `down --wipe` keeps, because they hold no data of a local cluster's nodes.
+#: `mufakat down --wipe` keeps these volumes, because they do not hold the data of this cluster's nodes.
 #: `data` belongs to the multi-host deployment (docker-compose.host.yml).
 OTHER_VOLUMES = frozenset({"certs", "prometheus", "data"})
 
@@ -111,7 +111,7 @@ class DockerBackend(Backend):
             **self.cluster.settings,
             **_mounted(self.cluster.settings),
             **ports,
-            # Compose always publishes the Redis port. If Redis is disabled, `port` is 0 and Docker picks a free port.
+            # Compose always publishes the Redis port. If Redis is disabled, we pass 0 and Docker picks a free port.
             **{variable: str(port) for variable, port in redis_ports.items()},
             CONTAINER_REDIS_VARIABLE: str(REDIS_PORT if any(redis_ports.values()) else 0),
             ID_VARIABLE: self.cluster.id,
@@ -263,7 +263,7 @@ class DockerBackend(Backend):
         return address(node, self._port_offset)
 
     def is_own(self, node: Node, data_dir: str) -> bool:
-        # The data path cannot identify a node, because it is the same in every container.
+        # All containers use the same data path, so `data_dir` cannot reveal that a node belongs to another cluster.
         return True
 
     def reports_cluster_id(self, node: Node) -> bool:
@@ -280,7 +280,7 @@ class DockerBackend(Backend):
     def audit_tail(self, node: Node, lines: int) -> list[str]:
         if not self.process_of(node).is_running:
             return ["(the audit log of a container can be read only while it runs)"]
-        # A container of an older release has no such file, and the rotated file may not exist yet.
+        # Ignore missing files. Older releases write no audit log, and the rotated log (`.1`) may not exist yet.
         script = f'cd "$MUFAKAT_DATA_DIR" && cat {AUDIT_NAME}.1 {AUDIT_NAME} 2> /dev/null | tail -n {lines}'
         return call_docker("exec", self._container_id(node), "sh", "-c", script).splitlines()
 

@@ -42,7 +42,7 @@ class Request:
         """Combines these options with the options of the last run.
 
         Args:
-            stored: the topology to use if there was no last run: the one with data on disk. "" if none or several.
+            stored: the only topology that has data on disk, or "". It is the default if there was no last run.
         """
         topology = self.topology or (last.topology if last else stored or next(iter(TOPOLOGIES)))
         offset = self.port_offset if self.port_offset is not None else last.port_offset if last else 0
@@ -330,7 +330,7 @@ def down(context: LauncherContext, *, wipe: bool) -> None:
 def _down_unrecorded(context: LauncherContext, *, wipe: bool, is_known: bool) -> None:
     """Handles `down` when cluster.json describes no run. Finds the running nodes through their data directories.
 
-    `is_known` is True if cluster.json exists. In that case there may be settings to wipe, even without any data.
+    `is_known` is True if cluster.json exists. That file holds settings, so `wipe` has work even if no node has data.
     """
     home = context.home
     ended = end_unknown(home, context.environ)

@@ -171,7 +171,7 @@ class LocalBackend(Backend):
         return f"{LOCAL_HOST}:{node.client_port}"
 
     def is_own(self, node: Node, data_dir: str) -> bool:
-        # A node that runs from a copy of the home folder has the same cluster id and ports. Only its path differs.
+        # A node started from a copy of the home has our cluster id and ports. Only `data_dir` tells it from ours.
         is_here = node not in self.topology.nodes or data_dir == os.path.abspath(self.data_dir(node))
         return is_here or not self.reports_cluster_id(node)
 

@@ -161,8 +161,8 @@ def _load_again(file: Path, pending: Restoring | None, published: Sequence[Path]
     with reading_under(file):
         has_begun = any(map(was_started, published))
     if not has_begun and wall_us() - made_us(pending.life) > LIFE_AGE_US_MAX:
-        # Do not resume an old restore. Fencing tokens and message ids restart at a number computed from the start
-        # time of the restore. A later restore may already have issued tokens and ids in that range.
+        # Do not resume an old restore. It derives the next fencing token and message id from the time when it began.
+        # If another restore has run since then, clients may already have received these tokens and ids.
         raise Conflict(
             f"A restore of the group {pending.group} was interrupted, and that is more than a day ago: it has to "
             "start again. `mufakat restore --abandon` gives it up; then restore."

@@ -76,7 +76,7 @@ class RedisConnection(asyncio.Protocol):
         self.task: asyncio.Task[None] | None = None
         #: `_is_eof`: the client has stopped sending. `_is_lost`: the connection was lost while a command ran.
         self._is_eof = self._is_lost = False
-        #: While a command runs, reading pauses when the client has sent this many bytes in total.
+        #: While a command runs, reading pauses once the total of bytes received on this connection exceeds this.
         self._reads_until = 0
         self._replies: list[bytes] = []
         self._reply_bytes = 0
@@ -86,7 +86,7 @@ class RedisConnection(asyncio.Protocol):
         self._broken: RedisError | None = None
         #: Set while writing is paused. Completes when the client has read enough of its replies.
         self._drained: asyncio.Future[None] | None = None
-        #: The callback from `push_soon` that builds the next push message, or None.
+        #: A callback that builds the next push message. None if no push message is scheduled.
         self._next_push: Callable[[], Any] | None = None
         #: Sends the last replies before a graceful close. None until `finish` is called.
         self._finisher: Finisher | None = None
@@ -121,7 +121,7 @@ class RedisConnection(asyncio.Protocol):
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
         if self._is_serving:
-            # Delay `on_close`. As in Redis, the commands that were already received still run.
+            # As in Redis, the commands that were already received still run. `on_close` is called after them.
             self._is_lost = True
             self._end_wait()
         else:

@@ -8,11 +8,11 @@ import asyncio
 import select
 from math import inf
 
-#: Interval between the calls of `Pauses.tick`.
+#: The process checks the clock at this interval. Each check is a *tick*.
 TICK_SECONDS = 0.25
 #: A longer time between two ticks counts as a pause.
 PAUSE_SECONDS = 1.0
-#: After a pause, connections are checked for this long. This allows time to accept those in the listen backlog.
+#: For this long after a pause, look for closed connections. Some may still be waiting in the listen backlog.
 CHECKED_SECONDS = 2.0
 
 #: Only Linux has this flag, which detects a closed connection despite unread data. Elsewhere, only a reset is seen.
@@ -22,7 +22,7 @@ _CLOSED = getattr(select, "POLLRDHUP", 0)
 class Pauses:
     def __init__(self) -> None:
         self._time = asyncio.get_running_loop().time
-        #: If the clock reaches this time before the next tick, the process was paused.
+        #: The time of the last tick plus `PAUSE_SECONDS`. If the clock reaches this time, the process was paused.
         self._checks_from_s = inf
         self._checks_until_s = -inf
 

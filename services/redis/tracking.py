@@ -21,7 +21,7 @@ from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.redis.replies import Push, RedisError
 from mufakat_server.services.replicated.limits import text_bytes
 
-#: Maximum memory of a node's tracking table, and the overhead for each pair of key and client.
+#: Maximum memory of a node's tracking table. Each (key, client) pair counts as the key's size plus the overhead.
 TRACKED_BYTES_MAX = 64 << 20
 NOTE_OVERHEAD_BYTES = 400
 #: Maximum memory of one client's unsent invalidations. Beyond it, one message invalidates the client's whole cache.
@@ -46,8 +46,7 @@ class TrackedClient:
         self.prefixes: tuple[bytes, ...] = ()
         #: The `OPTIN` or `OPTOUT` option of `CLIENT TRACKING`, in lower case. Empty if the client gave neither.
         self.choice = ""
-        #: `CLIENT CACHING` turns tracking on (with `optin`) or off (with `optout`) for one command. The first flag is
-        #: True if that is the current command, and the second flag if it is the next command.
+        #: Whether a `CLIENT CACHING`, which overrides `choice` once, applies to the current or to the next command.
         self._is_overridden = self.is_next_overridden = False
         #: `NOLOOP`: the client gets no invalidations for its own changes.
         self.skips_own = False

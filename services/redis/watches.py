@@ -2,8 +2,8 @@
 
 When `EXEC` is applied, the state machine compares the version of each watched key. A missing key has version 0, even
 if it was created and removed after `WATCH`. To detect such writes, this module observes each log entry that this
-node applies between `WATCH` and `EXEC`. The state machine covers the entries that this node had not yet applied when
-it received `EXEC` (`services.cache.replicated.removals`).
+node applies between `WATCH` and `EXEC`. Other entries may be applied after `EXEC` arrives and before the
+transaction's own entry. The state machine checks those entries itself, with a table of recently removed keys.
 """
 
 from collections.abc import Callable, Iterable

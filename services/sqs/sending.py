@@ -1,8 +1,8 @@
 """The SQS operations SendMessage and SendMessageBatch.
 
 A batch is one Raft log entry. An invalid message in it gets its own error, and the others are still enqueued.
-A retry with the same idempotency key must have the same content as the first request. This check compares a
-*fingerprint*: the content without the send time and the HTTP trace header, which differ between retries.
+A retry with the same idempotency key must have the same content as the first request. The send time and the HTTP
+trace header differ between retries, so they are not compared. The remaining content is the *fingerprint*.
 """
 
 import re
@@ -39,8 +39,8 @@ _NOT_FOR_QUEUE_TYPE = "The request include parameter that is not valid for this 
 
 class PreparedMessage(NamedTuple):
     fields: NewFields
-    more: More
-    #: Like `more` (message group, deduplication id, headers), but without the send time and the HTTP trace header.
+    more: More  # the message group, the deduplication id and the headers
+    #: A copy of `more` whose headers lack the send time and the HTTP trace header.
     fingerprint: More
     result: dict[str, Any]
 

@@ -58,7 +58,7 @@ class Body:
 
     @property
     def has_task_ended(self) -> bool:
-        """True if the task that entered the block has finished, so another task must exit the block."""
+        """True if the task that entered the block has finished."""
         return self._task.done()
 
     @property

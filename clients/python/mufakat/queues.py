@@ -435,8 +435,8 @@ class Worker(Generic[Arguments]):
     async def _call_in_thread(self, payload: Any, threads: Threads) -> Any:
         """Runs the function in a thread and returns its result.
 
-        If the task is cancelled once, it keeps waiting for the thread. Ignoring the cancellation is safe, because
-        the task ends after this one message anyway. A second cancellation ends the waiting.
+        If the calling task is cancelled while the function runs, this method keeps waiting for the thread. That is
+        safe, because the task handles only one message and then ends. A second cancellation ends the waiting.
         """
         submitted = threads.submit(partial(copy_context().run, _call, self._function, payload))
         ending = asyncio.wrap_future(submitted)

@@ -37,7 +37,8 @@ REJECTING_LIMITS = {
 #: A queue with at least this many dead letters is reported.
 DEAD_LETTERS_MANY = 100
 
-#: (text to find in a node's reason for not being ready, advice). The advice is "" if the reason already gives some.
+#: Pairs of (text, advice). If a node's reason for not being ready contains the text, the advice is shown. The advice
+#: is empty if such a reason already says what to do.
 _ADVICE = (
     ("`mufakat ", ""),
     ("correct MUFAKAT_NODE_ID", ""),
@@ -134,8 +135,8 @@ def _too_old(
 
 
 def _leaders(members: Sequence[Member]) -> Iterator[Finding]:
-    # Skip groups that have a ready node, which proves that a majority is running. The count below could give a false
-    # alarm for such a group, because nodes of an older release cannot be queried and appear to be down.
+    # Skip groups that have a ready node: a node is ready only if a majority is running. Counting the running nodes
+    # could give a false alarm there, because nodes of an older release cannot be queried and appear to be down.
     ready = {member.group for member in members if member.state == "running"}
     for group in dict.fromkeys(member.group for member in members if member.group not in ready):
         hosts = [member for member in members if member.group == group]

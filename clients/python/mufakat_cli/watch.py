@@ -85,7 +85,7 @@ class WatchView:
         if sample.elections:
             last = sample.elections[0]
             nodes = [member.node for member in members if member.group == last.group]
-            # The steps of the last election and the list of elections each get half of the remaining lines.
+            # The list of elections gets up to half of the free lines. The events of the last election get the rest.
             left = max(0, height - len(rows) - len(nodes) - OTHER_LINES)
             listed = sample.elections[: min(LISTED_MAX, left // 2)]
             parts += ["", Text(_title(last), "bold"), render_election(last, nodes, left - len(listed))]

@@ -12,8 +12,8 @@ dead lines later, at most `SWEPT_PER_ENTRY_MAX` at a time, so that a million dea
 
 The store is limited by line count and by bytes. Replicas must evict the same lines, so these limits are replicated
 (`services.replicated.limits`). One log entry evicts only a limited number of lines. If that does not make enough room
-for a large value, later entries continue the eviction. If the store meanwhile exceeds a limit by more than 1/16, new
-writes are rejected (`_is_eviction_behind`).
+for a large value, later entries continue the eviction. Meanwhile, new writes are rejected if the store is more than
+1/16 above its line limit or its byte limit.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -51,7 +51,7 @@ from mufakat_server.services.cache.replicated.tags import Tags
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: One log entry sweeps (frees) at most this many expired lines, and as many invalidated lines and expired leases.
+#: A sweep frees at most this many of each: expired lines, invalidated lines, expired leases to compute a value.
 SWEPT_PER_ENTRY_MAX = 1000
 #: A command sweeps this many items for each of its keys. It thus frees items faster than it adds them, and still
 #: responds quickly after a million lines have expired.
@@ -62,13 +62,13 @@ EVICTED_PER_ENTRY_MAX = 1000
 #: `SWEEP_STEPS_MAX` steps, and eviction after `STEPS_MAX`. The command's own writes count, too, but are never cut
 #: short. Before log version 8 (the version of the log format), there is no budget.
 SWEEP_STEPS_MAX, STEPS_MAX = 1_000, 2_500
-#: The number of added or removed tags that cost one step, and the number that cost one unit of `context.work`.
-#: `context.work` is not part of the budget. It tells the node when to yield to the event loop or take a snapshot.
+#: Adding or removing 2 tags costs one step. 8 tags cost one *work unit*. Work units are counted separately and are
+#: not part of the budget. They tell the node when to yield to the event loop or take a snapshot.
 TAGS_PER_STEP, TAGS_PER_WORK = 2, 8
-#: A tag invalidation returns an exact count only if the tag has at most `COUNTED_MAX` lines (a few ms of work).
-#: Before log version 8, the limit is `COUNTED_PER_ENTRY_MAX`.
+#: A tag invalidation reports how many lines it affected. This count is exact only up to `COUNTED_MAX` lines (a few
+#: ms of work). Before log version 8, the limit is `COUNTED_PER_ENTRY_MAX`.
 COUNTED_PER_ENTRY_MAX, COUNTED_MAX = 10_000, 2_000
-#: Number of inspected lines that cost one unit of `context.work`.
+#: Inspecting this many lines costs one work unit.
 COUNTED_PER_WORK = 16
 #: While eviction is behind, the store may exceed each limit by `limit // OVERSHOOT_DIVISOR`.
 OVERSHOOT_DIVISOR = 16
@@ -358,7 +358,7 @@ class LineStore:
 
     def _is_eviction_behind(self) -> bool:
         """Returns whether the store is so overfull that writes must be rejected. Call this only if `_is_spent`."""
-        # Before log version 8, steps are unlimited. Only the bytes can then stay over their limit, not the lines.
+        # With unlimited steps (before log version 8), eviction keeps up with the line count, so it gets no margin.
         spare_lines = 0 if self._steps_left == inf else self._limit["lines_max"] // OVERSHOOT_DIVISOR
         return self._is_over(self._limit["bytes_max"] // OVERSHOOT_DIVISOR, spare_lines)
 
@@ -457,11 +457,11 @@ class LineStore:
         self._restore_orders(lines, dead)
 
     def skip_numbers(self, count: int, floor: int = 0) -> None:
-        """Does nothing. Other services skip numbers here, so that none is issued again after a backup is restored.
-        The cache's versions and lease tokens are log indexes, which the restore itself skips."""
+        """Does nothing. Other services advance their counters here, so that a restored backup reuses no id or token.
+        The cache's versions and lease tokens are log indexes, and the restore already advances the log index."""
 
     def _without_head(self, records: Iterator[list[Any]], dead: list[tuple[str, int]]) -> Iterator[list[Any]]:
-        """Yields the rows that `decode_lines` reads. Adds "dead" rows to `dead`. Loads all other rows."""
+        """Yields the rows of lines and directories. Collects invalidated tags in `dead`, and loads the other rows."""
         for record in records:
             if record[0] == "dead":
                 dead.append((record[1], record[2]))

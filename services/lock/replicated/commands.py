@@ -133,8 +133,8 @@ class CancelWaits(Struct, frozen=True):
 
 
 class DropWaiters(Struct, frozen=True):
-    """Removes the waiting requests of a restarted or unreachable `node`, whose client connections are lost. One entry
-    removes at most `DROPPED_PER_ENTRY_MAX` requests; `more` in the result is true if others remain."""
+    """Removes the waiting requests that came through `node`, after that node has restarted or become unreachable.
+    One command removes at most 1,000 requests. If some remain, the field `more` of the result is true."""
 
     OP: ClassVar[str] = "drop_waiters"
 

@@ -60,7 +60,7 @@ def unschedule(store: QueueStore, capacity: Capacity, context: ApplyContext, com
 
 
 def fire(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Fire) -> Answer:
-    """Enqueues a message for each due time and records the progress. A full queue causes a retry at `again_ms`."""
+    """Enqueues a message for each due time. If a queue is full, its schedule retries at `command.again_ms`."""
     schedules = store.schedules
     for row in command.firings:
         firing = Firing(*row)
