@@ -61,8 +61,8 @@ class ItemHistory:
         return self._columns(self._samples.get(name, ()))
 
     def take_sample(self, seconds: float, intervals: int) -> None:
-        """Samples all recorded items. `seconds` and `intervals` both give the time since the last call. If more
-        than one interval has passed, records empty samples instead."""
+        """Samples all recorded items. `seconds` is the time since the last call, and `intervals` is that time in
+        5-second intervals. If several intervals have passed, records an empty sample for each instead."""
         self._now_s += seconds
         for name in [name for name, at_s in self._requested.items() if self._now_s - at_s > REQUESTED_SECONDS]:
             del self._requested[name]

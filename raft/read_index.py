@@ -67,7 +67,7 @@ class ReadIndexClient:
         if not state.index:
             self._new.extend(self._asked.pop(state.context, (0, []))[1])
             return
-        # A reply also answers all earlier requests. Ignore a context above `_context`: it is from before a restart.
+        # A reply also answers all earlier requests. A context above the last one sent predates a restart: ignore it.
         while self._asked and (first := next(iter(self._asked))) <= state.context <= self._context:
             self._known.append((state.index, self._asked.pop(first)[1]))
 

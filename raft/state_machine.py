@@ -32,8 +32,8 @@ class ApplyContext(Struct):
     #: `(topic, body)` pairs for this node's listeners, in order. Replicated state must not depend on them.
     events: list[tuple[str, Any]] = []
     #: `(request id, result)` pairs for earlier requests that had to wait, for example for a lock. A pair is added
-    #: when such a request gets its result, or when its granted lock is cancelled. A retry with the same idempotency
-    #: key then gets this result.
+    #: when such a request gets its result, or is cancelled after its lock was granted. A retry with the same
+    #: idempotency key then gets this result, except that a cancelled request is executed again.
     decided: list[tuple[str, Any]] = []
     #: The group's log version at this entry. It is the same on every replica, so `apply` may depend on it.
     version: int = FIRST_VERSION

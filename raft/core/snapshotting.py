@@ -15,8 +15,8 @@ def meta_at(raft: Server, index: Index, time_ms: int) -> SnapshotMeta:
 
 
 def may_take(raft: Server, index: Index) -> bool:
-    """Returns True if a snapshot may be taken at `index`. A new server learns the configuration from the entry that
-    adds it to the group. If it took a snapshot at an earlier index, that snapshot would wrongly list no voters."""
+    """Returns True if a snapshot may be taken at `index`. A new server may know no voters for the entries before
+    the one that added it to the group. A snapshot at such an index would wrongly list no voters."""
     return bool(raft.configurations.at(index).voters)
 
 

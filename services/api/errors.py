@@ -1,8 +1,8 @@
 """Maps the `reason` of each error response to its HTTP status and a message for the client.
 
 A reason that is not in `REFUSALS`, such as `locked` or `empty`, is a normal outcome and has status 200. A Raft
-error that means "not applied" usually becomes 503 or 429, and the client may retry. An unknown outcome becomes 504
-and is never reported as a failure. "Facts" are the additional fields of an error response (`ErrorSpec.facts`).
+error that means "not applied" usually becomes 503 or 429, and the client may retry. If a command may or may not have
+been applied, the status is 504, never one that claims failure. *Facts* are the extra fields of an error response.
 """
 
 from dataclasses import dataclass

@@ -182,7 +182,7 @@ class Home:
             ) from error
 
     def begin(self) -> Cluster:
-        """Returns a `Cluster` for a home without cluster.json. Reuses the cluster id on disk, if only one exists."""
+        """Returns a new `Cluster`. Reuses the id from the data directories, if all that have an id agree on it."""
         ids = {id for folder in self.data_folders() if (id := load_cluster_id(folder))}
         return Cluster(ids.pop()) if len(ids) == 1 else new_cluster()
 

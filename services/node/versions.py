@@ -24,7 +24,7 @@ from mufakat_server.services.replicated.versions import AFTER_VERSION_0, RaiseVe
 
 #: Interval at which a leader checks whether all members support a higher version.
 POLL_S = 0.5
-#: The interval during an upgrade. It is short, because a starting node waits for the new version before it is ready.
+#: The interval while this node supports a higher version. It is short, as starting nodes may wait for that version.
 UPGRADE_POLL_S = 0.05
 
 logger = get_logger("services.node.versions")

@@ -94,8 +94,8 @@ class StagedChanges:
         now_ms: this node's estimate of the Raft group's clock, on which keys expire.
         find_script: returns the text of a loaded script by its digest.
         is_upgraded: all members of the group support collections and messages.
-        is_partial: this node's copy of the cache may be outdated, and the caller will not rerun the commands after
-            the copy has caught up. `replica()` then raises `RowNotRead`.
+        is_partial: commands that need this node's whole copy of the cache, such as `KEYS`, raise `RowNotRead`. Set
+            it if that copy may be outdated and the caller will not rerun the commands once it has caught up.
     """
 
     def __init__(
@@ -135,8 +135,8 @@ class StagedChanges:
         self.commands = self.steps = 0
         #: For `WATCH` on a missing key: the commit fails if the key has existed at any time since this log index.
         self.absent_since = 0
-        #: True if all writing commands so far consume elements, as `LPOP` does. The batch may then use a reserve
-        #: above the memory quota of pinned keys, so that workers can still empty a job queue when the cache is full.
+        #: True if all writing commands so far consume elements, as `LPOP` does. Pinned keys may then exceed their
+        #: quota by a fixed reserve, so that workers can still empty a job queue when the cache is full.
         self.uses_reserve = True
         # The remaining attributes describe the current command, transaction or script.
         self.database = 0
@@ -254,8 +254,8 @@ class StagedChanges:
     # Reading
 
     def replica(self) -> LineStore:
-        """Returns this node's copy of the cache, for commands such as `KEYS` that do not read specific rows. No row
-        version would reveal a stale result, so the command is run again once this node has caught up."""
+        """Returns this node's copy of the cache, for commands such as `KEYS` that do not read specific rows. The
+        commit cannot detect that such a result is stale, so the command runs again once this node has caught up."""
         if self._is_partial:
             raise RowNotRead
         self.reads_replica = True

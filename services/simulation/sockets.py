@@ -21,13 +21,13 @@ RECEIVE_BUFFER_BYTES = 128 << 10
 SEGMENT_BYTES_MAX = 32 << 10
 #: The first and the maximum retransmission timeout. The timeout doubles with each try.
 RESEND_US_MIN, RESEND_US_MAX = 200_000, 120_000_000
-#: The socket options that override the three defaults in `KEEPALIVE_S`. The first has another name on macOS.
+#: Keepalive socket options: idle time (named differently on macOS), time between probes, and number of probes.
 PROBING: tuple[int, ...] = (
     getattr(socket, "TCP_KEEPIDLE", 0) or getattr(socket, "TCP_KEEPALIVE", 0),
     socket.TCP_KEEPINTVL,
     socket.TCP_KEEPCNT,
 )
-#: Keepalive defaults: idle seconds, seconds between probes, and number of probes.
+#: The defaults of these three options. Times are in seconds.
 KEEPALIVE_S = (7200, 75, 9)
 
 
@@ -158,7 +158,7 @@ class Socket:
         """Drops the socket without notifying the peer or the owner."""
         self.is_open = False
         self._unsent.clear()
-        # Dropped segments leave a gap in the byte stream. `_arrive` then discards all later segments, too.
+        # Dropping stalled segments leaves a gap in the byte stream, so no later segment may be delivered either.
         self._has_gap = self._has_gap or bool(self._stalled)
         self._stalled.clear()
         self.unsent_bytes = self._in_transit = 0

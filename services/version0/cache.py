@@ -11,7 +11,7 @@ from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.store import EVICTED_PER_ENTRY_MAX, SWEPT_PER_ENTRY_MAX
 
-#: Attributes that `hand_over` does not copy.
+#: Attributes that are not copied when the state moves to a state machine with the current rules.
 _OWN = frozenset({"limits", "_limit", "_handlers"})
 
 

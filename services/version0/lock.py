@@ -59,7 +59,7 @@ class Version0LockMachine(LockMachine):
     def __init__(self) -> None:
         super().__init__()
         self._tables = Version0Tables()
-        # `fc3f489` has no `bytes_max` limit. This copy of the limits cannot get stale: they are fixed in version 0.
+        # Disable `bytes_max`, which `fc3f489` lacks. Copying the limits is safe: they never change in version 0.
         self._limit = {**self._limit, "bytes_max": maxsize}
         #: Maps a waiter id to the ids of its retries with the same `Idempotency-Key`, which get the same result.
         #: This map is not replicated state. Only the node to which the client is connected needs it.
@@ -178,7 +178,7 @@ class Version0LockMachine(LockMachine):
         for waiter in waiting:
             self._tables.remove_waiter(waiter)
             for id in self._again.pop(waiter.id, ()):
-                # Report the retry as cancelled, so that its node proposes it again. `to` then adds it to the waiter.
+                # Report the retry as cancelled. Its node then proposes it again, and it joins the same waiter.
                 context.events.append((OUTCOME_TOPIC, WaitOutcome(id, waiter.key, waiter.owner, cancelled())))
         tables = to.take_over(self._tables)
         for waiter in waiting:

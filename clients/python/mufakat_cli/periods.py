@@ -8,8 +8,8 @@ still run only once. So the time of the first attempt in each period is recorded
 (2 hours for a day) of that attempt belongs to the same period. The record is a second lock, `KEY:first-attempt`,
 which stores the time in place of a period name.
 
-A job that is scheduled for midnight may also start at 00:05 on Monday and next at 23:50 on Monday. The second call
-is *early*: it counts for Tuesday, because the first attempt was about one day ago and no call came in between.
+A midnight job may also start at 00:05 on Monday, and again at 23:50 that evening. The second call is *early*:
+it counts for Tuesday, because Monday's first attempt was about one day ago and no call came in between.
 """
 
 import re
@@ -47,7 +47,7 @@ UNITS = {
 }
 #: A key longer than this is replaced by its hash in `KEY:first-attempt`, because the cluster limits name lengths.
 KEY_BYTES_MAX = 200
-#: Time to live of the second lock, and the longest wait for it.
+#: Time to live of the lock `KEY:first-attempt`, and the longest wait for it.
 RECORD_SECONDS = 2.0
 
 _TIME_FORMAT = "%Y-%m-%dT%H:%M:%S%z"
@@ -183,8 +183,8 @@ class ClockPeriod(Period):
     def _decide(self, done: str, first: Attempt | None) -> str:
         """Returns the name of the period that this call counts for."""
         if done == self._soon:
-            # The next period is already done, so skip this call. A lock stores only one done period. A run now would
-            # replace the next period with the current period there, and the next period's job would run twice.
+            # Skip this call. Suppose that it is late on Monday and Tuesday is already done. A lock stores only one
+            # done period, so a run for Monday would overwrite "Tuesday", and Tuesday's job would run again.
             return done
         if first is None:
             return self._own

@@ -2,9 +2,9 @@
 
 `Receive` is a `Dequeue` with the rules of Amazon SQS. These are its differences:
 
-- With the flag `several`, both commands may return several messages of one message group. But only a `Receive`
-  empties one group before it starts the next, so that a consumer blocks few groups. Example: groups a and b have the
-  messages a1, b1, a2, b2. A `Dequeue` of two messages returns a1 and b1, and a `Receive` returns a1 and a2.
+- If a batch may have several messages per message group (the flag `several`), a `Receive` empties one group before it
+  starts the next. A group with messages in flight is blocked for other consumers, so this blocks fewer groups. From
+  a1, b1, a2, b2 in the groups a and b, a `Dequeue` of two messages returns a1 and b1, and a `Receive` a1 and a2.
 - The default limit of messages in flight is higher. At that limit, a long poll waits instead of failing.
 - A retry with the same idempotency key restarts the visibility timeout (`renew`).
 - The result has `received_ms` and `due_ms`, the start and the end of the visibility timeout in cluster time.
@@ -43,7 +43,7 @@ class Dequeuer:
         due_ms = context.time_ms + (command.visibility_ms or queue.settings.visibility_ms)
         consumer = store.consumers.named(command.consumer, command.node) if command.consumer else None
         messages: list[Answer] = []
-        #: With `several`: the message groups in this batch. Their next messages fill up the batch.
+        #: The message groups that are already in this batch and may add more messages to it (only with `several`).
         groups: deque[str] = deque()
         size = 0
         for _ in range(min(command.max, free_slots)):

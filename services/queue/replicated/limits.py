@@ -83,7 +83,7 @@ DELIVERIES_MAX_MAX = 1_000_000
 #: Maximum size of the headers of a message, as JSON.
 HEADERS_BYTES_MAX = 64 << 10
 
-#: Maximum size of the labels per queue and in total. Not in `LIMITS`, because older nodes stop at an unknown limit.
+#: Maximum size of the labels per queue and in total. Not in `LIMITS`: older nodes would halt on an unknown limit.
 LABEL_BYTES_PER_QUEUE_MAX = 128 << 10
 LABEL_BYTES_MAX = 64 << 20
 
@@ -96,15 +96,15 @@ RETRY_FACTOR_MAX = 100.0
 RETRY_MS_MAX_DEFAULT = 3_600_000
 
 #: Maximum total size of the `dedup_id`s that are remembered for their `dedup_window`. Each counts as its text plus
-#: 300 bytes. Not in `LIMITS`, because older nodes stop at an unknown limit.
+#: 300 bytes. Not in `LIMITS`: older nodes would halt on an unknown limit.
 DEDUP_BYTES_MAX = 64 << 20
 
 #: Default `dedup_window`, as in SQS, and the longest allowed window.
 DEDUP_WINDOW_MS_DEFAULT = 300_000
 DEDUP_WINDOW_MS_MAX = 7 * 86_400_000
 
-#: After a redrive or a move, several messages can have the same `dedup_id`. An enqueue checks only this many, newest
-#: first. If they are all expired or cancelled, the new message is not treated as a duplicate.
+#: After a redrive or a move, several messages can have the same `dedup_id`. An enqueue with that id looks at only
+#: this many of them, newest first. If all of those are expired or cancelled, the new message is not a duplicate.
 DEDUP_HOLDERS_CHECKED_MAX = 4
 
 #: Default limits for the number and size of the dead letters of a queue. The oldest are dropped first.
@@ -142,7 +142,7 @@ SWEPT_PER_ENTRY_MAX = 1_000
 #: Idle queues that are deleted.
 FORGOTTEN_PER_ENTRY_MAX = 500
 
-#: Deleted data is freed gradually. One entry frees this many containers, of about 1,000 items each.
+#: Deleted data is freed gradually. One log entry frees this many collections of about 1,000 items each.
 GARBAGE_PER_ENTRY = 8
 
 #: A dequeue of more messages than this does not share its log entry with other commands.
