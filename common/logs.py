@@ -17,7 +17,7 @@ from mufakat_server.common.log_file import LogFile, LogStream
 
 #: The rate-limited logger `SparseLog` writes a repeated event at most once in this interval.
 SPARSE_SECONDS = 10.0
-#: Maximum number of (event, kind) pairs that `SparseLog` tracks. At this number, it forgets all of them.
+#: Maximum number of distinct events that `SparseLog` remembers. When it reaches this limit, it forgets them all.
 SPARSE_KINDS_MAX = 256
 
 #: The logger of `services.api.audit`.

@@ -24,7 +24,7 @@ _CONTROL = re.compile(r"[\x00-\x1f\x7f-\x9f]")
 _DOGPILE_PREFIX = "dogpile:"
 
 _HIDDEN = r"\u0000-\u001f\u007f-\u009f\ufeff"
-#: These types only show the rules of `check_name` and `check_spelling` in the JSON schema. They validate nothing.
+#: These types only document the naming rules in the JSON schema. The functions below enforce the rules.
 Name = Annotated[str, Meta(extra_json_schema={"minLength": 1, "pattern": rf"^[^{_HIDDEN}]*$"})]
 NewName = Annotated[
     str, Meta(extra_json_schema={"minLength": 1, "pattern": rf"^[^\s{_HIDDEN}]([^{_HIDDEN}]*[^\s{_HIDDEN}])?$"})

@@ -121,8 +121,8 @@ class ConfigurationHistory:
         return self._history[0][0]
 
     def since(self, index: Index) -> list[Configuration]:
-        """Returns the configuration in effect at `index`, and all later ones. If `index` is the commit index, any
-        of them may end up in effect, because each later entry may still be committed or overwritten."""
+        """Returns the configuration in effect at `index`, and all later ones. For the commit index, these are the
+        configurations that the group may end up with, because uncommitted entries may still be overwritten."""
         later = [configuration for since, configuration in self._history if since > index]
         return [self.at(index), *later]
 

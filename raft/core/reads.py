@@ -8,8 +8,8 @@ committed an entry of its own term, so reads wait for its no-op (etcd#7331). The
 
 A follower's read needs no round if that follower and the leader form a quorum, as with three voters. The follower's
 request proves that both nodes were still in the leader's term after the read began. A newer leader needs the vote of
-one of these two nodes, so none existed when the read began. The request does not confirm other waiting reads,
-because they may have begun after the follower sent it.
+one of these two nodes, so no newer leader existed when the read began. This proof does not cover other waiting
+reads, because they may have begun after the follower sent its request.
 """
 
 from mufakat_server.raft.core.messages import ReadIndex, ReadIndexReply

@@ -38,8 +38,8 @@ _SEQUENCE_DIGITS = 16
 
 #: The smallest unit that a disk writes atomically. A power loss keeps or loses whole sectors.
 SECTOR_BYTES = 512
-#: After a damaged record, recovery searches for intact records. It gives up with `CorruptLog` after checksumming
-#: this many times the file size. Without a limit, data that imitates records could make the search very slow.
+#: After a damaged record, recovery searches for intact records. Data that imitates records could make that very
+#: slow. So the search raises `CorruptLog` once it has checksummed more bytes than the file size times this factor.
 SEARCH_PASSES_MAX = 16
 
 
@@ -270,7 +270,7 @@ def check_torn(raw: bytes, damaged: int, seed: int, path: str) -> None:
 
     The damage is corruption if an intact record follows it and one of these is true:
     - The record's field `durable` shows that the damaged bytes were already synced when the record was written.
-    - There is no zeroed sector between the damage and the record. A power loss would have left whole sectors empty.
+    - No sector between the damage and the record is all zeroes, as a sector lost in a power loss would be.
 
     Raises:
         CorruptLog: the data at `damaged` was once intact.
@@ -297,8 +297,7 @@ def check_torn(raw: bytes, damaged: int, seed: int, path: str) -> None:
 
 def _lost_sector(raw: bytes, start: int, end: int) -> bool:
     """Returns True if a sector between `start` and `end` is all zeroes, which means that its write was lost. In the
-    first sector, ignores the bytes before `start`, because they can be from a previous write.
-    """
+    first sector, ignores the bytes before `start`, because they can be from a previous write."""
     return any(
         not raw[max(sector, start) : sector + SECTOR_BYTES].strip(b"\0")
         for sector in range(start - start % SECTOR_BYTES, end, SECTOR_BYTES)

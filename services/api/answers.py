@@ -20,7 +20,7 @@ class Answer(Struct, kw_only=True):
     """The operation succeeded."""
 
     ok: bool = True
-    #: True if the request repeats an earlier `Idempotency-Key` and gets the stored response, brought up to date.
+    #: True if this is the stored response for a repeated `Idempotency-Key`. It may be updated to the current state.
     replayed: bool | UnsetType = UNSET
 
 

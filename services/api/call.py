@@ -50,7 +50,7 @@ class Call(ABC):
         self.group = group
         #: An operation sets this callback to undo its effect if the response cannot be delivered.
         self.undo: Callable[[], None] | None = None
-        #: Receives a command's result that arrives after the call was cancelled. Unused with an idempotency key.
+        #: Called if a command's result arrives after the call was cancelled, unless the call has an idempotency key.
         self.on_undelivered: Callable[[dict[str, Any]], None] | None = None
 
     @property
@@ -139,7 +139,7 @@ class Call(ABC):
         self, node: "RaftNode", command: Command, asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, dict[str, Any]]:
         """Like `replicate`, but uses the given replica. If `command` differs from the client's request (for example
-        by a shorter wait time), pass the original as `asked`. Retries are then compared with `asked`."""
+        by a shorter wait time), pass the original as `asked`, so that a retry is recognized as the same request."""
         if self.given_key is None:
             return propose(node, command, on_undelivered=self.on_undelivered)
         key = self.idempotency_key

@@ -4,8 +4,8 @@ import sys
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-# Put the server's own copy of the client library first on the path: `shared` in a package, `clients/python` in a git
-# clone. A separately installed library may be from another release, or missing (after `pip install --editable .`).
+# Prefer the server's own copy of the client library. A separate installation may be from another release, or missing
+# (after `pip install --editable .`). The copy is in `shared/` in a package, and in `clients/python/` in a git clone.
 _HERE = Path(__file__).parents[2]
 sys.path[:0] = [str(path) for path in (_HERE / "shared", _HERE / "clients" / "python") if path.is_dir()]
 

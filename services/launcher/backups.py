@@ -144,8 +144,8 @@ def _check_apart(file: Path, root: Path) -> None:
 
 
 def _pieces(disk: "Disk", node: str) -> Iterator[bytes]:
-    # Date the backup at the last write to this disk, not now. Other nodes may have issued fencing tokens and message
-    # ids since that write. A restore avoids reusing them: the older the backup, the further it advances the counters.
+    # A restore skips the fencing tokens and message ids that may have been issued since the time of the backup.
+    # So record the time of this disk's last write, not the current time: other nodes may have kept running.
     cluster = load_cluster_id(disk.directory.absolute().parent)
     head = BackupHead(disk.written_us // 1_000, disk.group, node, VERSION, cluster)
     encoder = BackupEncoder(head, disk.meta)

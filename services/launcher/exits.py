@@ -52,9 +52,9 @@ class Exit:
 
 
 def process_exit(data_dir: Path, seen: LockState, log: Sequence[str]) -> Exit | None:
-    """Explains the end of a node that ran without Docker. Returns None if it stopped cleanly and left no reason."""
+    """Explains why a node outside Docker has ended. Returns None if it stopped cleanly and recorded no reason."""
     run = load_run(data_dir)
-    # Ignore a record from an earlier run. It remains if the last process ended early or ran an older release.
+    # Ignore the record of an earlier run. A process that ends early, or runs an older release, does not replace it.
     if run is not None and (not seen.started or run.started != seen.started):
         run = None
     if run is not None and run.reason:

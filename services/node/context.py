@@ -54,7 +54,7 @@ class NodeContext:
     tokens: Tokens = field(init=False)
     #: Samples of this node's metrics from the last minutes.
     history: History = field(init=False)
-    #: The node-wide state of the quotas that limit each client's pending writes (`raft.flow_control`).
+    #: Each client has a quota of pending writes. This object holds the state that all these quotas share.
     sharing: NodeQuotas = field(init=False)
     #: Tasks that outlive the request that started them.
     background: Background = field(default_factory=Background)

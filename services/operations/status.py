@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 RoleName = Literal["follower", "candidate", "leader"]
 
-#: The role numbers of `/health` and `raft_role`. A pre-candidate counts as a candidate.
+#: The role numbers of `/health` and of the metric `raft_role`. A pre-candidate counts as a candidate.
 ROLE_NUMBERS = {Role.FOLLOWER: 0, Role.CANDIDATE: 1, Role.PRE_CANDIDATE: 1, Role.LEADER: 2}
 _ROLE_NAMES: tuple[RoleName, ...] = ("follower", "candidate", "leader")
 
@@ -102,7 +102,7 @@ class GroupStatus(GroupHealth, kw_only=True):
     log_memory_bytes: int
     proposals_bytes: int
     membership: Literal["voter", "learner", "none"]
-    #: `version` is the group's log version, which all members support. `known` is the highest one for this node.
+    #: Versions of the log format: the group uses `version`, and this node supports all versions up to `known`.
     version: int
     known: int
     #: Number of committed entries that this node has not applied yet.
@@ -232,8 +232,8 @@ def _reasons_not_ready(context: NodeContext) -> dict[str, str]:
     reasons = {group: "has not started yet" for group in context.settings.groups}
     for group, node in _nodes(context):
         reason = node.status().not_ready_reason
-        # `namesake` is the error message if another node has this node's id. It replaces the usual reason, which may
-        # advise removing this id from the group. That would also remove the other node.
+        # If another node has this node's id, report that error (`namesake`) instead. The usual reason may advise
+        # the operator to remove this id from the group, which would also remove the other node.
         reasons[group] = reason and (context.namesake or reason)
     reasons.update((group, str(damage)) for group, damage in context.damaged.items())
     return {group: reason for group, reason in reasons.items() if reason}

@@ -1,4 +1,4 @@
-"""Tracks the uncommitted changes of a Redis collection, such as a list, so that a log entry need not hold all of it.
+"""Tracks the uncommitted changes of a Redis collection, such as a list, so that only the changes go into the log.
 
 Each change is a *splice*, `(start, stop, keys, values)`: new elements replace the positions from `start` to `stop`.
 """
@@ -10,8 +10,8 @@ from mufakat_server.services.cache.replicated.commands import Edit
 
 #: Approximate size of a splice in a log entry, and of each of its elements, without their contents.
 SPLICE_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES = 16, 4
-#: With more than 500 splices, the log entry holds the whole collection instead, which is less work for the replicas.
-#: The collection must be small enough: at most 25 times as many elements as there are splices, and at most 2 MiB.
+#: Replicas can load a small collection faster than they can apply many splices. So the log entry holds the whole
+#: collection if there are more than 500 splices, and the collection has at most 25 elements per splice and 2 MiB.
 REWRITTEN_SPLICES_MIN, REWRITTEN_PER_SPLICE_MAX, REWRITTEN_BYTES_MAX = 500, 25, 2 << 20
 
 #: A linked list of splices, newest first.
@@ -19,10 +19,10 @@ _Chain = tuple[Splice, "_Chain"] | None
 
 
 class Draft(Struct, frozen=True):
-    """A changed collection (`value`), and the splices that turn the stored value of the key `base` into it."""
+    """A changed collection, together with the splices that produced it."""
 
     value: Collection
-    #: None if the splices start from an empty collection.
+    #: The Redis key whose stored collection the splices start from. None if they start from an empty collection.
     base: str | None
     chain: _Chain = None
     splices: int = 0

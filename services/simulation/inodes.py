@@ -73,7 +73,7 @@ class Inode:
         self.durable = durable if durable is not None else Content()
         #: The content that a process reads.
         self.cached = self.durable.copy()
-        #: The unsynced changes, in order. `changes[i]` has the sequence number `passed + i`.
+        #: The unsynced changes, in order. Their sequence numbers start at `passed`, the count of earlier changes.
         self.changes: list[Change] = []
         self.passed = 0
         #: Bytes of reserved space. Writes below this offset succeed on a full disk.
@@ -94,7 +94,7 @@ class Inode:
             durable.apply(offset, data)
         self.passed += len(changes)
         changes.clear()
-        if durable.size != self.cached.size:  # the size differs if a failed sync dropped an appending write
+        if durable.size != self.cached.size:  # an earlier, failed sync lost a write that made the file longer
             durable.apply(self.cached.size, None)
 
     def sync_until(self, number: int) -> None:
@@ -137,8 +137,8 @@ class Directory:
         self.namings.append(naming)
 
     def sync(self, count: int) -> None:
-        """Makes the first `count` changes durable. If a concurrent sync has already removed some of them from the
-        list, newer changes become durable in their place. A real sync may do that too."""
+        """Makes the oldest `count` unsynced changes durable. `count` is their number when this sync began. If another
+        sync has finished since then, this may include newer changes, which a real sync may also write."""
         for naming in self.namings[:count]:
             _apply(naming, self.durable)
         del self.namings[:count]

@@ -1,8 +1,8 @@
 """Detects Raft logs from the old release `fc3f489`. They must be applied with that release's rules (log version 0).
 
-The files of a Raft group do not always show which release wrote them. The reliable sign of `fc3f489` is that the data
-directory has no file named PROCESS. All later releases (from `a6f0564` on) create that file when they start, which
-destroys the sign. So call `mark_version0_logs` before you create PROCESS. It writes a version file next to each log.
+The files of a Raft group do not always show which release wrote them. But all later releases (from `a6f0564` on)
+create a file named PROCESS in the data directory when they start. If that file is missing, `fc3f489` wrote the logs.
+So call `mark_version0_logs` before you create PROCESS. It records the version in a file next to each log.
 """
 
 from pathlib import Path

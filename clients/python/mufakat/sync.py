@@ -132,7 +132,7 @@ class Lock:
 
     def __enter__(self) -> Held:
         thread = current_thread()
-        # Add no call between `acquire` and `return`. Ctrl-C in that call would skip `__exit__` and leak the lock.
+        # Do not call anything after `acquire`: a Ctrl-C during such a call would skip `__exit__` and leak the lock.
         held = self._entered[thread] = self.acquire()
         return held
 
@@ -144,7 +144,7 @@ class Lock:
             raise lost_error(self.key)
 
     def _exiting_caller(self) -> Thread:
-        """Returns the thread that entered the `with`. If it is not the current thread, prefers a dead thread."""
+        """Returns the current thread if it entered the `with`. Otherwise picks one that did, dead threads first."""
         if current_thread() in self._entered:
             return current_thread()
         return min(tuple(self._entered), key=Thread.is_alive)

@@ -139,7 +139,7 @@ def lines_command(cluster: Cluster, prefix: str, db: int | None, after: str | No
     The column DB appears if a key is binary or not in Redis database 0. To use such a key, pass its DB as --db.
     """
     if after and after.startswith(visible(ESCAPE)):
-        # The user copied this key from earlier output, which shows the control character ESCAPE as text. Undo that.
+        # The key was copied from output that shows its leading control character as text. Restore that character.
         after = ESCAPE + after.removeprefix(visible(ESCAPE))
     elif after and db is not None:
         after = escaped(db, after)
@@ -183,7 +183,7 @@ def watch_command(cluster: Cluster, key: str | None, prefix: str, db: int | None
 
 def _print_lines(lines: list[dict[str, Any]]) -> None:
     nodes = sorted({node for line in lines for node in line["states"]})
-    # Show DB and TYPE only if needed. They shift the other columns, which could break scripts for older releases.
+    # Show the columns DB and TYPE only if needed, because existing scripts may expect the table without them.
     has_db = any(line["key"].startswith(ESCAPE) for line in lines)
     has_type = any(line.get("type", "string") != "string" for line in lines)
     rows = [

@@ -28,8 +28,8 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.version import VERSION
 
 PATH = "/stream"
-#: The WebSocket subprotocol that the node selects. A browser may send its token as a second subprotocol, and then
-#: rejects the handshake unless the server selects one of those offered.
+#: A browser may pass its token by offering it as a WebSocket subprotocol. The browser then requires the server to
+#: select one of the offered subprotocols. So it also offers this name, which the node selects.
 SUBPROTOCOL = "mufakat"
 #: A frame may exceed the largest body by this many bytes, for the id, the operation and the options.
 ENVELOPE_BYTES_MAX = 4_096

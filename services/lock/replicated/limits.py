@@ -12,7 +12,7 @@ from mufakat_server.services.replicated.limits import Limit, text_bytes
 HOLD_OVERHEAD_BYTES = 512
 #: Measured memory use of one entry in a wait list.
 WAITER_OVERHEAD_BYTES = 640
-#: Measured memory use of one client request. It counts while it waits, and while its grant may be undelivered.
+#: Measured memory use of a client request that waits, or that got the lock but whose client may not know that yet.
 LISTENER_OVERHEAD_BYTES = 240
 
 LIMITS = (
@@ -42,7 +42,7 @@ LIMITS = (
         "done period.",
     ),
 )  # fmt: skip
-#: Maximum number of locks in one `AcquireMany`.
+#: Maximum number of locks that one request can acquire together.
 LOCKS_MAX = 32
 #: A job can run once per *period*, such as a day. A record per key stores the last finished period. When these
 #: records exceed this fraction of `bytes_max`, a request with a `period` is rejected if its key has no record yet.

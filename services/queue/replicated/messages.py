@@ -109,7 +109,7 @@ class Details(msgspec.Struct, frozen=True, gc=False):
 
     #: The message group. Its messages are delivered one at a time.
     group: str = ""
-    #: The deduplication id, if it blocks duplicates until the message is done (and not for a time window).
+    #: An id that blocks duplicates until this message is done. Ids that block for a fixed time are not stored here.
     dedup_id: str = ""
     #: The last failure. It is recorded only if it has a reason or the message becomes a dead letter.
     failure: Failure | None = None
@@ -119,12 +119,12 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     source: str = ""
     #: Wall clock time of the first delivery, or 0. Recorded only if the dequeue command carries that time.
     first_ms: int = 0
-    #: The sort key in the message group; 0 means that the message id is the key. A requeued dead letter, or a message
-    #: moved from another queue, gets the next unused message id as its key, so that it sorts last.
+    #: The position in the message group; 0 means that the message id is the position. A requeued dead letter, or a
+    #: message moved from another queue, must come last. So its position is the next unused message id.
     position: int = 0
     #: If true, the message blocks later messages of its message group even during its initial delay.
     keeps_position: bool = False
-    #: Number of consecutive deliveries that ended by a timeout or disconnect, up to `SUSPECT_UNANSWERED`.
+    #: Number of consecutive deliveries that ended by a timeout or disconnect, up to `SUSPECT_UNANSWERED` (below).
     unanswered: int = 0
     #: When the message was moved to a dead-letter queue, or 0. That queue's `message_ttl` counts from this time.
     arrived_ms: int = 0
@@ -143,16 +143,16 @@ class Details(msgspec.Struct, frozen=True, gc=False):
         if self.dedup_id:
             size += DEDUP_ID_OVERHEAD_BYTES + text_bytes(self.dedup_id)
         if self.failure is not None:
-            # Count only the texts, not the `Failure` object. `MESSAGE_OVERHEAD_BYTES` already includes memory for
-            # a deadline. A dead letter has no deadline, so that amount pays for the object instead.
+            # Count only the texts. In a dead letter, `MESSAGE_OVERHEAD_BYTES` covers the `Failure` object itself:
+            # that constant includes memory for a timer, which a dead letter does not need.
             size += text_bytes(self.failure.consumer) + text_bytes(self.failure.reason)
         return size
 
 
 NO_DETAILS = Details()
-#: After this many deliveries in a row that end in a timeout or disconnect, a message is *suspect*: it may be what
-#: crashes the consumers. A consumer then processes no other message at the same time. If this limit were 1, any
-#: crash of a consumer's host would make harmless messages suspect.
+#: After this many deliveries in a row that end in a timeout or disconnect, a message is *suspect*: it may be
+#: crashing its consumers. A consumer processes a suspect message alone, without other messages. If this limit were
+#: 1, any crash of a consumer's host would make harmless messages suspect.
 SUSPECT_UNANSWERED = 2
 #: Shared `Details` objects, one per value of `unanswered`. They save memory if a message has no other details.
 _ONLY_UNANSWERED = (None, *(Details(unanswered=count + 1) for count in range(SUSPECT_UNANSWERED)))

@@ -18,7 +18,7 @@ from mufakat_server.services.redis.table import TWO_KEYS, Arguments, connection,
 #: A removal that is too large for one Raft log entry is split into parts of this many members.
 REMOVED_PER_PART = 2000
 
-#: A parsed range. It returns `(start, stop)`, the ranks that it covers in a sorted set.
+#: A parsed range is a function. It takes a sorted set and returns the ranks `(start, stop)` that the range covers.
 Range = Callable[[SortedSet], tuple[int, int]]
 
 
@@ -81,8 +81,8 @@ def _remove(arguments: Arguments, count_max: int | None, staged: StagedChanges) 
 @connection("zremrangebyscore", 4)
 @connection("zremrangebylex", 4)
 async def zremrange_in_parts(session: Session, arguments: Arguments) -> Any:
-    """Removes a range, in several parts if it is too large for one Raft log entry. These commands have no `LIMIT`,
-    so if a large range were rejected, a periodic cleanup would fail every time."""
+    """Removes a range, in several parts if it is too large for one Raft log entry. Rejecting such a range would
+    make a periodic cleanup fail every time, because these commands have no `LIMIT` option to remove less."""
 
     def remove(count_max: int | None, staged: StagedChanges) -> int:
         staged.call, staged.database = session.call, session.database
