@@ -351,7 +351,7 @@ def check_names(variables: Iterable[str]) -> None:
         near = get_close_matches(name, known | COMMAND_VARIABLES, n=1, cutoff=SIMILARITY_MIN)
         # A name without the exact prefix may belong to another program. Reject it only if it resembles a setting.
         if variable.startswith(VARIABLE_PREFIX) or known.intersection(near):
-            # Prefer to suggest a node setting. The CLI's MUFAKAT_TOKEN, for example, would not enable authentication.
+            # Prefer a node setting: for MUFAKAT_TOKENS, suggest MUFAKAT_AUTH_TOKENS, not the CLI's MUFAKAT_TOKEN.
             near = setting_near(name, known) or near
             hint = f"perhaps you mean {near[0]}" if near else "check the spelling"
             raise SettingsError(variable, f"there is no such setting; {hint}")

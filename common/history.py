@@ -44,7 +44,7 @@ class History:
         self._columns.update((name, deque(maxlen=SAMPLES_MAX)) for name in names)
 
     def follow(self, take_sample: Callable[[float, int], None]) -> None:
-        """Registers a callback for each sample. It gets the time since the previous sample: (seconds, intervals)."""
+        """Calls `take_sample(seconds, intervals)` after each sample. Both give the time since the previous sample."""
         self._followers.append(take_sample)
 
     def take_sample(self, now_ms: int) -> None:

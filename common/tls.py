@@ -149,8 +149,8 @@ def _load(files: TlsFiles, mutual_name: str, *, ignored: ssl.VerifyFlags = _NOTH
         client.verify_flags &= ~ssl.VERIFY_X509_STRICT
     _load_chain(server, files)
     if not mutual_name:
-        # The CA that clients use is unknown here, so the test client trusts the certificate itself. The test only
-        # needs to read the expiry date.
+        # This node does not know which CA its clients trust. So the client in the test handshake trusts the node's
+        # certificate directly. That is enough, because this handshake only has to read the expiry date.
         test_client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         test_client.check_hostname = False
         with _as_tls_error("cert", files.cert):

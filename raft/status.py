@@ -149,9 +149,9 @@ def _not_ready_reason(node: _Node, core: CoreStatus) -> str:
         return "this node is still a learner; it votes and serves clients after it has caught up"
     if node.id not in core.voters:
         return "this node is not a member of the group"
-    # `incarnation` is the random id of this node's data directory. Wait until the configuration with that id is
-    # applied. Until then, the applied state may describe an earlier node with the same node id. Checking
-    # `node.admitted` is not enough, because it is True from the start on any node that has data.
+    # `incarnation` is the random id of this node's data directory, which the Raft configuration records. Until that
+    # configuration is applied here, the applied state may refer to an earlier node with the same node id.
+    # `node.admitted` cannot replace this check, because it is True from the start on any node that has data.
     applied = node.core.configurations.at(node.applier.applied_index)
     if node.incarnation and applied.incarnation_of(node.id) != node.incarnation:
         return "the log entry that registers this node's disk is not applied here yet"

@@ -16,8 +16,8 @@ PORT_MAX = 65_535
 #: The default Redis port of the first node that hosts the cache, in every topology.
 REDIS_PORT = 6380
 
-#: Candidates for the offset in "peer port = client port + offset", best first. Several clusters on one host
-#: may have client ports that differ by multiples of 1000. The later offsets are not round, so that no ports collide.
+#: Candidates for the offset in "peer port = client port + offset", best first. Clusters on one host may have
+#: client ports 1000 apart. The fallbacks are not multiples of 1000, so peer ports miss the other clusters' ports.
 PEER_PORT_OFFSETS = (PEER_PORT_OFFSET, -9_500, -19_450, -29_425)
 #: The client ports of all topologies, with room for added nodes.
 CLIENT_PORTS = range(8000, 8225)

@@ -98,7 +98,7 @@ def wait_ready(
             waiting = {each.node.id: _words(why) for each in asked if not each.is_removed and (why := each.reasons())}
             if not waiting:
                 return waited, found
-            # Raise only after all nodes have responded, so that the error lists every node whose release is too old.
+            # A node's release may be too old to read its data. Wait for all nodes, to report every such node.
             if all(each.report for each in asked) and (too_old := found.too_old(waiting)):
                 raise ClusterError(too_old)
             reports = {each.node.id: each.report for each in asked if each.report}

@@ -37,8 +37,8 @@ def _is_allowed(store: QueueStore, prefixes: tuple[str, ...], message_id: int, r
     # Allow the id of a removed message: ids are never reused. Forbid an id not yet issued: any queue may get it.
     if message_id < store.next_id if message is None else message.queue.startswith(prefixes):
         return True
-    # The id is forbidden. Still allow a request with an outdated receipt. It has no effect: receipts are not reused.
-    # Example: a late ack for a message that is now in a shared dead letter queue. A 403 would fail its whole batch.
+    # Allow even a forbidden id if its receipt is outdated. Such a request has no effect, since receipts are never
+    # reused. Otherwise one late ack, for a message now in a shared dead letter queue, would fail a whole batch.
     is_current = message is not None and message.state == IN_FLIGHT and receipt == str(message.receipt)
     return receipt is not None and message_id_of(receipt) < store.next_receipt and not is_current
 

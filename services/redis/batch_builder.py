@@ -76,8 +76,8 @@ class BatchBuilder:
     def add(self, request: Request, staged: StagedChanges, changing: Set[str], reserved: Set[str]) -> bool:
         """Runs the commands of a request until a command has to wait. Returns whether the batch is full.
 
-        A command waits if it writes one of the `reserved` keys, which another node or a long run has claimed. It
-        also waits if it reads one of the `changing` keys: those are reserved, or are changed by a pending commit.
+        `reserved` has the keys that a long run needs, here or on another node. `changing` has these keys and the keys
+        that pending commits change. A command waits if it writes a `reserved` key or reads a `changing` key.
         """
         request.blocked_by, request.outcomes, request.versions, request.replaced = "", [], [], []
         for run in request.runs:
@@ -107,8 +107,8 @@ class BatchBuilder:
             if (is_full and staged.commands) or isinstance(outcome, NeedsLongRun):
                 staged.reject()
                 return True
-            # `KEYS_MAX` does not apply to scripts that use collections (`work_steps` > 0), because job queues remove
-            # many keys at once. Such scripts are limited by the time needed to apply their entry.
+            # Scripts that use collections (`work_steps` > 0) may exceed `KEYS_MAX`, because job queue libraries
+            # remove many keys in one script. Their limit is instead the estimated time to apply their log entry.
             if has_many_keys and not staged.work_steps:
                 staged.reject()
                 outcome = _TOO_MANY_KEYS
@@ -135,8 +135,8 @@ class BatchBuilder:
             return _OVERTAKEN
         try:
             reply = run(staged)
-            # If this node could not catch up, listing keys fails. An unknown script still gets its usual error,
-            # which makes the client send the script.
+            # If this node could not catch up, fail a command that lists keys. A call of an unknown script keeps its
+            # usual `NOSCRIPT` error instead, because that error makes the client send the script.
             if staged.reads_replica and request.catch_up_error is not None:
                 raise request.catch_up_error
             return reply

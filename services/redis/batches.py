@@ -237,8 +237,8 @@ class Batches:
 
     def _run(self, sender: Sender) -> tuple[StagedChanges, list[Request]]:
         """Runs as many waiting commands as fit into one batch."""
-        # `busy` keys are changed by pending commits. `reserved` keys belong to a long run, here or on another node.
-        # Later commands must leave reserved keys alone. Otherwise they could delay the long run forever.
+        # `busy`: the keys that pending commits change. `reserved`: the keys of long runs, here or on another node.
+        # Other commands must not use reserved keys, or they could make the long run wait or restart forever.
         busy = {name for each in self._senders if each is not sender for name in each.changing}
         reserved = self._priority.claimed()
         if self._long_request is not None:
@@ -328,8 +328,8 @@ class Batches:
                     request.has_read = True
                 return None
         sent_ms = self._node.now_ms()
-        # `PUBLISH` has counted the subscribers in this node's replica, so the commit fails if they have changed. A
-        # retry skips this check: the replica is current by then, and new subscriptions could fail every retry.
+        # `PUBLISH` returns a subscriber count from this node's replica, so the commit checks that it is not stale.
+        # A retry skips the check: the replica has caught up, and frequent new subscriptions could fail every try.
         checks_count = staged.messages and not all(request.losses for request in batch)
         answer = await sender.send(versions, staged, subscriptions if checks_count else None)
         if answer["ok"]:

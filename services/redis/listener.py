@@ -32,7 +32,7 @@ from mufakat_server.services.redis.watches import Watches
 #: A stopping node first waits for open pipelines and transactions, and then for commands that are still running.
 #: These are the two timeouts. `COMMANDS_SECONDS_MAX` is long enough for a leader election.
 PIPELINES_SECONDS_MAX, COMMANDS_SECONDS_MAX = 0.5, 2.0
-#: Time for the clients to read their last replies. go-redis drops an unread reply when its master changes.
+#: Pause so that clients can read their last replies. The go-redis library drops unread replies at a master switch.
 READ_SECONDS = 0.1
 #: Maximum time that a node waits for its connections to close.
 CLOSE_SECONDS_MAX = 0.5
@@ -114,8 +114,8 @@ class RedisListener:
         if had_clients:
             await asyncio.sleep(READ_SECONDS)
             await self.sentinel.availability.leave()
-            # Every Sentinel announces the new master, and ioredis may reconnect each time, even during a command.
-            # Give its commands time to finish before the Raft leadership transfer, which delays writes for a second.
+            # The ioredis library may reconnect whenever a Sentinel announces the new master, even in mid-command.
+            # So let its commands finish first: the Raft leadership transfer that follows delays writes for a second.
             await asyncio.sleep(READ_SECONDS)
 
     async def close(self) -> None:
@@ -141,9 +141,9 @@ class RedisListener:
     def _reconnect_go_redis(self) -> None:
         """Makes go-redis clients choose another Sentinel if they use this node as both Sentinel and master.
 
-        If this node froze, no Sentinel would tell those clients to switch. go-redis queries its Sentinel only when it
-        opens a connection. So this method closes each go-redis connection between two commands, and the library
-        reconnects. Connections with a subscription, `WATCH` or blocked command stay open.
+        If this node froze, no Sentinel would tell those clients to switch. The library queries its Sentinel only when
+        it connects, so this method closes its connections between two commands. This node can then decline to
+        answer the next query. Connections with a subscription, `WATCH` or blocked command stay open.
         """
         if self._is_leaving or not self.sentinel.declines(AGREED_NAME):
             return

@@ -21,8 +21,8 @@ from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.core.types import Entry, EntryKind
 from mufakat_server.raft.state_machine import VERSION_0
 
-#: The highest log version that this release supports. Each version added:
-#:
+#: The highest log version that this release supports. The table lists the commands, fields and rules that each
+#: version added. Names in capitals are constants; search for them to find the code of a rule.
 #:     0   the commands and rules of release `fc3f489` (`services.version0`), and `RaiseVersion`
 #:     1   the current state machine rules, and all commands from before log versions were introduced
 #:     2   cache: `Fill.beside`. Queue: `GiveBack.seen`

@@ -48,7 +48,7 @@ _SENDS = ("SendMessage", "SendMessageBatch")
 _PATH = re.compile(r"/|/\d+/[^/]+")
 _FORM = "application/x-www-form-urlencoded"
 _TARGET = istr("X-Amz-Target")
-#: Makes nginx discard the response and repeat the request, to continue a long poll (see docs/deployment.md).
+#: Makes an nginx proxy discard the response and repeat the request, which splits a long poll into short requests.
 _ASK_AGAIN = {"X-Accel-Redirect": "@mufakat"}
 
 Protocol = type[JsonRequest] | type[QueryRequest]
@@ -87,7 +87,7 @@ class SqsResource(web.DynamicResource):
         except Exception as error:
             route = request.match_info.route.resource or self
             refusal = as_sqs(error) or from_api(unexpected_error(error, route.canonical))
-            # SDKs show applications the query protocol's error code, even over JSON. They read it from this header.
+            # Even with JSON, an SDK reports the error code of the query protocol, which it reads from this header.
             headers["x-amzn-query-error"] = f"{refusal.query_code};{refusal.fault}"
             return web.Response(
                 body=protocol.refuse(refusal, request_id), status=refusal.kind.status, headers=headers

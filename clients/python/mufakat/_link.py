@@ -106,7 +106,7 @@ class Events:
 
 
 def call_undo(undo: Undo | None, answer: asyncio.Future[Answer]) -> None:
-    """Passes the response of a cancelled call to `undo`. Reads any exception, so asyncio does not log it."""
+    """Passes the response of a cancelled call to `undo`. Marks an exception as retrieved, so asyncio logs nothing."""
     is_known = not answer.cancelled() and answer.exception() is None
     if undo is not None:
         undo(answer.result().body if is_known else None)

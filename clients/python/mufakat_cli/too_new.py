@@ -10,7 +10,7 @@ _EARLIER_VERSION = re.compile(r"version (\d+) of the group's log")
 
 
 def too_new_groups(too_new: Mapping[str, str], not_ready: Mapping[str, str]) -> dict[str, str]:
-    """Maps each Raft group with too new data to the release it needs. The arguments are fields of `/status`."""
+    """Returns Raft group -> required release, where the data is too new. The arguments are fields of `/status`."""
     found = dict(too_new)
     for group, why in not_ready.items():
         if why.endswith(_EARLIER_ADVICE):

@@ -20,7 +20,7 @@ from pathlib import Path
 
 #: The latest release. Later commits are post-releases of it. `make release` sets it and `RELEASE_SECONDS`.
 RELEASE = "0.1.0"
-#: The commit time of that release, or 0. The time identifies the commit, because a commit cannot contain its hash.
+#: The time of the release's commit, or 0. A hash would not work here: a commit cannot contain its own hash.
 RELEASE_SECONDS = 0
 
 #: Environment variable that overrides the version. Used where git is unavailable, as in a container image.

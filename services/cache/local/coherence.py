@@ -44,8 +44,8 @@ class Coherence:
         self.node_id = node.id
         self._node = node
         self._held = make_local_lines(Settings()) if held is None else held
-        #: Removed key -> local time at which this node applied the removal, oldest first. The entry's own timestamp
-        #: would be too early, because an entry may commit long after the leader created it.
+        #: Removed key -> local time at which this node applied the removal, oldest first. Other nodes may serve the
+        #: key for a while after that. The entry's timestamp would be too early: the entry may commit much later.
         self._removed: OrderedDict[str, int] = OrderedDict()
         #: Every missing key that is not in `_removed` counts as removed at this time.
         self._all_removed_ms = node.now_ms()
@@ -105,8 +105,8 @@ class Coherence:
     def is_surely_absent(self, key: str) -> bool:
         """Returns whether a miss on `key` may be reported without a log entry. Call this after a ReadIndex round.
 
-        After a removal, another node may still serve the old value for up to `removal_unknown_ms()`. During that
-        time, a read must go through the log. The leader then delays the response until no node serves the old value.
+        After a removal, another node may still serve the old value until its read lease ends. While that is possible,
+        a read must go through the log. The leader then delays the response until no node serves the old value.
         """
         if self.machine.has(key):
             return False
@@ -127,8 +127,7 @@ class Coherence:
 
     def settle_removals(self, removals: int) -> None:
         """Records that a `Barrier` has completed: a no-op command that completes only when all earlier removals have
-        taken effect on all nodes. Pass the value that `self.removals` had when the barrier was proposed.
-        """
+        taken effect on all nodes. Pass the value that `self.removals` had when the barrier was proposed."""
         self._settled_removals = max(self._settled_removals, removals)
 
     def on_transitions(self, transitions: Sequence[Transition]) -> None:

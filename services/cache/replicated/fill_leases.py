@@ -20,7 +20,7 @@ import msgspec
 
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 
-#: If a client retries at other nodes, up to this many of them are granted its lease too. Further retries must wait.
+#: A client may retry its request at other nodes. Up to this many extra nodes get the same lease; any more must wait.
 EXTRA_GRANTS_MAX = 16
 
 #: Maximum number of remembered tag invalidations. Above it, the oldest invalidation is forgotten. Its tag is then
@@ -90,8 +90,8 @@ class FillLeases:
     def grant_again(self, lease: FillLease, index: int, asker: str, *, beside: bool) -> FillLease | None:
         """Grants the lease to `asker` again, in the entry at `index`. The expiry does not change.
 
-        An earlier grant to `asker` is replaced, so `remove_grant` ignores it from now on. If `beside` is True, the
-        node that had the latest grant keeps its grant too. Returns None if too many nodes would then have a grant.
+        The new grant replaces any earlier grant to `asker`. The previous `lease.asker`, if it is another node, keeps
+        its grant only if `beside` is True. Returns None if too many nodes would then have a grant.
         """
         others = tuple(each for each in lease.beside if each[0] != asker)
         if beside and asker != lease.asker:

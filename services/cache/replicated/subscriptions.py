@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 #: The kinds of rows. Each row stores one number. For the first three kinds, it counts the node's subscribers. For
-#: `BLOCKED`, it is the time (on the cluster's replicated clock) at which the node's first client began to wait.
+#: `BLOCKED`, it is the arrival time (on the cluster's replicated clock) of the node's oldest client for that key.
 CHANNEL, PATTERN, SHARD, BLOCKED = range(4)
 
 #: `(kind, name, number)`. The number 0 removes the row.

@@ -51,10 +51,10 @@ class CancelledRequest(NamedTuple):
 
 
 def _cancel_all(requests: tuple[CancelledRequest, ...]) -> CancelWaits:
-    """Builds one command that cancels the requests. Naming one key of a request would not be enough:
+    """Builds one command that cancels the requests. It lists all keys of each request, for two reasons:
 
-    - The state machine finds a request by its keys, and the named key may already be released.
-    - Before version 8 of the log format, a cancellation releases only the keys that it names.
+    - The state machine looks up a request by key, and would not find it under a key that is already released.
+    - Before version 8 of the log format, a cancellation releases only the keys that it lists.
     """
     return CancelWaits(tuple((key, each.owner, each.waiter) for each in requests for key in each.keys))
 

@@ -1,12 +1,12 @@
 """Converts the queue state to snapshot records and back.
 
 Equal states must produce identical records. So the records omit internal details that depend on how the state was
-reached, such as ids of removed messages and the layout of heaps and timer tables. `records_of` copies the state, and
-then produces the records lazily while the state machine keeps running.
+reached, such as ids of removed messages and the layout of heaps and timer tables. The state is copied first, and the
+records are then produced lazily while the state machine keeps running.
 
 | record | content |
 |---|---|
-| `["group", next_id, next_receipt, time_ms, has_more_idle]` | first record; the last field is written only if true |
+| `["group", next_id, next_receipt, time_ms]` | first record; `true` is appended while idle queues await deletion |
 | `["queue", name, [settings...], [counters...], empty_since_ms]` | every queue, in order of creation |
 | `["dedup", queue, [[id, fields of Recent...]...]]` | the ids in the queue's deduplication window, oldest first |
 | `["messages", [[id, fields of Message...]...]]` | every message, in id order |

@@ -24,7 +24,8 @@ def bounds_of(text: bytes) -> tuple[int, int]:
     """Returns upper bounds for `(length of the longest literal, most strings concatenated in one instruction)`.
     The second is 0 if the script concatenates nothing. The script must be valid Lua."""
     longest, joins, joins_max = SHORT_BYTES_MAX, 0, 0
-    # `joins` at each enclosing bracket. A bracket does not reset `joins`, because `a .. (b .. c)` is one instruction.
+    # `joins` counts the `..` in the current expression, and `around` saves that count at each open bracket. Counting
+    # continues inside a bracket, because Lua compiles `a .. (b .. c)` to one instruction.
     around = [0]
     for token in _TOKEN.finditer(text):
         kind = token.lastgroup
