@@ -109,7 +109,7 @@ class Invalidations:
         self._add_all_pending(index, BARRIER_KEY, holders)
 
     def _add_all_pending(self, index: int, key: str, holders: Iterable[str]) -> None:
-        """Makes `holders` pending, and also every node that has not applied an earlier invalidation."""
+        """Marks `holders` as pending for `key`, together with all nodes that are already pending for any key."""
         for node in sorted({*holders, *self._unapplied}):
             if node != self._node.id:
                 self._add_pending(index, key, node)
