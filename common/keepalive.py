@@ -28,7 +28,7 @@ def set_tcp_options(connection: Any, options: dict[str, int]) -> None:
 
 
 def break_on_silence(connection: Any, silence_ms: int) -> None:
-    """Makes the kernel drop the connection after `silence_ms` without a TCP ACK. Does nothing for None."""
+    """Makes the kernel drop the connection after `silence_ms` without a TCP ACK. `connection` may be None."""
     if connection is None:
         return
     probe_when_quiet(connection, silence_ms)

@@ -69,7 +69,7 @@ def describe_decode_error(
     error: Exception, kind: type[msgspec.Struct], *, noun: str = "field", whole: str = "body", text: bytes = b""
 ) -> str:
     """Returns the message for an error that msgspec raised while decoding the struct `kind`.
-    The message calls the input `whole` and its parts `noun`. `text` is the raw JSON input, if any."""
+    `whole` is the message's word for the input, and `noun` its word for one part. `text` is the raw JSON, if any."""
     if isinstance(error, UnicodeDecodeError):
         return f"The {whole} is not valid UTF-8: {_encoding(text) or 'send text encoded as UTF-8'}."
     if isinstance(error, RecursionError):

@@ -2,7 +2,7 @@
 
 A node that is in contact with a leader grants no votes or pre-votes, so a node that rejoins cannot depose a working
 leader. Contact ends after the minimum election timeout without a message, or immediately when the connection from
-the leader breaks (`peer_lost`). After a broken connection, the node starts a pre-vote after a short random delay.
+the leader breaks. After a broken connection, the node starts a pre-vote after a short random delay.
 The delay doubles with each retry, up to the election timeout. Safety depends only on terms and votes.
 """
 
@@ -29,9 +29,9 @@ def reset_deadline(raft: Server) -> None:
 
 
 def postpone_after_lost_pre_vote(raft: Server) -> None:
-    """Schedules an early retry of a failed pre-vote. The peers may have rejected it because their logs are longer,
-    or because they were still in contact with the old leader. That contact may end just one heartbeat interval
-    later. Waiting for another full election timeout would then double the failover time."""
+    """Schedules an early retry of a failed pre-vote. Peers reject a pre-vote if their logs are longer, or if they
+    heard from the old leader recently. In the second case, a retry may succeed just one heartbeat interval later.
+    Waiting for another full election timeout would then double the failover time."""
     if raft.election.leader_lost:
         reset_deadline(raft)
         return
@@ -79,8 +79,8 @@ def quorum_contact_ms(raft: Server) -> int:
 def maybe_start(raft: Server) -> None:
     """Handles an election timeout: starts a pre-vote, or an election if PreVote is disabled.
 
-    A node that may not campaign, such as a learner, only forgets its leader. While a node knows a leader, it ignores
-    non-members. A joining node knows no members yet, so it would ignore a new leader unless it forgot the old one.
+    A node that may not campaign, such as a learner, only forgets its leader. A joining node needs this: it knows no
+    members yet, so a new leader looks like a non-member. And a node ignores non-members while it has a leader.
     """
     if not raft.may_campaign:
         raft.become_follower(raft.state.term, NO_NODE)
@@ -184,7 +184,7 @@ def _reply(raft: Server, request: RequestVote, *, granted: bool) -> None:
 
 
 def on_request_vote_reply(raft: Server, message: RequestVoteReply) -> None:
-    """Counts a reply of the current round. If the voter's term is higher, `RaftCore.receive` has adopted it."""
+    """Counts a reply of the current round. The caller has already handled a higher term in the reply."""
     expected = Role.PRE_CANDIDATE if message.pre_vote else Role.CANDIDATE
     if raft.state.role is not expected or message.sequence != raft.election.round_sequence:
         return

@@ -83,7 +83,7 @@ class ClusterTime:
         #: Leader: the cluster time (`base_ms`) and the local time (`since_ms`) when it was elected.
         self.base_ms = 0
         self.since_ms = now_ms
-        #: The latest report from a leader (possibly this node): its term and cluster time, and when it arrived.
+        #: The last cluster time from a leader (possibly this node), with that leader's term and the local time then.
         self.received_term: Term = 0
         self.received_ms = 0
         self.received_at_ms = now_ms
@@ -120,7 +120,7 @@ class Server(ABC):
         base = snapshot or SnapshotMeta(configuration=configuration)
         self.log = RaftLog(base, entries)
         self.configurations = ConfigurationHistory(base.index, base.configuration, entries)
-        #: Highest index that the state machine has finished applying. It can lag behind `log.applied_index`.
+        #: Highest index that the state machine has finished applying. It may already have been given later entries.
         self.applied_index: Index = base.index
         self.election = Election()
         self.transfer = Transfer()

@@ -1,8 +1,8 @@
 """Defines the size limits of peer messages. Each item in this table must fit into the item above it.
 
-    packed value  `MESSAGE_BYTES_MAX` (`common.wire`), the most that a receiver accepts
-    frame         one message, or several messages with a total of `FRAME_BYTES_MAX`
-    message       one entry or command of any legal size, or several with a total of `append_bytes_max`
+    packed value  a msgpack value of less than `MESSAGE_BYTES_MAX`; a receiver accepts nothing larger
+    frame         one message, or several messages of up to `FRAME_BYTES_MAX` in total
+    message       one entry or command of any legal size, or several that total up to `append_bytes_max`
                   (AppendEntries) or `FORWARD_BYTES_MAX` (commands that a follower forwards to the leader)
     command       `COMMAND_BYTES_MAX`, so that a single command and its overhead fit into a message
     request body  the setting `body_bytes_max`. A command is only slightly larger than its request body, and

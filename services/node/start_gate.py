@@ -16,7 +16,7 @@ from mufakat_server.raft.startup_read import CURRENT_TOPIC
 
 
 class StartGate:
-    """Releases requests in order of arrival, because the writes of one WebSocket stream must keep their order.
+    """Holds requests, then starts them in order of arrival. Writes sent over one WebSocket must keep their order.
 
     Args:
         on_open: called when the node has caught up and no request waits. Later requests need not call `wait`.
@@ -54,7 +54,7 @@ class StartGate:
     async def run_when_open(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Runs `work` after the gate has opened. Use it for background tasks that read the state machine."""
         await self._opened.wait()
-        # Give `work` its own task, because `services.simulation.skipping` recognizes a task by its outer coroutine.
+        # Give `work` its own task. The simulator identifies periodic tasks by the name of their outermost coroutine.
         await asyncio.create_task(work())
 
     def _release(self, _: object = None) -> None:

@@ -81,7 +81,7 @@ async def prefix_history(call: Call, body: PrefixHistoryBody) -> ItemSamples:
 
 def _samples(call: Call, kind: type[ItemHistory], name: str) -> ItemSamples:
     context = call.context
-    # Called only as a check: it raises if this node's data of the Raft group is damaged, so no history exists.
+    # This call raises if the node's data for the Raft group is damaged. Such a node has no history to return.
     call.node()
     columns = context.parts[kind].request(name)
     ends_at = last_sample_at(context)

@@ -1,6 +1,6 @@
 """Wraps API operations so that they enforce the restrictions of access tokens and write the audit log.
 
-A token may be restricted to names with certain prefixes. Without such tokens, only audited operations are wrapped.
+A token may be restricted to names with certain prefixes. If no token is, only the audited operations are wrapped.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable

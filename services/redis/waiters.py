@@ -27,7 +27,7 @@ from mufakat_server.services.redis.registry import Registry
 PATIENCE_SECONDS = 0.1
 #: Maximum number of clients that are woken in one iteration of the event loop.
 WOKEN_PER_TURN_MAX = 100
-#: Consumer group names are cut to this length when published. Groups with equal cut names only delay each other.
+#: Consumer group names are truncated to this length in the table. A collision of two names only causes a short delay.
 GROUP_BYTES_MAX = 256
 
 
@@ -78,7 +78,7 @@ class _Queue:
 
     def __init__(self) -> None:
         self.waiters: dict[Waiter, Demand] = {}
-        #: Runs while this node lets an older client of another node go first. It sets `is_impatient` when it fires.
+        #: Limits how long this node lets an older client of another node go first. Then `is_impatient` is set.
         self.timer: asyncio.TimerHandle | None = None
         self.is_impatient = False
 
@@ -95,7 +95,7 @@ class Waiters:
         #: Key -> `(kind, group)` -> queue.
         self._queues: dict[str, dict[tuple[str, bytes | None], _Queue]] = {}
         self._all: dict[Waiter, None] = {}
-        #: The keys that `_wake` must examine.
+        #: The keys that must be checked for clients to wake.
         self._changed: dict[str, None] = {}
         #: Functions that cancel the event subscriptions, which exist only while a client is blocked.
         self._unsubscribe: list[Callable[[], None]] = []
@@ -169,7 +169,7 @@ class Waiters:
             self._unsubscribe.pop()()
 
     def _supply(self, demand: Demand) -> float:
-        """Returns how many clients the key can serve. Infinite if the command would fail: all get the error."""
+        """Returns how many clients the key can serve. Returns infinity if the command would fail for them all."""
         line = self._node.machine.inner.line(demand.name)
         value = line.value if line is not None and line.is_live(self._node.cluster_time_ms()) else None
         if value is not None and (isinstance(value, bytes) or value.kind != demand.kind):

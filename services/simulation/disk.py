@@ -66,7 +66,7 @@ class Disk:
         self.is_full = False
         #: Incremented when a process dies. Handles with an older value are invalid.
         self.generation = 0
-        #: True if the disk hangs or the next sync will fail. Operations then call `wait`, which applies the fault.
+        #: True if the disk hangs or the next sync will fail. While it is False, operations skip these two checks.
         self.is_troubled = False
         self.root = Directory()
         #: The locked files, each with `EXCLUSIVE` or its number of shared holders.
@@ -150,7 +150,7 @@ class Disk:
             raise os_error(errno.EIO, path)
 
     def lookup(self, path: Path, *error_paths: Path) -> Node:
-        """Returns the file or directory at `path`. If that fails, `error_paths` are the file names in the OSError."""
+        """Returns the file or directory at `path`. On failure, raises an OSError that names `error_paths`."""
         assert path.is_absolute(), f"a disk has no current directory for {path}"
         node: Node = self.root
         for name in path.parts[1:]:

@@ -30,7 +30,7 @@ def as_bytes(value: Any) -> bytes:
 
 
 async def pause_after(error: MufakatError, queue: str, client: ClientBase) -> None:
-    """Logs a failed receive and sleeps before the retry, so that a temporary error does not abort running tasks.
+    """Logs a temporary error and sleeps before the caller retries. Raising it could abort a worker's running tasks.
 
     Raises:
         MufakatError: the error is permanent, because access was denied or the client is closed.

@@ -54,7 +54,7 @@ VISIBILITY_SECONDS = 30.0
 #: The longest delay and TTL that the cluster accepts. Beyond that, the Celery worker enforces `eta` and expiry.
 TASK_SECONDS_MAX = 366 * 86_400.0
 
-#: A task is dropped if it expires less than this long after its `eta`. Nodes measure time only in milliseconds.
+#: A task is dropped unless its expiry is at least this long after its `eta`. This is the resolution of node clocks.
 SOON_SECONDS = 0.001
 #: Expected maximum difference between the clocks of a sender and a node.
 SKEW_SECONDS_MAX = 60.0
@@ -355,7 +355,7 @@ class Transport(virtual.Transport):
         loop.add_reader(self._open_waker(), self.on_readable, connection)
 
     def on_readable(self, connection: Any, loop: Any = None) -> None:
-        """Delivers only one message. A worker that runs tasks in its event loop can then stop between tasks."""
+        """Delivers one message per call, so that a worker that runs tasks in its loop can shut down between them."""
         with suppress(TimeoutError):
             self.drain_events(connection, timeout=0)
             self.wake()

@@ -1,7 +1,7 @@
 """Defines the commands of the cache's Raft log, as immutable structs.
 
 Commands are stored on disk under the name `OP`, so an `OP` never changes its meaning. Add a new field at the end,
-with a default. Also list it in `ADDED`, or a request retried across an upgrade would not match its `Idempotency-Key`.
+with a default. Also list it in `ADDED`. Otherwise a retry after an upgrade would count as a different request.
 `SINCE` and `FIELDS_SINCE` give the log version (the version of the log format) that introduced a command or field.
 
 Values are raw JSON bytes, exactly as the client sent them. A line is a key with its value. `node` is the id of the
@@ -41,7 +41,7 @@ KEEP_EXPIRY = -1
 #: `ttl_ms` of a removal that follows a write of the same key, such as `SET` and `DEL` in one transaction. Redis's
 #: `WATCH` must see this as a change, even if the key is missing both before and after the commit.
 TRANSIENT = 0
-#: Like `TRANSIENT`, but Redis clients get no keyspace notification of a deletion, as for the old key of a `RENAME`.
+#: Like `TRANSIENT`, but Redis clients are not notified of a deletion. An example is the old key of a `RENAME`.
 MOVED = -2
 
 #: `(key, kind, base, splices)` writes a Redis collection, such as a list, to `key`. It starts from the elements that
@@ -85,7 +85,7 @@ class Commit(Struct, frozen=True):
     sender, number: identify the commit, so that it is applied only once if it is retried.
     scripts: Lua scripts to load, even if a version check fails. None removes all loaded scripts.
     absent_since: a log index. A key with version 0 must have been missing ever since that index.
-    edits: new collections. Each one replaces the `KEEP_VALUE` in the change of its key.
+    edits: collections to write. The key of each edit must also be in `changes`, with the value `KEEP_VALUE`.
     messages: Pub/Sub messages, published if the commit succeeds.
     subscriptions: if set, the commit fails unless the table of Pub/Sub subscriptions has this version.
     uses_reserve: lets pinned lines exceed their quota by a fixed reserve.
@@ -129,8 +129,8 @@ class Fill(Struct, frozen=True):
     `asker` identifies the current process of the serving node.
 
     `claim` is the request's `Idempotency-Key`, or empty. A retry with the same claim gets the same lease, through
-    any node. A retry through another node moves the lease to that node. With `beside`, the previous node also keeps
-    the lease, until it gives the lease back.
+    any node. A retry through another node moves the lease to that node. If the flag `beside` is set, both nodes have
+    the lease instead, until one of them gives it back.
 
     `claim` is None in entries of log version 0. In that version, granting a lease a second time changed no state.
     Such entries still behave that way, so that an old log replays to the same state.

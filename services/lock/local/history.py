@@ -13,5 +13,5 @@ class LockHistory(ItemHistory):
     def _measure(self, key: str) -> tuple[int, int]:
         machine: LockMachine = self._node.machine.inner
         holders = sum(row["holder_count"] for row in machine.summaries([key]))
-        # Count the waiters separately. `summaries` omits a lock without holders, but such a lock can have waiters.
+        # The query above omits a lock without holders. Such a lock can still have waiters, so count them separately.
         return holders, dict(machine.wait_list_lengths(key, "", 1)).get(key, 0)

@@ -16,8 +16,8 @@ from mufakat_server.services.lock.replicated.queries import Answer
 from mufakat_server.services.lock.replicated.records import MODES, Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Maximum number of holders, and of waiters, shown per lock. A query can find a lock by following an edge from an
-#: owner (`reached_by`). That owner is always shown, even beyond this limit.
+#: Maximum number of holders, and of waiters, shown per lock. There is one exception: if a query came to the lock by
+#: following an owner's edge, that owner is always shown too. The code calls this owner `reached_by`.
 SHOWN_PER_LOCK_MAX = 16
 #: Maximum number of holds and waiters that one query visits, shown or not. This takes a few milliseconds.
 VISITED_MAX = 20_000

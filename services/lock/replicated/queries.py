@@ -44,8 +44,8 @@ def _shown(first: Hold, more: dict[str, Hold] | None, count: int, time_ms: int =
 
 
 def refusal(reason: str, lock: Lock | None, time_ms: int, detail: str = "") -> Answer:
-    """Returns the result of an acquire that was not granted. `current` is the holder with the lowest token, or
-    None. `holders` omits other holders that expired by `time_ms`. `holder_count` may still include them."""
+    """Returns the result of a rejected acquire. Its field `current` is the holder with the lowest token, if any.
+    Other holders that have expired by `time_ms` are not listed, but `holder_count` may still count them."""
     if lock is None or (first := lock.first) is None:
         return {
             "ok": False,

@@ -1,7 +1,7 @@
 """Checks the capacity limits for new messages, queues and labels.
 
 A check changes nothing. It returns None, or an error result that says how to free space. Dead letters have separate
-limits (see `aging`) and do not count towards the limits of their queue. If they counted, failing consumers could
+limits and do not count towards the limits of their queue. If they counted, failing consumers could
 fill a queue with dead letters, and it would reject new messages until an operator purged it.
 """
 

@@ -73,7 +73,7 @@ class Fifo:
         #: Index of the next id in the first chunk.
         self._head = 0
         self._greatest = 0
-        #: The chunk of each id that was appended after a greater id. Binary search finds the chunk of any other id.
+        #: Maps an id to its chunk if the id arrived after a greater id. All other ids are found by binary search.
         self._out_of_order: NumberDict[Chunk] = NumberDict()
 
     def __len__(self) -> int:

@@ -51,8 +51,8 @@ def has_ready(store: QueueStore, name: str) -> bool:
 
 
 def may_have_ready(store: QueueStore, name: str, now_ms: int) -> bool:
-    """Returns True if a message is ready, or if the next log entry may make one ready. The latter is assumed
-    whenever any queue has an overdue timer, such as the end of a delay."""
+    """Returns True if this queue has a ready message. Also returns True if any queue has an overdue timer, such as
+    the end of a delay. The next log entry handles overdue timers, which may make a message ready."""
     due_ms = store.calendar.next_due_ms()
     return has_ready(store, name) or (due_ms is not None and due_ms <= now_ms)
 

@@ -24,7 +24,7 @@ CRON_MAX = 256
 CRON_FIELDS = 5
 #: Number of cached time zones. Loading a zone takes longer than using it.
 ZONES_KEPT = 256
-#: Number of expressions that `SharedTimes` caches, and number of cached due times per expression.
+#: Number of cached cron expressions, and number of cached due times per expression.
 EXPRESSIONS_KEPT, DUE_TIMES_KEPT = 1024, 8
 
 
@@ -87,8 +87,8 @@ class Cron:
             self._known = [time_ms, due_ms]
 
     def back_from(self, time_ms: int) -> Iterator[int]:
-        # When daylight saving time ends, an hour occurs twice. CronSim searches backwards in local time, so from the
-        # second 02:10 it would miss the first 02:30. In that case, start later by the size of the clock change.
+        # When daylight saving time ends, the hour from 02:00 may occur twice. A backward search from the second 02:10
+        # would miss the first 02:30, because CronSim compares local times. So start later, by the repeated time.
         before = self._moment(time_ms + 1_000)
         again_ms = _ms(before) - _ms(before.replace(fold=0))
         found = map(_ms, CronSim(self._expression, self._moment(time_ms + 1_000 + again_ms), reverse=True))
