@@ -43,7 +43,7 @@ Send = Callable[[Forward | ForwardReply], bool]
 
 #: Memory of a pending command in addition to its bytes: the proposal, its future and its lookup entries.
 PROPOSAL_OVERHEAD_BYTES = 500
-#: Commands that find no leader in time fail. One call of `expire` handles at most this many of them.
+#: Maximum number of commands that one call of `Proposals.expire` fails because they did not reach a leader in time.
 EXPIRED_PER_TURN_MAX = 256
 #: Limits of a *shared* log entry, which combines several commands. Applying a larger one would block the event loop.
 SHARING_MAX = 8

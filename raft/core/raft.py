@@ -89,7 +89,8 @@ class RaftCore(Server):
         return first
 
     def hurry_commit(self, peer: NodeId) -> None:
-        """Leader: tells `peer` at once when the entries now in the log commit. Clients of `peer` wait for that."""
+        """Leader: records that clients at `peer` are waiting for the entries that are now in the log. When those
+        entries commit, the leader sends the new commit index to `peer` without the usual delay."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.want_commit(self.log.last_index, self.now_ms)
@@ -143,10 +144,9 @@ class RaftCore(Server):
         )
 
     def may_wait(self, reply: messages.AppendEntriesReply) -> bool:
-        """Leader: returns True if `reply` is not urgent, so the driver may delay `receive` until the next event.
-
-        This requires that leases are off, the sender has the whole log, the log is committed, and no client waits.
-        """
+        """Leader: returns True if `reply` is not urgent, so the driver may handle it later, with the next event.
+        This requires at least that the group uses no read leases, the whole log is committed, the sender of the
+        reply has the whole log, and no read or leadership transfer is pending."""
         if self.config.lease_ms or not self.config.commit_notice_ms:
             return False
         if not reply.match_index == self.log.commit_index == self.log.last_index:
@@ -165,14 +165,14 @@ class RaftCore(Server):
             self.send(messages.Applied(self.id, self.state.leader, self.state.term, 0, index))
 
     def publish_release(self, release: Release, wants: frozenset[NodeId]) -> None:
-        """Leader: announces which write responses may be sent to clients. A `release` of `(9, (7,))` allows the
-        responses to all entries up to 9, except entry 7. Such exceptions wait for the nodes in `wants`, which may
-        still serve the old values from their caches (`raft.core.leases`)."""
+        """Leader: announces which write responses may be sent to clients. A response must wait while another node
+        may still serve the old value from its cache. `release=(9, (7,))` allows the responses to all entries up to
+        9, except entry 7. `wants` lists the nodes that the remaining responses wait for (`raft.core.leases`)."""
         self.leases.publish(release, wants)
 
     def take_committed(self) -> tuple[Entry, ...]:
-        """Returns the next committed entries to apply, without waiting for `take_ready`. If the driver applies them
-        first and calls `publish_release`, the messages of the next `Ready` already carry that announcement."""
+        """Returns the next committed entries, so that the driver can apply them before it calls `take_ready`. If it
+        also calls `publish_release` first, the messages in that `Ready` already tell followers about the release."""
         return self.log.take_committed(
             entries_max=self.config.committed_entries_max, bytes_max=self.config.committed_bytes_max
         )
@@ -231,9 +231,9 @@ class RaftCore(Server):
         return cluster_time.estimate(self, now_ms)
 
     def time_entry_due_ms(self, due_ms: int) -> int:
-        """Leader: returns the cluster time at which to append an entry for a timer that is due at `due_ms`. For a
-        distant timer, entries are also appended at intervals before that. Otherwise a restart of all nodes would
-        delay the timer too much, because cluster time resumes from the last entry."""
+        """Leader: returns the cluster time at which to append the next entry for a timer that is due at `due_ms`.
+        While a timer is pending, an entry is appended at least every `time_entry_ms`. The reason: after a restart of
+        all nodes, cluster time resumes from the last entry. If that entry were old, the timer would fire late."""
         return min(due_ms, self.log.last_time_ms + self.config.time_entry_ms)
 
     def is_time_proposed(self, due_ms: int, applied_index: Index) -> bool:
@@ -374,8 +374,9 @@ class RaftCore(Server):
         return True
 
     def _on_log_durable(self, written: Persist) -> None:
-        """Advances the durable index, but stops before entries that a pending write will overwrite. Comparing index
-        and term with the log would miss one case: a pending write replaces an entry, and a later one restores it."""
+        """Advances the durable index after the write `written`, but not into entries that a pending write replaces.
+        Finding the same index and term in the log is not proof that an entry is durable. One pending write may
+        replace the entry and a second one restore it, and a crash between the two would lose the entry."""
         if written.entries:
             index = written.entries[-1].index
         elif written.snapshot is not None:

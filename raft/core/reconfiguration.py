@@ -76,7 +76,7 @@ def on_entries_appended(raft: Server, entries: Sequence[Entry]) -> None:
 
 def _record_membership_change(raft: Server, entries: Sequence[Entry]) -> None:
     """Records the time of a membership change, so that a leader can wait until a removed node's read lease expires.
-    Checking only the last entry would miss a server that is removed and then replaced by one with the same id."""
+    Checks every entry, because one entry may remove a server and a later one may add a server with the same id."""
     before = raft.configurations.at(entries[0].index - 1)
     for entry in entries:
         if entry.kind is EntryKind.CONFIGURATION:

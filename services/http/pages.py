@@ -21,7 +21,7 @@ from mufakat_server.services.api.other_nodes import site_of
 
 FOLDER = Path(__file__).parents[1] / "web"
 PAGES: Mapping[str, Path] = {"/": FOLDER / "page" / "index.html", "/docs": FOLDER / "docs" / "index.html"}
-#: The route of all other files, in the form that aiohttp's router reports.
+#: The route for all files other than `PAGES`. aiohttp reports a matched route like this, without its regex.
 FILES = "/web/{name}"
 
 CONTENT_TYPES = {

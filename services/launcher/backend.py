@@ -119,7 +119,7 @@ class Backend(ABC):
 
     @abstractmethod
     def is_own(self, node: Node, data_dir: str) -> bool:
-        """Returns False if the process that reports `data_dir` in `/status` belongs to a copy of this cluster."""
+        """Returns False if `data_dir`, from the node's `/status`, shows that it runs on a copy of our files."""
 
     @abstractmethod
     def reports_cluster_id(self, node: Node) -> bool:

@@ -59,7 +59,7 @@ class NodeReport(Struct, frozen=True):
     not_ready: dict[str, str] = {}
     #: The groups whose data the node rejects as damaged, each with a description of the damage.
     refused: dict[str, str] = {}
-    #: The groups whose data needs a newer release. Older nodes omit this field, so read `needed_releases` instead.
+    #: By group: the newer release that its data needs. Use the property `needed_releases`, as older nodes omit this.
     too_new: dict[str, str] = {}
     #: host:port of each member of the node's groups, by id, if the address is known.
     addresses: dict[str, str | None] = field(name="members", default_factory=dict)

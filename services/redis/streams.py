@@ -1,5 +1,5 @@
-"""Reads and changes a Redis stream. Its entries, consumer groups, pending entries and `State` are all elements of one
-list, sorted by key (see `services.cache.layouts`). An id is the integer `milliseconds << 64 | sequence number`."""
+"""Reads and changes a Redis stream. One list, sorted by key, stores its entries, consumer groups, pending entries and
+metadata (see `services.cache.layouts`). An entry id is the integer `milliseconds << 64 | sequence number`."""
 
 from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple

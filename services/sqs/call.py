@@ -43,7 +43,7 @@ class SqsCall(HttpCall):
         self.token = token
         #: The idempotency key. An operation may replace it or set it to None.
         self.key = headers.get(_INVOCATION) or headers.get(_INVOCATION_OF_PHP) or headers.get(_KEY_OF_PROXY)
-        #: If set, the idempotency check compares this command instead of the real one, so retries may differ.
+        #: If set, a retry is matched by this command, not by the executed one. Its other parameters may then differ.
         self.fingerprinted: Command | None = None
         #: True if a slice has ended but the long poll has not, so nginx must send the request again.
         self.is_unfinished = False

@@ -17,7 +17,7 @@ async def check_request(call: SqsCall, params: Shape) -> None:
     if call.token is None or not call.token.is_limited:
         return
     check_names(call.token, _queues(params))
-    # A receipt handle starts with "<message id>-<receipt>". Its message may belong to a queue other than the URL's.
+    # A receipt handle starts with "<message id>-<receipt>". The message may not be in the queue that the URL names.
     handles = (getattr(each, "receipt_handle", "").split("-") for each in getattr(params, "entries", (params,)))
     await check_messages(call, [(message_id_of(parts[0]), parts[1]) for parts in handles if len(parts) > 1])
     if isinstance(params, CancelMessageMoveTask):

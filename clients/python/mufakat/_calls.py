@@ -103,8 +103,8 @@ class Calls:
         self._pending += 1
         try:
             if link is not None and (undo is None or each < self.seconds):
-                # Fast path: make the first attempt without `_retry`. Only `_retry` calls `undo` for a request that
-                # is cut off by the call's deadline. So with `undo`, the attempt's timeout must be the shorter one.
+                # Fast path: make the first attempt here. Only `_retry` calls `undo` when the call's deadline passes.
+                # So a call with `undo` takes this path only if the timeout of one attempt ends before that deadline.
                 found = await self._try(group, link, operation, body, key, wait + min(each, self.seconds), undo)
                 if not isinstance(found, FailedAttempt):
                     return found

@@ -27,7 +27,7 @@ from mufakat._tasks import Background
 from mufakat._threads import THREAD
 from mufakat.errors import Deadlock
 
-#: Default timeout of a call, in addition to its `wait`. It is long enough for a leader election.
+#: Default timeout of a call, long enough for a leader election. A blocking call adds its `wait` argument to this.
 TIMEOUT_SECONDS = 10.0
 #: How long `close` waits for pending background requests.
 CLOSE_SECONDS = 2.0
@@ -137,7 +137,7 @@ class ClientBase:
         self.owners: Owners = Owners(f"{self.name}-{token_hex(3)}")
         self.background: Background = Background()
         self.isolation: Isolation = Isolation()
-        # A probe acquires a lock, or a lease to compute a missing cache value. It releases neither; they expire.
+        # A breaker's test request takes a lock, or a lease on a missing cache key. Both expire without a release.
         probe = {"key": PROBE_KEY, "lease_ttl": PROBE_TTL_SECONDS}
         self.cache_breaker: Breaker = Breaker(self._calls, "The cache", "cache.get", probe)
         probe = {"key": PROBE_KEY, "client_id": PROBE_KEY, "ttl": PROBE_TTL_SECONDS}

@@ -209,10 +209,8 @@ class Changes:
         return (self._by_prefix, watcher.prefix) if watcher.key is None else (self._by_key, watcher.key)
 
     def begin(self, watcher: Watcher) -> None:
-        """Starts the watcher at the current position.
-
-        Call this after a ReadIndex round. Otherwise a node that replays its log could report old entries as new.
-        """
+        """Starts the watcher at the current position. Call this only after a ReadIndex round has shown that this
+        node is up to date. A node that is still replaying its log would report old changes to the watcher as new."""
         watcher.begin(self.now())
 
     def is_ahead(self, watcher: Watcher) -> bool:

@@ -1,6 +1,6 @@
 """Builds the OpenAPI description of each API operation: its request, responses, errors and links.
 
-The links come from `NEXT`. All other details come from the table of operations (`services.api.table`).
+The links are defined in this module. All other details come from the table of operations (`services.api.table`).
 """
 
 from collections.abc import Iterator, Mapping, Sequence

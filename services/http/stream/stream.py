@@ -187,7 +187,7 @@ class Stream:
         self.kept: dict[type, Any] = {}
         #: Callbacks to run after the client disconnects.
         self._on_disconnect: list[Callable[[], None]] = []
-        #: Lets `leave` interrupt the loop that reads frames, by making this timeout expire. None outside that loop.
+        #: The timeout around the loop that reads frames, or None. At shutdown, it is made to expire to end the loop.
         self._listening: asyncio.Timeout | None = None
         self._pinging: asyncio.TimerHandle
 
@@ -265,7 +265,8 @@ class Stream:
             self._abort()
 
     async def _end(self) -> None:
-        """Cancels the requests of a closed stream, undoes those with unsent responses, and runs `_on_disconnect`."""
+        """Cleans up after the stream has closed. Cancels the running requests, undoes the finished requests whose
+        responses were never sent, and runs the disconnect callbacks."""
         tasks = tuple(self._tasks.values())
         async for task in in_batches(tasks):
             task.cancel()

@@ -73,9 +73,9 @@ class LockTables:
         self.done: dict[str, tuple[str, ...]] = {}
         #: The highest token ever issued. Replicated.
         self._last_token = 0
-        #: The bytes that holds, waiters and periods count against `bytes_max`.
+        #: The size of all holds, waiters and periods. The lock service has a configurable limit on this size.
         self.bytes = 0
-        #: The cluster time of the last entry. Replicated, but a snapshot stores it only if expired items remain.
+        #: The cluster time of the last entry. Replicated, but only snapshots that contain expired items store it.
         self.time_ms = 0
         #: The lock of each key that has holds or waiters, including expired ones that are not removed yet.
         self.locks: TextDict[Lock] = TextDict()
@@ -134,7 +134,8 @@ class LockTables:
         return None if waiters is None else waiters.get(key)
 
     def add_hold(self, asked: Acquire | Waiter, waiter: str, unheard: tuple[str, ...]) -> Hold:
-        """Records a grant with the next fencing token. See `Hold` for `waiter` and `unheard`."""
+        """Records a grant with the next fencing token. `waiter` is the id of the waiter that gets it. `unheard` has
+        the ids of the granted requests whose responses may not have reached the client."""
         token = self._last_token = self._last_token + 1
         expires_ms = None if asked.ttl_ms is None else self.time_ms + asked.ttl_ms
         hold = Hold(
@@ -174,7 +175,6 @@ class LockTables:
             self._schedule_expiry(hold.expires_ms, token)
 
     def change_hold(self, hold: Hold, *, expires_ms: int | None, unheard: tuple[str, ...]) -> Hold:
-        """Replaces the fields `expires_ms` and `unheard` of a hold (see `Hold`). Returns the new record."""
         waiter = hold.waiter if unheard else ""
         changed = replace(hold, expires_ms=expires_ms, waiter=waiter, unheard=unheard)
         self.holds[hold.token] = changed
@@ -305,7 +305,7 @@ class LockTables:
             self.quiet_until_ms = waiter.deadline_ms
 
     def name_of(self, waiter: Waiter) -> str:
-        """Returns the dict key of a waiter in `waits[owner]`. The subclass for log format 0 uses the waiter's id."""
+        """Returns the key under which `self.waits[owner]` stores a waiter. A subclass for old logs overrides it."""
         return waiter.key
 
     def _count_boots(self, waiter: Waiter, by: int) -> None:
@@ -450,7 +450,7 @@ def _without_defaults(record: tuple[Any, ...], later: tuple[Any, ...]) -> tuple[
 
 
 def _decode_hold(fields: list[Any]) -> Hold:
-    """Decodes a hold. Snapshot version 1 lacks the field `unheard`, which is then set to `(hold.waiter,)`."""
+    """Decodes a hold. In snapshot version 1, `unheard` is missing: the waiter's id, if any, is its only item."""
     hold = Hold(*fields)
     unheard = tuple(hold.unheard) or ((hold.waiter,) if hold.waiter else ())
     return replace(hold, node=intern(hold.node), unheard=unheard)

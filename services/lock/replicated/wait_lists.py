@@ -22,7 +22,7 @@ from mufakat_server.services.lock.replicated.records import MODES, Hold, Listene
 from mufakat_server.services.lock.replicated.tables import NEVER_MS, LockTables
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: A sweep stops when its expired items plus its events reach this number. It first finishes the current wait list.
+#: A sweep stops once (items removed + events emitted) reaches this number, but not in the middle of a wait list.
 SWEPT_PER_ENTRY_MAX = 1000
 #: The limit for an entry that carries a command. It is small, so that responses stay fast while a million holds
 #: expire. It is still enough to keep up, because a command adds at most 32 holds.
@@ -37,7 +37,7 @@ WAITERS_PER_WORK = 100
 #: Removing this many holds from one lock at once costs one work unit.
 HOLDS_PER_WORK = 8
 
-#: Topic of the `WaitOutcome` events. One is emitted when a request with an id stops waiting or is granted a lock.
+#: Topic of the `WaitOutcome` events. Each reports that a request that was allowed to wait got a lock or failed.
 OUTCOME_TOPIC = "lock.told"
 
 #: `(the waiter before the timeout, its requests that timed out)`.
@@ -116,9 +116,9 @@ class WaitLists:
     def _is_waited_for(self, context: ApplyContext, lock: Lock, asked: Acquire | Waiter) -> bool:
         """Returns True if the request `asked` must queue behind a waiter. Normally, any waiter is enough for that.
 
-        The exception is a list that could not advance because of the step limit (its key is in `unmoved`). There,
-        these waiters are ignored: waiters that timed out, waiters whose work is already done (`period` labels work
-        that runs only once), and shared waiters if the request is shared, too.
+        But if the step limit has interrupted the advance of this list, some waiters are only left over. These do not
+        count: timed-out waiters, waiters for run-once work (a `period`) that is already done, and, if `asked` is
+        shared, waiters for just this one lock in shared mode.
         """
         if not lock.queue or asked.key not in self._tables.unmoved:
             return bool(lock.queue)
@@ -135,8 +135,8 @@ class WaitLists:
         return None if hold is None or token not in (None, hold.token) else hold
 
     def _hold_in(self, lock: Lock, owner: str) -> Hold | None:
-        """Returns the owner's hold, or None. Removes the hold if it has expired. The wait list need not advance
-        then: `_lock` has checked that the first hold has not expired, so the lock stays held."""
+        """Returns the owner's hold, or None. Removes the hold if it has expired. That cannot free the lock for a
+        waiter: the caller got `lock` from `_lock`, so the first hold has not expired and stays in place."""
         hold = lock.hold_of(owner)
         if hold is None or not self._tables.has_expired(hold):
             return hold
