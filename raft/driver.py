@@ -193,7 +193,7 @@ class Driver(ABC):
         """Follower only: asks the leader to report commits immediately, if local clients wait for others' writes.
 
         Under steady load this is mostly unnecessary, because the next AppendEntries brings the commit index. So the
-        follower asks only if the log was idle, or if its last request expires soon. A request lasts `NOTIFY_MS`.
+        follower asks only after an idle period, or to renew its request before the leader forgets it (`NOTIFY_MS`).
         """
         was_quiet = now_ms - self._grown_ms >= self.core.config.commit_notice_ms
         self._last_index, self._grown_ms = self.core.log.last_index, now_ms

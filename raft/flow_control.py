@@ -1,24 +1,23 @@
 """Limits the commands that enter a node's Raft logs. A command is proposed at once, waits, or is rejected.
 
 A command is *waiting* while this module holds it back, so it has definitely not been executed. It is *in flight*
-from the moment it is proposed until it finishes. `raft.node` calls the commands in flight *pending*.
+from the moment it is proposed until it finishes (`raft.node` calls this *pending*). Commands wait for two reasons:
 
-    commands                                     limit                                         above the limit
-    in flight, of one client in one group        the client's quota                            wait
-    in flight, large, in one group               `LARGE_BYTES_MAX`                             wait
-    waiting for a quota, of all clients          `proposals_max` and `proposals_bytes_max`     rejected
-    in flight, of all clients in one group       `proposals_max` and `proposals_bytes_max`     rejected
-    appended by the leader but not committed     `uncommitted_bytes_max` (`raft.core.config`)  rejected
-    retained for a follower that is catching up  `catch_up_bytes_max` (`raft.core.config`)     rejected
+1. Every command in flight delays later commands. So each client has a *quota* of *slots* in each Raft group, and a
+   command in flight takes one slot. A client is *light* if it has few commands in flight, and *heavy* otherwise.
+   While a light client uses this node, all other clients get a much smaller quota, so that the light client stays
+   fast. Heavy clients do not reduce each other's quota.
+2. A command of one megabyte occupies the event loops, streams and disks of all members for many milliseconds. Dozens
+   of them at once would delay all other commands, and would time out themselves. So a node limits the bytes of large
+   commands in flight in each group. Small commands overtake the large commands that wait.
 
-Every command in flight delays later commands, so each client has a quota of commands in flight. A client is *light*
-if it has few commands in flight, and *heavy* otherwise. To keep a light client fast, all other clients get a much
-smaller quota while it uses this node. Heavy clients do not reduce each other's quota. Each command in flight takes
-one *slot* of its client's quota.
+A new command is rejected if there are already too many commands of one of these kinds:
 
-A command of one megabyte occupies the event loops, streams and disks of all members for many milliseconds. Dozens
-of them at once would delay all other commands, and would time out themselves. So a node limits the bytes of large
-commands in flight, and small commands overtake the large commands that wait.
+    commands                                     settings that limit them
+    waiting for a slot, of all clients           `proposals_max` and `proposals_bytes_max`
+    in flight, of all clients in one group       `proposals_max` and `proposals_bytes_max`
+    appended by the leader but not committed     `uncommitted_bytes_max` in `raft.core.config`
+    retained for a follower that is catching up  `catch_up_bytes_max` in `raft.core.config`
 """
 
 import asyncio
@@ -44,8 +43,8 @@ LARGE_BYTES_MAX = 1 << 20
 #: A command that waits longer than this is rejected, because its client will time out soon. `LargeCommands` uses a
 #: timer. `ClientQuota` has no timer, and checks the waiting time only when a slot is freed.
 WAIT_SECONDS_MAX = 2.5
-#: `ClientQuota` rejects at most this many overdue commands each time a slot is freed, because rejecting thousands at
-#: once would block the event loop. The other overdue commands are treated as if they were not overdue.
+#: Each time a slot is freed, at most this many commands are rejected for having waited too long (*overdue*), because
+#: rejecting thousands at once would block the event loop. Further overdue commands may still get a slot.
 REJECTED_MAX = 4
 
 Result = TypeVar("Result")
@@ -60,7 +59,7 @@ class WaitList:
     def __init__(self) -> None:
         #: Number of admitted commands that have not resumed from their `await` yet. New commands wait behind them.
         self._admitted = 0
-        #: The error for all waiting commands, while `_reject_some` rejects a few in each loop iteration. Else None.
+        #: Set while all waiting commands are being rejected, a few per loop iteration. It is the error they get.
         self._rejection: NotDone | None = None
         #: The future, size and arrival time of each waiting command. Created lazily, as most clients never wait.
         self._waiting: deque[tuple[asyncio.Future[None], int, float]] | None = None

@@ -22,10 +22,10 @@ the response. docs/coherence.md has the safety argument. Leases are enabled only
    long it must wait for the leases of earlier leaders (rule 7).
 4. Only members of the committed configuration get a lease, because a new leader might not know about other nodes. A
    member must first apply that configuration.
-5. If the response to an entry was released because a node's lease expired, the node must apply that entry before it
-   gets a new lease. To get a lease from a new leader, a node must first apply that leader's no-op.
-6. A node gets no lease until it has applied all entries that were committed at M. Otherwise a node that replies but
-   lags could delay responses forever.
+5. If the leader released the response to an entry because a node's lease had expired, that node gets no new lease
+   until it has applied the entry. To get a lease from a new leader, a node must first apply that leader's no-op.
+6. A node gets no lease until it has applied all entries that were committed at M. Otherwise a lagging node could
+   keep renewing its lease, and the responses that wait for this node could be withheld forever.
 7. A new leader does not know which leases earlier leaders granted. It assumes that every node, including a recently
    removed node, holds a lease until L(1 + drift) after the election.
 8. A new server may reuse the id of a removed server. The leader still waits until the removed server's lease
@@ -106,7 +106,7 @@ def is_valid(raft: Server, now_ms: int) -> bool:
     if raft.applied_index < max(raft.term_start_index, raft.leases.needed_index(raft.id)):
         return False
     if now_ms >= raft.leases.leader_until_ms:
-        # Recompute only after the stored expiry time. Until then that time is safe, as peers never revoke a reply.
+        # Reuse the stored expiry time until it passes. It is based on past replies, which peers cannot take back.
         raft.leases.leader_until_ms = _own_until_ms(raft)
     return now_ms < raft.leases.leader_until_ms
 

@@ -1,7 +1,7 @@
 """Encodes and reads backup files. A backup holds one group's state at one log index, for a later restore.
 
     offset  content
-    0       file header (magic "MUFAKBAK", version, seed), then one BACKUP record:
+    0       file header (magic "MUFAKBAK", format version, checksum seed), then one BACKUP record:
                 the wall-clock time (u64, milliseconds) and four strings: group, node, software version, cluster id.
                 A string is a u8 length and UTF-8 bytes. The old release `fc3f489` did not write the cluster id.
     n       a complete snapshot file with its own header (`snapshot_file.py`), directly after the BACKUP record

@@ -98,7 +98,7 @@ class Session:
 
     @property
     def can_read_directly(self) -> bool:
-        """True if reads may bypass `answer()`: the client is authorized and uses no `MULTI`, tracking or Pub/Sub."""
+        """True if reads may take a fast path: the client is authorized and uses no `MULTI`, tracking or Pub/Sub."""
         return (
             self.queue is None
             and self.tracked is None
@@ -149,8 +149,8 @@ class Session:
     async def run_command(self, command: Command, arguments: Arguments) -> Any:
         """Runs a command that works on keys, and returns its reply or raises its error."""
         if command.is_read and (len(keys := command.keys_of(arguments)) <= 1 or command.name == "mget"):
-            # Commands normally run in a batch, which is atomic. A read of one key does not need that. Neither does
-            # `MGET`, which reads each key separately. Other reads of several keys must be atomic.
+            # Skip the atomic batch in which commands normally run. A read of one key is atomic anyway, and `MGET`
+            # reads each key separately. Other reads of several keys must be atomic, so they use the batch.
             try:
                 return await self._read(command, arguments, keys)
             except RowNotRead:

@@ -67,7 +67,7 @@ def propose(
 def encode_command(
     command: Command, *, idempotency_key: str | None = None, fingerprint: bytes | None = None
 ) -> bytes:
-    """Encodes a command as a log entry. Omits new trailing fields at their default, so old nodes can decode it."""
+    """Encodes a log entry. Omits newer trailing fields if they equal their default, so old nodes can decode it."""
     struct: Any = command
     values = astuple(struct)
     later_fields = getattr(struct, "FIELDS_SINCE", None)

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
 #: Interval between the checks for a possible skip.
 CHECK_US = 5_000
-#: A skip ends this long before a lock, message delay or cached value expires. The skip also postpones the leader's
-#: timer, so the leader may need this much time before it checks its deadlines again.
+#: A skip ends this long before a lock, message delay or cached value expires. A leader checks for expiry when its
+#: wake-up timer fires. The skip postpones that timer, so the next check may come up to this long after the skip.
 BEFORE_END_US = 100_000
 #: No time is skipped for this long after a fault or an election, so that groups elect leaders and nodes catch up.
 SETTLE_US = 5_000_000

@@ -53,7 +53,7 @@ async def read_queue(call: SqsCall, name: str) -> Queue:
 
 
 def check_queue_result(result: dict[str, Any]) -> None:
-    """Checks the result of a command that needs an existing queue (`begins=False` forbids creating the queue).
+    """Checks the result of a command that needs an existing queue and does not create one.
 
     Raises:
         ApiError: the state machine rejected the command.
@@ -115,8 +115,8 @@ async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
     if not result["deleted"]:
         raise no_such_queue()
     # Deleting a large queue takes several log entries. If a message arrives between them, the queue survives, so
-    # repeat until it is gone. Drop the idempotency key, which would only replay the first result. But if the first
-    # result was itself "replayed", this request is a retry of a completed request, and must not delete again.
+    # repeat until it is gone. With the idempotency key, each repeat would only get the stored first result.
+    # If `result` is marked "replayed", the client has retried a completed request, which must not delete again.
     call.key = None
     while "replayed" not in result and name in store_of(call.node()).queues:
         result = await run_sweep(call, command, "purged")

@@ -1,7 +1,7 @@
-"""Implements idempotency keys with the rules of the old release `fc3f489`, which are called log version 0.
+"""Implements idempotency keys for *log version 0*, which follows the rules of the old release `fc3f489`.
 
-That release looks up a key before it advances the state machine's clock. It removes expired keys only when it applies
-an entry that has a key, and then removes them all. It limits the number of stored responses, but not their size.
+In that release, a key is looked up before the state machine's clock advances. Only an entry that has a key triggers
+the cleanup, which removes all expired keys at once. The number of stored responses is limited, but not their size.
 """
 
 from collections.abc import Callable

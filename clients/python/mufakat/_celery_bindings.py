@@ -26,7 +26,7 @@ from mufakat.errors import MufakatError, Overloaded, Refused, Unavailable
 
 #: Lease for exclusive and auto-delete queues. It is long, to tolerate clock skew and outages of the cluster.
 LEASE_SECONDS = 600.0
-#: Lease of a plain binding. Without it, each generated queue name would leave a page behind, up to the queue limit.
+#: Lease of a plain binding. Without it, pages for generated queue names would pile up to the cluster's queue limit.
 PLAIN_LEASE_SECONDS = 7 * 86_400.0
 #: A lease is renewed when less than this share of it is left.
 RENEWED_SHARE = 2 / 3
@@ -37,7 +37,7 @@ SWEEP_SECONDS = 3_600.0
 
 @dataclass(slots=True)
 class Lease:
-    """The lease of a binding that this connection has declared. Also tracks a permanent binding not yet stored."""
+    """The lease of a binding that this connection declared. A permanent binding has one only until it is stored."""
 
     #: The duration of the lease. It is infinite for a permanent binding.
     seconds: float

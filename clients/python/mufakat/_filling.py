@@ -126,7 +126,7 @@ class Filling(Generic[Value]):
                 lease = int(answer["lease"])
                 if self._is_required or refused.may_try(self._name):
                     return lease
-                # The cache has rejected a value for this key, and no new try is due yet. Compute without storing.
+                # An earlier value was rejected, e.g. as too large. It is too soon to try again, so store nothing.
                 self._start(self._release_lease(lease))
                 return None
             wait = WAIT_SECONDS
@@ -146,7 +146,7 @@ class Filling(Generic[Value]):
             raise
         except asyncio.CancelledError:
             if not self._breaker.is_confirmed:
-                # A node may have granted the lease and then failed before replying. `undo` would miss that lease.
+                # A node may have granted a lease and then failed. No response would ever arrive to trigger `undo`.
                 self._undo(key, None)
             raise
 

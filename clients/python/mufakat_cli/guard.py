@@ -9,7 +9,7 @@ so it keeps running even if the whole group of `lock run` gets a signal. The gua
 |---|---|
 | the socket closes, because `lock run` was killed | SIGKILL |
 | the lock expires | SIGTERM, and SIGKILL after the grace time |
-| a signal ends the command | SIGTERM, unless they also got that signal; they may then run until the lock ends |
+| a signal ends the command | SIGTERM (unless that signal reached them too), and time to exit until the lock ends |
 
 Each line on the socket is a word and a number. The guard receives `held SECONDS` (the time left on the lock),
 `signal NUMBER` (send this signal to the command) and `remaining NUMBER` (send it to processes that outlive the
@@ -209,9 +209,9 @@ class Guard:
             with suppress(ProcessLookupError):
                 os.setpgid(self._pid, self._pid)
         else:
-            # Leave the process group of `lock run`, and also its session. The kernel treats a parent in another
-            # group of the same session as a shell that can resume the command. Ctrl-Z would then suspend the
-            # command even if there is no real shell.
+            # Leave the process group of `lock run`, and also its session. If the guard stayed in the session, the
+            # kernel would take it for a shell that can resume the command. Ctrl-Z would then suspend the command
+            # even if there is no real shell to resume it.
             os.setsid()
         os.set_blocking(self._wakeup_writer, False)
         signal.set_wakeup_fd(self._wakeup_writer, warn_on_full_buffer=False)
@@ -221,8 +221,8 @@ class Guard:
             if signal.getsignal(number) is not signal.SIG_IGN:
                 signal.signal(number, self._signal_parent)
         self._report("started", self._pid)
-        # Start the command only now, so that one SIGKILL to a process group cannot kill both the guard and
-        # `lock run` while the command keeps running.
+        # Start the command only now, when the guard is outside the process group of `lock run`. Otherwise one
+        # SIGKILL to that group could kill both the guard and `lock run`, and leave the command running.
         os.write(writer, b"!")
         os.close(writer)
         os.close(permission)

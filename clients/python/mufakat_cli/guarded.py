@@ -15,7 +15,7 @@ from mufakat import Held
 from mufakat.locks import lost_error
 from mufakat_cli import guard
 
-#: The guard is regularly told the time left on the lock. The next update follows after this fraction of that time.
+#: The guard gets regular updates of the time left on the lock. With 8 s left, the next update follows after 2 s.
 REFRESH_FRACTION = 1 / 4
 REFRESH_SECONDS_MIN = 0.01
 
@@ -87,8 +87,8 @@ class Guarded:
                 *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *self._words),
                 env={**os.environ, "MUFAKAT_LOCK_TOKEN": str(held.token)},
                 pass_fds=(channel,),
-                # None starts the guard in our process group, and the command inherits that group. Joining the group
-                # later would need its id, which may be invisible inside a PID namespace.
+                # With None, the guard starts in our process group, so the command inherits that group. To join it
+                # later, the command would need the group's id, which may be invisible inside a PID namespace.
                 process_group=0 if self._leads_a_group else None,
             )
         finally:

@@ -1,9 +1,9 @@
 """Records recently removed keys, to support Redis's `WATCH` on a missing key.
 
-A missing key always has version 0, so its version does not show whether the key was created and removed after
-`WATCH`. When `EXEC` arrives, the client's node checks the log entries that it has applied so far. More entries may
-be applied before the transaction's own entry, and the table `Removals` covers those. If the table has already
-forgotten some of their removals, the transaction's entry fails, and the node runs the transaction again.
+If another client creates and removes the key after `WATCH`, the transaction must abort. The key's version does not
+show this, because a missing key always has version 0. Until `EXEC` arrives, the client's node looks out for such
+writes itself. Later writes are detected with the table `Removals`, when the transaction's log entry is applied.
+If the table has already forgotten removals from that period, the entry fails and the node retries the transaction.
 """
 
 from collections.abc import Iterator

@@ -18,7 +18,7 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 QUEUE_LABELS_MAX = 100
 #: The label for the sum of all other queues. A real queue that is named "other" is included in this sum.
 OTHER_QUEUES = "other"
-#: Number of queues with their own delivery counter. A queue gets a counter at its first delivery or scrape.
+#: At most this many queues get their own delivery counter: at their first delivery, or when a scrape names them.
 QUEUES_COUNTED_MAX = 1_000
 
 

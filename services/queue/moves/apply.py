@@ -115,7 +115,7 @@ def _target_of(store: QueueStore, to: str, message: Message) -> Queue | FailureR
 
 
 def _kept(context: ApplyContext, message: Message, to: Queue) -> Details:
-    """Returns the optional fields that a message keeps in `to`. Clears its `source` queue if that queue is `to`."""
+    """Returns the details that a message keeps. Clears `source` (where it was dead-lettered) if that is `to`."""
     details = message.details or NO_DETAILS
     source = "" if details.source == to.name else details.source
     dedup_id = details.dedup_id if context.version >= REQUEUE_SINCE else ""

@@ -115,9 +115,10 @@ class QueueStore(QueueContents):
         if not unseen and context.version >= UNANSWERED_SINCE:
             before, count = 0 if back.details is None else back.details.unanswered, 0
             if is_late or is_abandoned:
-                # After `SUSPECT_UNANSWERED` timeouts or disconnects in a row, a message is "suspect": it may crash
-                # consumers, so they process it alone. Also make it suspect if only one delivery remains. Otherwise a
-                # crash caused by another message could turn this one into a dead letter.
+                # After `SUSPECT_UNANSWERED` timeouts or disconnects in a row, a message is "suspect": it may be
+                # crashing its consumers. A consumer processes such a message without other messages.
+                # The message also becomes suspect if only one delivery remains. Otherwise another message could
+                # crash the consumer during that last delivery, and this message would become a dead letter.
                 is_last = deliveries + 1 == settings.max_deliveries
                 count = SUSPECT_UNANSWERED if is_last else min(before + 1, SUSPECT_UNANSWERED)
             if count != before:

@@ -24,8 +24,8 @@ TIME_MS_MAX, LONG_TIME_MS_MAX = 15, 1000
 SLICE_S = 0.005
 #: The unit, in seconds, in which `StagedChanges.script_steps` counts the time that scripts have used.
 STEP_S = 1e-7
-#: Reading the thread's CPU clock is slow, so it is done only in two cases: when a script may run longer than
-#: `QUICK_SCRIPT_S`, and after a `redis.call` that took longer than `QUICK_CALL_S`.
+#: Reading the thread's CPU clock is slow. So it is read only once a script's estimated run time exceeds
+#: `QUICK_SCRIPT_S`, or after a `redis.call` that took longer than `QUICK_CALL_S`.
 QUICK_SCRIPT_S, QUICK_CALL_S = 1e-3, 1e-4
 #: Maximum memory of a script. The same limit applies to the total size of the replies that the script gets.
 MEMORY_BYTES_MAX = 16 << 20
@@ -56,7 +56,7 @@ class Interpreter:
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
-        #: Callbacks must not keep their own reference to the runtime. Otherwise `_ended` could not free it.
+        #: Callbacks must not keep their own reference to this runtime, so that it can be freed after a fatal error.
         self._lua: LuaRuntime | None = None
         #: The functions of `sandbox.lua` that run a script and check a script.
         self._functions: tuple[Any, Any]
