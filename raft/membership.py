@@ -81,7 +81,7 @@ class Membership:
         """
         if self._node.closed is not None:
             raise self._node.closed
-        #: `asked`: any attempt so far may have made the change. `before`: an attempt before the current one may have.
+        #: True if an attempt may have made the change. `before` is the value from before the current attempt.
         asked = False
         try:
             async with asyncio.timeout(CHANGE_SECONDS_MAX) as bound:
@@ -112,7 +112,7 @@ class Membership:
 
         Args:
             life: a unique id for the group. The change stores it if the group has no id yet.
-            known: the highest log format version that the member supports, if its join request has just stated it.
+            known: the highest log format version that the member supports. Given only when the member asks to join.
         """
         node = self._node
         give_up = self._time() + CHANGE_SECONDS_MAX if give_up is None else give_up

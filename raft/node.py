@@ -55,7 +55,8 @@ CLOSED_TOPIC = "raft.closed"
 PEER_LOST_TOPIC = "raft.peer_lost"
 #: Time limit for a stopping node to run `shutdown_hooks` and to finish its pending commands.
 DRAIN_SECONDS_MAX = 1.0
-#: While this many disk operations are queued, `write` drops outgoing messages that only wait for earlier writes.
+#: While this many disk operations are queued, an outgoing message that would have to wait for them is dropped,
+#: unless it comes with a write of its own.
 DISK_WAITING_MAX = 1_000
 _BARRIER = Persist(hard_state=None, entries=())
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
@@ -136,7 +137,7 @@ class RaftNode(Driver):
         self.stalls = 0
         self._alarm = Alarm(clock_ms, self.wake)
         self._wake_ms = min(WAKE_MS, self._stall_ms // 2)
-        #: Cached expiry of the read lease (see `may_serve_locally`). Reset to 0 whenever the lease could change.
+        #: The last computed time until which this node may serve cached values. Reset to 0 whenever it could change.
         self._serves_until_ms = 0
         self.started_ms = clock_ms()
         #: The error for new requests after the node has closed; None while it accepts requests.
@@ -284,7 +285,7 @@ class RaftNode(Driver):
         if self._has_ended:
             return None
         key = (message.sender, message.sequence)
-        # A pending request with the same key dates from before the peer restarted. End that request without a reply.
+        # If a request with this key is still pending, the peer sent it before a restart. End it without a reply.
         if (earlier := self._rpcs.pop(key, None)) is not None:
             settle(earlier, None)
         future: asyncio.Future[Message | None] = self._loop.create_future()
@@ -337,8 +338,8 @@ class RaftNode(Driver):
     async def _drain(self) -> None:
         """Runs `shutdown_hooks` and waits for the pending commands, within a time limit.
 
-        Without this wait, a queue message could be marked as delivered although its consumer never got the
-        response. The leader later cancels the requests that remain open, such as those that wait for a lock.
+        Without this wait, a pending command could mark a queue message as delivered, but its consumer would get no
+        response. Requests that stay open, such as a request that waits for a lock, are cancelled later by the leader.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_SECONDS_MAX):
@@ -350,7 +351,7 @@ class RaftNode(Driver):
     def admit(self, term: Term, vote: NodeId) -> None:
         """Lets this empty node participate, starting in `term` with its vote set to `vote`."""
         self.core.admit(term, vote, self.now_ms())
-        # Keep `vote` out of the election history. It is not a real vote, and only stops the node from voting twice.
+        # Restart the election history, so that it omits `vote`. That is no real vote: it only prevents a second one.
         self.elections = ElectionRecords(self.core)
         self.admitted = True
         self.wake()

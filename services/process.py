@@ -69,7 +69,7 @@ class Process:
         try:
             return run(self._serve_and_report())
         except BaseException as error:
-            # Catch SystemExit, too. Any task could raise it, and the process might then exit with the success code 0.
+            # Catch SystemExit, too. Otherwise a task that raises it could end the process with the success code 0.
             logger.critical("an unexpected error ended the event loop", exc_info=error)
             return self._report(error)
 

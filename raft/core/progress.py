@@ -12,7 +12,7 @@ from mufakat_server.raft.core.types import Index
 
 #: Number of send times stored per peer. Dropping the oldest is safe: the last contact can then only seem older.
 SEND_TIMES_MAX = 256
-#: After a peer's client has waited for a commit, the leader reports new commits to that peer promptly for this long.
+#: The leader sends new commit indexes to a peer promptly if a client has waited on that peer within this time.
 NOTIFY_MS = 1_000
 
 
@@ -75,15 +75,15 @@ class Progress:
         self.snapshot_failed = False
         #: Highest commit index sent to the peer.
         self.commit_sent: Index = 0
-        #: The leader immediately reports commits up to this index, because clients on the peer wait for them. A new
-        #: leader does not know which clients wait, so the initial value covers its whole log, including the no-op.
+        #: Clients on the peer wait for the entries up to this index, so the peer is told at once when they commit.
+        #: A new leader does not know what they wait for, so it starts with its whole log, including its no-op entry.
         self.commit_wanted: Index = next_index
-        #: Until this time, commits above `commit_wanted` are reported after a short delay (`commit_notice_ms`).
+        #: Until this time, the peer is told of other commits after a short delay. Later, it waits for a heartbeat.
         self.notify_until_ms = now_ms + NOTIFY_MS
         #: Time at which a delayed commit notice is due, or None.
         self.commit_notice_due_ms: int | None = None
-        #: The response to a write is withheld while a node may still serve the old value (`raft.core.leases`). A
-        #: numbered *release* tells the peer which responses it may send. This is the number of the last release sent.
+        #: The response to a write is withheld until no node can still serve the old value from its cache. The leader
+        #: then sends the peer a numbered *release*, which allows the response. This is the last release number sent.
         self.release_sent = 0
         #: The last release sent allowed the responses to all entries up to this index.
         self.released_index: Index = 0
@@ -93,7 +93,7 @@ class Progress:
         self.acked_sent_ms = now_ms
         #: Time when the peer last acknowledged new entries or snapshot chunks, on the leader's clock.
         self.advanced_ms = now_ms
-        #: The leader may throttle proposals until this time, so that this peer can catch up. None until it does so.
+        #: The leader may throttle proposals until this time, so that this peer can catch up. None before throttling.
         self.slows_until_ms: int | None = None
         #: The applied index that the peer last reported.
         self.applied_index: Index = 0
@@ -214,8 +214,8 @@ class Progress:
             self.probe_sent = True
 
     def take_loss_check(self, now_ms: int, pause_ms: int) -> bool:
-        """Returns True if the leader may check for lost messages now, at most once per `pause_ms`. A check sends a
-        message, and a reply without progress triggers another check. Without the pause, this could loop forever."""
+        """Returns True if the leader may check for lost messages now, at most once per `pause_ms`. Without the pause,
+        a check could send a message, the reply to it could trigger the next check, and so on forever."""
         if now_ms < self.loss_check_due_ms:
             return False
         self.loss_check_due_ms = now_ms + pause_ms

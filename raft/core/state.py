@@ -1,11 +1,10 @@
 """Holds a node's role, term, vote and leader. No other module changes them.
 
-A role transition that is not in `LEGAL_TRANSITIONS` is a bug, and raises an error that lists the recent
-transitions.
+An illegal role change is a bug, and raises an error that lists the recent changes. A node returns to FOLLOWER if it
+sees a higher term, hears from the leader of its term, loses a pre-vote or an election, or as leader loses its
+quorum. It skips PRE_CANDIDATE if PreVote is off, or if it receives TimeoutNow.
 
-    FOLLOWER ──timeout──> PRE_CANDIDATE ──pre-vote won──> CANDIDATE ──won──> LEADER
-        ^                       │ (without PreVote, or on TimeoutNow: straight to CANDIDATE)
-        └──────── higher term, a leader of this term, a lost vote, lost quorum ──────────┘
+    FOLLOWER ──timeout──> PRE_CANDIDATE ──pre-vote won──> CANDIDATE ──election won──> LEADER
 """
 
 from collections import deque
@@ -47,7 +46,7 @@ class ServerState:
         self.hard_state = hard_state
         #: Leader of `term`, as far as this node knows.
         self.leader: NodeId = NO_NODE
-        #: Number of elections started and of leader changes seen since this core was created.
+        #: How many elections this node has started, and how many leader changes it has seen, since its own start.
         self.elections = 0
         self.leader_changes = 0
         self._history: deque[tuple[Role, Role, Term]] = deque(maxlen=16)

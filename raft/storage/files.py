@@ -25,7 +25,7 @@ except ImportError:  # On Windows nodes run in Docker, but the CLI must still be
 
 #: Errors that mean that the disk is full. They leave existing data unchanged.
 DISK_FULL_ERRNOS = frozenset({errno.ENOSPC, errno.EDQUOT})
-#: `preallocate` writes zeroes to at most this many bytes at the end of the reserved space.
+#: When space is reserved for a file, at most this many bytes at the end of that space are written as zeroes.
 ZEROED_BYTES_MAX = 1024 * 1024
 
 

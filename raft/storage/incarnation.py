@@ -2,7 +2,7 @@
 
     INCARNATION     the *incarnation*: a random id of this directory (32 hex digits). The Raft configuration
                     stores each member's incarnation.
-    LIFE            the *group identity*: a unique id of the group. Written after its log entry is committed.
+    LIFE            the *group identity*: a unique id of the group. Written once the id is committed in the log.
     VERSION         the log version (set of supported commands) with which the log began; 1 if the file is missing
     *.new           a temporary file that is synced and then renamed; ignored if a crash leaves it behind
 

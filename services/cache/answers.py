@@ -73,7 +73,7 @@ class Hit(Answer, kw_only=True):
 
 
 class NotFound(NotDone, kw_only=True):
-    """The key does not exist. If the read set `wait` or `lease_ttl`, the response has `lease`: this client may
+    """The key does not exist. If the request had `wait` or `lease_ttl`, the response has `lease`: this client may
     compute the value. If another client already has that lease, the response has `filling` instead."""
 
     reason: Literal["not_found"] = "not_found"
@@ -192,7 +192,7 @@ Found = dict[str, Any]
 
 def hit_of(coherence: Coherence, line: Line, share: int = 1) -> Found:
     """Returns the read result for a line that this node serves from its own memory (a local hit). `share` is the
-    number of values in the response. The more values there are, the less of each Redis collection is shown."""
+    number of values in the response: the limits on how much of a Redis collection is shown are divided by it."""
     state = line.directory.state_of(coherence.node_id)
     value = Raw(line.value if type(line.value) is bytes else json_of(line.value, share))
     return {"hit": True, "val": value, "state": state, "version": line.version, "source": "local"}

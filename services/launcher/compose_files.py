@@ -52,7 +52,7 @@ def volume_prefix(topology_name: str) -> str:
 
 
 def address(node: Node, port_offset: int) -> str:
-    """Returns a node's address in the container network. `port_offset` applies only to ports on the host."""
+    """Returns a node's address in the container network. Its port there is the host port minus `port_offset`."""
     return f"{node.id}:{node.client_port - port_offset}"
 
 

@@ -1,9 +1,9 @@
 """Tells all nodes what this node's Redis clients wait for, through a replicated table, and reads that table.
 
-A row maps (node, kind, name) to a number. For a channel or a pattern, the number counts the node's subscribers.
-For a key with blocked commands, it is the time at which the first client began to wait. Rows of disconnected nodes
-are ignored. A node rechecks its own rows after each entry that changes them, and after loading a snapshot. This
-repairs the rows after a restart or a lost entry.
+A row maps (node, kind, name) to a number. If the kind is a Pub/Sub channel or pattern, the number counts the node's
+subscribers. If it is a key that commands such as `BLPOP` wait for, the number is the time at which the first client
+began to wait. Rows of disconnected nodes are ignored. A node compares its rows with its actual clients after each log
+entry that changes the rows, and after loading a snapshot. This repairs the rows after a restart or a lost entry.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.replicated.envelope import propose
 
-#: Maximum memory for a node's subscriptions and blocked commands, and the bytes added for each channel or key name.
+#: The memory limit for a node's subscriptions and blocked commands, and the overhead counted per channel or key.
 WAITING_BYTES_MAX, NAME_OVERHEAD_BYTES = 64 << 20, 500
 ROWS_PER_ENTRY_MAX = 500
 

@@ -23,8 +23,8 @@ from mufakat._link import Undo
 from mufakat.backoff import Backoff
 from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Refused, Unavailable
 
-#: Timeout for a request that does not wait for other clients. It is under a second, but survives a restart of the
-#: cache's leader: a new leader delays writes for 0.65 s, until the old read leases have expired.
+#: Timeout for a request that does not wait for other clients. It is under a second, but long enough for a restart
+#: of the cache's leader: the new leader delays writes for 0.65 s, until the nodes' read leases have expired.
 ANSWER_SECONDS = 0.85
 #: Timeout per node. If one node hangs, enough time remains to try the next node.
 NODE_TIMEOUT_SECONDS = 0.25
@@ -60,7 +60,7 @@ class Breaker:
         self._probe_request = operation, body
         self._available = asyncio.Event()
         self._available.set()
-        #: The timeouts of the calls that have waited over `PROBE_AFTER_SECONDS`. An outage fires them immediately.
+        #: One timeout per call that has waited over `PROBE_AFTER_SECONDS`. In an outage, they all expire at once.
         self._slow_calls: set[asyncio.Timeout] = set()
         self._probe_task: asyncio.Task[None] | None = None
         #: True while a probe is in flight.
@@ -205,7 +205,7 @@ def _is_outage(error: MufakatError) -> bool:
 
 
 def _is_client_wide(error: MufakatError) -> bool:
-    """Returns True if all requests of this client would get this error. A forbidden key prefix does not count."""
+    """Returns True if all requests of this client would get this error, and not only those for certain keys."""
     return error.reason in CLIENT_WIDE_REASONS and "prefixes" not in error.facts
 
 

@@ -73,7 +73,7 @@ class Site:
     async def ask_all(self, *operations: str, **body: Any) -> list[NodeResponses]:
         """Calls each operation on every node. Returns one mapping per operation, sorted by node id.
 
-        Put `node.status` first to include nodes that the gateway does not know. Its response lists the members.
+        If the first operation is `node.status`, members that it lists but the gateway does not know are called too.
 
         Raises:
             NoCluster: no node can be reached.
@@ -85,7 +85,7 @@ class Site:
             nodes = sorted(gateway.nodes)
             found = await asyncio.gather(*(self._ask(gateway, node, operations, body) for node in nodes))
             answers = dict(zip(nodes, found, strict=True))
-            # The gateway does not know nodes that joined other groups later. Reach each via a node that lists it.
+            # The gateway may not know new members of groups that it is not in. Reach each via a node that lists it.
             added = {
                 node: via for via, (first, *_) in answers.items() for node in _members_in(first) if node not in nodes
             }

@@ -21,7 +21,7 @@ class RecentLines(ChunkedDict[Line]):
         return self.parts[hash(key) & PART_MASK].get(key)
 
     def put(self, line: Line, before: Line | None) -> None:
-        """Adds `line` as the most recently used line, replacing `before`. Inlines the base class for speed."""
+        """Adds `line` as the most recently used line, replacing `before`. Repeats base class code for speed."""
         key, index = line.key, line.touched
         self.parts[hash(key) & PART_MASK][key] = line
         if before is None:

@@ -216,7 +216,7 @@ def _rules(kind: type[Struct], properties: Mapping[str, Schema]) -> Iterator[Sch
 
 
 def _given(properties: Mapping[str, Schema], name: str) -> Schema:
-    """Returns a schema that matches if the field is set. Null, false and "" mean unset, except in a `Raw` field."""
+    """Returns a schema for "the field is set". Null, false and "" mean unset, unless any JSON is allowed."""
     schema = properties[name]
     if schema.get("type") == "boolean":
         return {"required": [name], "properties": {name: {"const": True}}}
@@ -281,7 +281,7 @@ def choices_in(kind: type[Struct]) -> tuple[tuple[str, ...], ...]:
 
 
 def is_ignored(kind: type[Struct], field: Any) -> bool:
-    """Returns True if the server accepts but ignores the field: an optional `Raw` field outside of `choices_in`."""
+    """Returns True for a field that the server ignores: it is optional, takes any JSON and excludes no other."""
     is_anything = field.type is Raw and not field.required
     return is_anything and not any(field.encode_name in choice for choice in choices_in(kind))
 

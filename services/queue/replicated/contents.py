@@ -4,8 +4,8 @@ A message changes only in `add` (or `add_one`), `move` and `drop`. These keep th
 counts and the deadline calendar consistent. Nothing here reads a clock: time is an argument.
 
 A queue has one *lane* per priority, with the ids of the ready messages in delivery order. A *message group* is
-delivered in order, as in SQS FIFO, so only one of its messages is in a lane: the *active* message. `activate_groups`
-adds the next one only after the command, so that the lanes do not change while a command iterates over them.
+delivered in order, as in SQS FIFO, so only one of its messages is in a lane: the *active* message. A command may
+be iterating over the lanes, so a group's next message joins its lane only after the command has ended.
 
 *Details* are a message's optional fields. A *redrive* makes dead letters ready again. An *entry* is a Raft log entry.
 """
@@ -38,7 +38,7 @@ from mufakat_server.services.queue.replicated.state import Queue, QueueSettings,
 from mufakat_server.services.queue.schedules.state import Schedules
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
-#: From this version of the log format on, a redriven or moved message keeps its `dedup_id` and is last in its group.
+#: From this log version on, a redriven or moved message keeps its `dedup_id` and goes to the end of its group.
 REQUEUE_SINCE = 8
 
 
@@ -73,7 +73,7 @@ class QueueContents:
         self.forget_at_ms = 0
         #: True if the last entry did not delete all idle queues. The next entry continues.
         self.has_more_idle = False
-        #: Number of expired messages that this entry may still drop. Older log versions reset it for each command.
+        #: Number of expired messages that this entry may still drop. In older log versions, the limit is per command.
         self.expiry_budget = 0
         #: Message groups that may need a new active message (a dict as an ordered set).
         self.changed_groups: dict[tuple[Queue, str], None] = {}
@@ -206,7 +206,7 @@ class QueueContents:
             self.calendar.set(message_id, deadline_ms)
 
     def drop(self, queue: Queue, message_id: int, message: Message) -> bool:
-        """Removes a message, but not its id from the lane (see `remove`). Returns True if the id is in a lane."""
+        """Removes a message. Returns True if its id is in a lane; this method does not take the id out of it."""
         deadline_ms = message.deadline_ms
         if deadline_ms:
             self.calendar.clear(message_id, deadline_ms)
@@ -292,7 +292,7 @@ class QueueContents:
         if message.state != DEAD and (dedup_id := message.details.reserved_id):
             queue.ids.reserve_until_done(dedup_id, message_id)
         if message.state == READY:
-            # Groups are served in the order of `changed_groups`. A delayed message must not add its group too early.
+            # Groups are served in the order in which they are noted. A delayed message must not get its group ahead.
             self._note_group(queue, message)
 
     def _move_details(self, queue: Queue, message_id: int, new: Message) -> None:

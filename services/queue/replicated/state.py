@@ -1,7 +1,7 @@
 """The state of one queue: its settings, its counters and the delivery order of its ready messages.
 
 A `Queue` holds only message ids. The messages themselves are in the *store*, which holds the state of all queues. The
-store makes all decisions and reports each change. The `Queue` only updates its counts and id sets.
+store makes all decisions and tells the `Queue` about each change, so that the `Queue` can update its counts and ids.
 
 Higher priorities are delivered first. Within a priority, requeued messages come first, oldest first, because they
 were already at the front. The other messages follow in the order in which they became ready.
@@ -207,7 +207,7 @@ class Queue:
 
     @property
     def shown_bytes(self) -> int:
-        """The size that the statistics report. A subclass that emulates the old release counts only the payloads."""
+        """The size that the statistics report. For logs of an old release, a subclass counts only the payloads."""
         return self.bytes
 
     def exceeded_limit(self, count: int, size: int) -> str | None:
