@@ -108,7 +108,7 @@ class DiskQueue:
         #: Number of `submit` calls whose callback has not run yet.
         self._waiting = 0
         self._futures: set[asyncio.Future[Any]] = set()
-        #: An item that `_gather` took from the log queue but could not add to the batch. Log thread only.
+        #: A task or None that was taken from the log queue while collecting a batch. It is next. Log thread only.
         self._put_back: list[_Task | None] = []
         #: True if the log was written to since it was last sealed. Log thread only.
         self._unsealed = False
@@ -166,7 +166,7 @@ class DiskQueue:
         return self._enqueue(self._snapshot_queue, call)
 
     async def close(self) -> None:
-        """Finishes the submitted writes, aborts a snapshot in progress, seals the log and releases the directory.
+        """Finishes the submitted writes, aborts a snapshot in progress, seals the log and unlocks the data directory.
         Hangs if the disk hangs, so the caller must apply a timeout."""
         if self._closing.is_set():
             return

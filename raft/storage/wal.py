@@ -64,8 +64,8 @@ class Wal:
         segment_bytes: int,
         random: Random = SYSTEM_RANDOM,
     ) -> None:
-        """Opens the log that `read_log` returned, or creates a new log. Truncates a torn last write, and makes the
-        recovered data durable. Raises DiskFull if there is no space for the first segment."""
+        """Opens the recovered log, given as `contents`, or creates a new log. Truncates a torn last write, and makes
+        the recovered data durable. Raises DiskFull if there is no space for the first segment."""
         assert SEGMENT_BYTES_MIN <= segment_bytes <= FILE_BYTES_MAX // 2, f"segments of {segment_bytes} bytes"
         self._files = files
         self._directory = directory
@@ -75,9 +75,9 @@ class Wal:
         self._segments: list[Segment] = contents.segments
         #: Writer of the last segment, or None after `close`.
         self._writer: SegmentWriter | None = None
-        #: Size of the last segment at its creation. No new segment is started while it still has this size.
+        #: Size of the last segment at its creation. Until the segment grows, it accepts even an oversized batch.
         self._start_bytes = 0
-        #: True if nothing was written since the last SEAL record (see `seal`) or since the segment was created.
+        #: True if the segment is new, or ends with a SEAL record, which proves that the last batch is complete.
         self._sealed = False
         self._guard = FailureGuard()
         #: Bytes of entries after the newest snapshot.
@@ -242,7 +242,7 @@ class Wal:
         previous = self._segments[-1] if self._segments else None
         sequence = previous.sequence + 1 if previous is not None else 1
         if self._writer is not None:
-            # Trimming also syncs the old segment. Its size must be durable, because the new segment records it.
+            # Free the old segment's unused space and sync. Its size must be durable, as the new segment records it.
             self._writer.trim()
         seed = self._random.getrandbits(32)
         start = self._encode_start(sequence, previous.size if previous is not None else 0, seed)

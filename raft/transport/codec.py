@@ -78,7 +78,7 @@ _ENTRY_FIELDS = attrgetter("term", "time_ms", "kind", "data")
 #: The header of a frame: the msgpack marker "array 16", followed by the number of messages.
 _FRAME_HEAD, _LIST_OF = Layout(">BH"), 0xDC
 FRAME_HEAD_BYTES = _FRAME_HEAD.size
-#: Number of fields in a `JoinReply` of the old release `fc3f489`, which lacks `commit_index` and `begins`.
+#: Number of fields in a `JoinReply` of "version 0", the old release `fc3f489`. Later releases added two fields.
 _VERSION_0_REPLY_FIELDS = 5
 
 _Message: Any = (
@@ -106,7 +106,7 @@ def _to_wire(message: PeerMessage) -> Any:
         row = [AppendEntries.__struct_config__.tag, *astuple(message)]
         row[1 + _ENTRIES_AT] = tuple(map(_ENTRY_FIELDS, message.entries))
         if not message.time_ms:
-            # Old releases cannot decode the last field, `time_ms`. Messages to them have 0 there, so omit a 0.
+            # Omit the last field, `time_ms`, if it is 0. The caller sets 0 for old releases, which lack this field.
             del row[-1]
         return row
     if type(message) is InstallSnapshot:
@@ -222,8 +222,8 @@ def encode_admission_request(request: JoinRequest) -> bytes:
 def encode_admission_reply(reply: JoinReply, *, to_version0: bool = False) -> bytes:
     """Encodes a join reply. Omits `begins` if it has its default, because earlier releases do not know that field.
 
-    Set `to_version0` if the requester runs the old release `fc3f489`, which cannot decode the newer fields. If this
-    node has data, it then omits these fields. Otherwise the requester would miss the reply and create a second group.
+    Set `to_version0` if the requester runs the old release `fc3f489`, which cannot decode the newer fields. They
+    are then omitted if this node has data: a requester that cannot read such a reply could create a second group.
     """
     values = astuple(reply)
     if to_version0 and reply.verdict != EMPTY:

@@ -7,9 +7,9 @@ Recovery replaces the group's data directory in three steps. For a group whose d
     3. Rename `lock.recovering-TIME` to `lock`.
 
 An interruption before step 2 changes nothing. After an interruption between steps 2 and 3, `finish_recovery` does
-step 3. A node that starts in between does not create an empty `lock` directory (`raft.storage.side_directories`).
+step 3. Until then, the node refuses to start, so that it does not create an empty `lock` directory.
 
-The group gets a new identity (`life`, see `raft.group_identity`), so it rejects nodes that still have the old data.
+The group gets a new identity, called its *life*, so that it rejects nodes that still have the old data.
 Counters such as fencing tokens jump forward, because the lost nodes may have issued values that this disk lacks.
 """
 
@@ -55,7 +55,7 @@ def plan_recovery(disk: Disk, node: NodeId) -> Recovery:
     Raises:
         RestoreRefused: the clock is wrong.
     """
-    # `restored_life` expects the checksum of a backup. There is no backup here, so pass a random number.
+    # A new identity normally includes the checksum of the restored backup. With no backup, use a random number.
     life = restored_life(secrets.randbits(32))
     jump = CounterJump.since(disk.written_us, life)
     disk.machine.inner.skip_numbers(jump.skipped, jump.floor)

@@ -8,7 +8,7 @@ from mufakat_server.services.redis.errors import not_an_integer, syntax_error
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.values import NUMBER_MAX, whole_number
 
-#: `sum_text` rejects operands whose decimal exponent is above 300 or below -300.
+#: A float increment, such as `INCRBYFLOAT`, rejects operands whose decimal exponent is above 300 or below -300.
 _DIGITS_MAX = 300
 #: A sum keeps 17 digits after the decimal point.
 _SUM_DIGITS = Decimal(1).scaleb(-17)

@@ -35,7 +35,7 @@ class Command:
     on_staged: OnStaged | None = None
     on_session: OnSession | None = None
     is_queued: bool = True
-    #: Arguments per item (2 for `HSET`, 1 for `SADD`) if a very large command may be split into parts. Otherwise 0.
+    #: Arguments per item (`HSET`: 2, `SADD`: 1), for running a huge command as several smaller ones. 0: never split.
     item_words: int = 0
     #: The arity of each subcommand, if the command has some.
     subcommands: Mapping[bytes, int] | None = None
@@ -85,8 +85,8 @@ def data(
     subcommands: Mapping[bytes, int] | None = None,
 ) -> Callable[[OnStaged], OnStaged]:
     """Registers a command that works on keys. Such a command also works in pipelines, `MULTI` and scripts.
-    `is_admin` marks a command that affects whole databases, like `FLUSHDB`. If an admin command is also registered
-    with `connection`, the function registered there must be a coroutine."""
+    `is_admin` marks a command that affects whole databases, like `FLUSHDB`. If such a command also has an
+    `on_session` function, that function must be a coroutine, because the session always awaits it."""
 
     def add(run: OnStaged) -> OnStaged:
         right: Right = "admin" if is_admin else "client" if writes else "reader"

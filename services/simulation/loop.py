@@ -116,7 +116,7 @@ class Process:
         return self.clock.monotonic_us(self.loop.now_us) / 1_000_000
 
     def now_ms(self) -> int:
-        """Returns the clock for Raft elections and leases. It omits idle time that `WorldLoop.skip` jumped over."""
+        """Returns the clock for Raft elections and leases. It omits idle time that the simulation skipped."""
         return (self.clock.boottime_us(self.loop.now_us) - self.loop.skipped_us) // 1000
 
     def call_soon(self, callback: Callable[..., Any], *arguments: Any) -> asyncio.Handle:
@@ -200,7 +200,7 @@ class Process:
 
 
 class WorldLoop(asyncio.AbstractEventLoop):
-    """The event loop of a simulation. Set `network` before using sockets, and `run_on_thread` before threads."""
+    """The event loop of a simulation. Sockets need the attribute `network`, and threads need `run_on_thread`."""
 
     def __init__(self, random: Random) -> None:
         self.random = random
@@ -208,7 +208,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
         self.now_us = 0
         #: The part of `now_us` that was idle time and was skipped (`services.simulation.skipping`).
         self.skipped_us = 0
-        #: The true time at which the current `run_while` gives up.
+        #: The true time at which the current run of the loop reaches its time limit. None if it has no limit.
         self.until_us: int | None = None
         #: Number of callbacks that have run.
         self.events = 0

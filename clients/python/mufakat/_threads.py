@@ -23,7 +23,7 @@ from mufakat.errors import Unavailable
 
 Result = TypeVar("Result")
 
-#: The thread that called the sync client. The call runs as a task in another thread, which reads this variable.
+#: The thread that called the sync client. The call runs in the event loop thread, and looks up its caller here.
 THREAD: ContextVar[object] = ContextVar("mufakat_thread", default=None)
 
 OWN_THREAD_ERROR = (
@@ -86,7 +86,7 @@ class Portal:
         #: The first call starts the thread.
         self._thread: Thread | None = None
         self.is_stopped: bool = False
-        #: Guards `_thread` and `is_stopped`. Reentrant, because garbage collection can call `begin` inside `begin`.
+        #: Guards `_thread` and `is_stopped`. Reentrant, because a finalizer may start a coroutine while it is held.
         self._lock = RLock()
 
     def run(self, work: Coroutine[Any, Any, Result]) -> Result:
@@ -106,8 +106,8 @@ class Portal:
         work: Callable[[Callable[[str], Coroutine[Any, Any, Result]]], Coroutine[Any, Any, Result]],
         function: Callable[[str], Result],
     ) -> Result:
-        """Runs the coroutine `work(call)` like `run`. Inside it, `await call(x)` runs `function(x)` in the thread
-        that called `run_with`. An error in `function` cancels the coroutine."""
+        """Like `run`, but the coroutine can have the blocking `function` run in the caller's thread. To allow that,
+        `work` receives an async wrapper of `function`. An error in `function` cancels the coroutine."""
         if current_thread() is self._thread:
             raise RuntimeError(OWN_THREAD_ERROR)
         asked: SimpleQueue[tuple[str, asyncio.Future[Result]] | None] = SimpleQueue()

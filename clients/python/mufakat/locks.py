@@ -1,10 +1,10 @@
 """Distributed locks with automatic renewal.
 
-    waiting ──granted──> held ──renewed after each third of its TTL──> released
-                          └──not renewed in time, or release forced──> lost: the `async with` block is cancelled
+The client renews a held lock after each third of its TTL. The lock is *lost* if it is not renewed in time, or if
+another client releases it by force. The `async with` block of a lost lock is cancelled. If renewals fail, this
+happens slightly before the TTL ends, so that the block stops before another owner can get the lock.
 
-If renewals fail, the client treats the lock as lost slightly before the TTL ends. The block thus stops before another
-owner can get the lock. Each asyncio task is a separate owner, so two tasks of one process exclude each other.
+Each asyncio task is a separate owner, so two tasks of one process exclude each other.
 
 A lock can have a *period*, a label such as `2026-12-20`, for work that must run only once. When that work has
 finished, the period is marked as *done*, and later attempts to lock it raise `AlreadyDone`.
@@ -37,8 +37,8 @@ RENEWED_SHARE = 1 / 3
 ASKED_SHARE = 0.15
 #: Renewal times are rounded up to this fraction of the renewal interval, so that renewals are batched.
 TOGETHER_SHARE = 0.1
-#: If the grant of a lock arrives late (after a third of the TTL), the client asks again to restart the TTL. After
-#: this many late grants in a row, the client backs off.
+#: If a lock is granted more than a third of the TTL after the request, the client repeats the request to restart
+#: the TTL. After this many late grants in a row, the client pauses before the next request.
 ASKED_AT_ONCE = 2
 #: How long leaving an `async with` block waits for the release. A slower release continues in the background.
 RELEASE_SECONDS = 2.0
@@ -167,7 +167,7 @@ class Held(Holder):
             for key in self.tokens:
                 self._client.owners.end(self._asker, key)
             if not self.lost and done:
-                # Wait until the cluster confirms `done`. If the process exited earlier, the work could be repeated.
+                # Wait for the confirmation: if the process exits before `done` is stored, the work may run again.
                 await self._client.see_through(self._end_period(), self._until_s - now_s())
                 if not self._is_done:
                     self._lost.set()
@@ -284,7 +284,7 @@ class Lock:
         self._mode: dict[str, object] = {"mode": "shared" if shared else "exclusive"}
         if slots is not None:
             self._mode = {"slots": slots, "take": take}
-        #: Task `id` -> its active `async with` block. `Body` references the task, so Python cannot reuse the `id`.
+        #: The active `async with` blocks, by `id(task)`. Each value keeps its task alive, so the id stays unique.
         self._entered: dict[int, tuple[Held, Body]] = {}
 
     async def acquire(self) -> Held:

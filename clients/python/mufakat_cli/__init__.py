@@ -7,13 +7,13 @@
     elections, findings       the election timeline of `watch`, and the checks of `doctor`
     running                   runs a program while a lock is held, or for each message of a queue
     guard, guarded            a helper process that stops the program of `lock run` when the lock ends
-    periods                   for `--once`, which runs a job once per period (such as a day): finds the period
+    periods                   finds the current period (such as a day) for a job that runs once per period (`--once`)
     live                      views that refresh, and `--watch`
     output                    prints tables, values and JSON, and escapes control characters
     values                    parses durations, commands and values
     errors                    errors and their exit codes
 
-This package is not part of `mufakat`, because importing `mufakat` imports aiohttp, which is slow.
+This package is separate from the library package `mufakat`, because that package imports aiohttp, which is slow.
 """
 
 #: The client commands and their summaries in `mufakat --help`. Each name is a module of this package that defines a

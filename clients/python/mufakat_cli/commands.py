@@ -1,8 +1,8 @@
 """Dispatches a command line to this package or to the server package.
 
-    lock, queue, cache ...   a module of this package (`COMMANDS`)
-    up, down, serve ...      the server package, if installed; it registers its commands in `GROUP`
-    --help, completion       both together
+    lock, queue, cache ...   a module of this package
+    up, down, serve ...      the server package, if installed; it registers its commands through an entry point
+    --help, completion       the commands of both packages
 
 Only the modules that the command needs are imported.
 """
@@ -188,8 +188,8 @@ def _print_versions(context: click.Context, _: click.Parameter, is_asked: bool) 
 
     has_server = any(distributions(name="mufakat-server"))
     server = running_version("mufakat-server") if has_server else ""
-    # The server's wheel contains a copy of the library, with the server's version. Programs import that copy only if
-    # the library is not installed separately.
+    # The server package includes a copy of the client library. Report the version that programs would import: the
+    # separately installed library if there is one, and otherwise that copy, which has the server's version.
     is_bundled = "mufakat_server" in Path(__file__).parts and not any(distributions(name="mufakat"))
     library = running_version("mufakat-server" if is_bundled else "mufakat")
     click.echo(f"mufakat, version {library}")

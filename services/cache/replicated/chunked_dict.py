@@ -12,8 +12,8 @@ from typing import Generic, TypeVar
 
 Value = TypeVar("Value")
 
-#: When a chunk has this many keys, the next log entry starts a new chunk. Small chunks keep `first()` fast, because
-#: a dict finds its first key by scanning past the slots of deleted keys.
+#: When a chunk has this many keys, the next log entry starts a new chunk. Small chunks make it fast to find the
+#: oldest key, because a dict finds its first key by scanning past the slots of deleted keys.
 CHUNK_MAX = 2_048
 
 
@@ -61,7 +61,7 @@ class ChunkedDict(Generic[Value]):
     def first(self) -> Value:
         """Returns the oldest value. The collection must not be empty."""
         while not self._chunks[0]:
-            # Remove the empty chunk. Keep `_starts[0]`, so that the new first chunk also starts at index 0.
+            # Remove the empty first chunk. The next chunk takes over its range, and so starts at log index 0.
             del self._chunks[0], self._starts[1]
         return next(iter(self._chunks[0].values()))
 

@@ -21,7 +21,7 @@ from msgspec import Struct
 from mufakat_server.common.wire import known_unpacker, pack_known
 from mufakat_server.services.cache.replicated.limits import COLLECTION_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES
 
-#: Limits of a packed leaf. A larger element gets its own leaf and is not packed, so that it is never copied.
+#: Limits of a packed leaf. An element above the byte limit gets its own unpacked leaf, so that it is never copied.
 LEAF_COUNT_MAX, LEAF_BYTES_MAX = 48, 4096
 CHILDREN_MAX = 32
 #: A snapshot stores the elements in rows of at most this size. A single larger element gets its own row.
@@ -56,7 +56,7 @@ class Collection(Struct, frozen=True, gc=False):
     root: _Node = _EMPTY
 
     def __len__(self) -> int:
-        """Returns the size in bytes that counts against the cache's limits. `count` is the number of elements."""
+        """Returns the size in bytes that is charged to the cache's limits, not the number of elements."""
         return COLLECTION_OVERHEAD_BYTES + self.root.size + ELEMENT_OVERHEAD_BYTES * self.root.count
 
     @property

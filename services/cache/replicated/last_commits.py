@@ -17,7 +17,7 @@ SENDERS_MAX = 1000
 #: The result for a late duplicate of an older commit. Nobody reads it, because the sender has already moved on.
 _LATE = {"ok": False, "reason": "overloaded", "detail": "This commit was replaced by a later one."}
 
-#: Event topic: one `Committed` for each commit that has a sender.
+#: The topic of the events that report the outcome of each sender's commits.
 COMMITTED_TOPIC = "cache.committed"
 
 

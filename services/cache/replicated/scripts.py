@@ -10,7 +10,7 @@ from typing import Any
 SCRIPTS_BYTES_MAX = 4 << 20
 #: Memory overhead per script.
 OVERHEAD_BYTES = 256
-#: Passed to `Scripts.load` in place of a script, to remove all scripts (`SCRIPT FLUSH`).
+#: Loading this value instead of a script removes all scripts (`SCRIPT FLUSH`).
 FLUSH = None
 
 

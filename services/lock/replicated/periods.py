@@ -1,7 +1,7 @@
 """Records, for each lock, the period whose work was completed most recently.
 
 A period is a label such as "2026-01-31" for work that must run only once. A client marks it as done by releasing the
-lock with the flag `done`. A record older than `KEPT_MS` is ignored, even if it is not removed yet. Each log entry
+lock with the flag `done`. A record older than 400 days is ignored, even if it is not removed yet. Each log entry
 removes a few old records, so unused keys disappear and the work per entry stays small.
 """
 

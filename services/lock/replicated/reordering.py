@@ -28,8 +28,8 @@ from mufakat_server.services.lock.replicated.graph import Search, path_to
 from mufakat_server.services.lock.replicated.records import Hold, Lock, Waiter
 from mufakat_server.services.lock.replicated.tables import LockTables
 
-#: Steps charged for each owner that is added to set 2, and for each waiter or hold that is examined. They reflect
-#: measured CPU cost. Never change them: replicas would disagree about which requests exceed the step limit.
+#: The cost in steps of adding an owner to set 2, and of examining a waiter or a hold. The values reflect measured
+#: CPU time. Never change them: replicas of different releases would disagree about which requests exceed the limit.
 STEPS_PER_HOLDER = 6
 STEPS_PER_WAITER = 4
 
@@ -69,7 +69,7 @@ class Reordering:
         return sorted(waiters, key=lambda waiter: ranks.get(waiter.owner, maxsize))
 
     def overtakes(self, waiter: Waiter) -> bool:
-        """Returns True if a waiter from `new_order` may have moved forward."""
+        """Returns True if the waiter's owner is in set 2, so that the new order may move the waiter forward."""
         return waiter.owner in self._waiters
 
     def _follow_holders(self) -> None:
@@ -137,7 +137,7 @@ class Reordering:
         """Returns the requester and all owners that wait for it, directly or indirectly."""
         tables, owners = self._tables, [self._request.owner]
         found, held_keys = set(owners), set[str]()
-        #: Each wait list is read once, from its end. By key: the unread part, and the `arrived_index` reached so far.
+        #: Each wait list is read once, backwards. By key: the unread waiters, and when the last one read had arrived.
         unread: dict[str, Iterator[Waiter]] = {}
         read_to: dict[str, int] = {}
         for owner in owners:

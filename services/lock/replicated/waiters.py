@@ -33,7 +33,7 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 FEWER_SEARCHES_SINCE = 7
 #: From this log version on, a request may move ahead of other waiters to avoid a deadlock.
 REORDERING_SINCE = 8
-#: Search steps per unit of work (`context.spend`). After enough units, the node yields to the event loop.
+#: This many steps of a deadlock search count as one unit of work. After enough units, the node lets other tasks run.
 STEPS_PER_WORK = 8
 
 
@@ -94,8 +94,8 @@ class Waiters(WaitLists):
         return granted_all(holds) if waiter.also else granted(holds[0])
 
     def _may_close_a_cycle(self, context: ApplyContext, waiter: Waiter) -> bool:
-        """Returns True if a deadlock search is needed. Each log version keeps its own rule for this. A search that
-        takes too many steps rejects the request, so skipping a search could change the result of an old entry."""
+        """Returns True if a deadlock search is needed. An old log entry must follow the rule of its own log version:
+        if its search took too many steps, the request was rejected, and skipping the search would now accept it."""
         if context.version >= BOUNDED_SINCE:
             return may_be_waited_for(self._tables, waiter)
         return context.version < FEWER_SEARCHES_SINCE or self._tables.may_close_a_cycle(waiter)
@@ -115,10 +115,10 @@ class Waiters(WaitLists):
     def _ask_again(self, context: ApplyContext, hold: Hold, command: Acquire | AcquireMany) -> Answer:
         """Grants a request for a lock that its owner already holds.
 
-        `hold.unheard` lists the granted requests whose clients may not have received the response. If all of them are
-        cancelled, the lock is released. If the list is not empty and this request has an id, the id is added, so
-        that cancelling only the earlier requests does not release the lock. The field `waiter` of the result links
-        the result to the hold. If the hold is cancelled, the result that was stored for retries is dropped.
+        `hold.unheard` has the ids of granted requests whose responses may not have arrived. If all these requests are
+        cancelled, the lock is released. This request's id, if any, is added to a non-empty list, so that cancelling
+        only the earlier requests keeps the lock. The result may be stored for retries. It names the waiter that got
+        the hold, so that the stored result can be dropped if a cancellation ends the hold.
         """
         if command.waiter and command.waiter in hold.unheard:
             # This is a duplicate of the request that acquired the hold.

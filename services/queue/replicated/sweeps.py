@@ -1,8 +1,8 @@
 """Applies the commands that process a whole queue in steps: purge, delete, and redrive (requeue the dead letters).
 
 Each log entry does one step. If its result has `"more": True`, the caller proposes the command again, with the
-`before_id` and `after_id` of that result. `after_id` is the last message id that was scanned. `before_id` is the next
-unused message id at the first step, so messages that are enqueued later are not affected. The state machine keeps
+`after_id` and `before_id` of that result. These bound the message ids that remain to be scanned. The first step sets
+`before_id` to the next unused id, so messages that are enqueued later are not affected. The state machine keeps
 nothing between steps. If the caller stops, the command stays unfinished.
 """
 
@@ -40,8 +40,8 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
     ttl_ms = queue.settings.message_ttl_ms
     ids = [each for each in sorted(set(command.ids)) if each in queue.dead] if command.ids else queue.dead
     moved = list(islice(takewhile(before_id.__gt__, ids), _most(context)))
-    #: Number of requeued messages that belong to no FIFO message group. Each wakes one consumer. Consumers for the
-    #: other messages are woken at the end of the log entry.
+    #: Number of requeued messages that are in no FIFO message group. This function wakes one consumer for each.
+    #: For messages in a group, the state machine wakes consumers later, when it finishes applying the log entry.
     alone = 0
     for message_id in moved:
         dead = store.messages.get(message_id)

@@ -42,7 +42,7 @@ async def subscribe(session: Session, arguments: Arguments) -> Any:
     word, names, parts = arguments[0].lower(), arguments[1:], session.call.context.parts
     kind = _KINDS[word]
     for name in names:
-        # Check that the client may access the name. For patterns and key events, each message is checked instead.
+        # Check access to the channel. For patterns and keyspace notifications, access is checked per message.
         if kind != PATTERN and not is_local(kind, name) and not name.startswith(KEY_EVENTS_PREFIX):
             session.call.check_key(name)
     is_counted = not _is_local(kind, names) and await parts[Channels].catch_up()
