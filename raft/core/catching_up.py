@@ -36,7 +36,7 @@ def would_exceed_budget(raft: Server, size: int) -> bool:
     """Leader: returns True if `size` more bytes of log would exceed the budget of a follower that is catching up."""
     log, bytes_max = raft.log, raft.config.catch_up_bytes_max
     if 4 * (log.memory_bytes + size) <= bytes_max:
-        # Fast path: throttling starts at a quarter of the budget, and even the whole log is smaller than that.
+        # Fast path: only a lag above a quarter of the budget is throttled, and the whole log is not that large.
         return False
     for progress in _catching_up(raft):
         behind = log.counted_bytes(progress.needed_index - 1, log.last_index)

@@ -123,10 +123,9 @@ class Leases:
         self._earlier_member_until_ms[node] = self.may_serve_until_ms(node)
 
     def on_heartbeat(self, commit_index: Index, now_ms: int) -> None:
-        """Leader: records the commit index at a heartbeat. To get a lease, a node must have applied the index that
-        was recorded at the second-last heartbeat.
-
-        Do not call this for ReadIndex heartbeats. They can be so frequent that no node would keep up and get a lease.
+        """Leader: records the commit index at a periodic heartbeat. A node gets a lease only if it has applied the
+        index that was recorded one heartbeat before the latest. Do not call this for the extra heartbeats of
+        ReadIndex rounds. They can be so frequent that no node would apply that index in time to get a lease.
         """
         self._commit_marks = ((commit_index, now_ms), self._commit_marks[0])
 
@@ -136,7 +135,8 @@ class Leases:
 
     @property
     def marked_ms(self) -> int:
-        """Leader: time of the second-last heartbeat. Leases must end within two lease durations of this time."""
+        """Leader: time of the heartbeat before the latest. No new lease may end later than two full lease durations
+        after this time."""
         return self._commit_marks[1][1]
 
     def earlier_member_until_ms(self, node: NodeId) -> int:

@@ -4,9 +4,9 @@ The journal is `restoring.json` (mode 0600) in the cluster's home folder. The st
 
     write a temporary folder per node -> write the journal -> give each folder its final name -> delete the journal
 
-While the journal exists, some nodes may have the restored data and others may be empty, so no node may start
-(`unfinished_restore`). Running `mufakat restore` again resumes the restore. `mufakat restore --abandon` deletes the
-restored folders, unless a node has already started on them.
+While the journal exists, some nodes may have the restored data and others may be empty, so no node may start.
+Running `mufakat restore` again resumes the restore. `mufakat restore --abandon` deletes the restored folders, unless
+a node has already started with that data.
 """
 
 import json

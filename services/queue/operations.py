@@ -311,7 +311,7 @@ async def cancel(call: Call, body: bodies.CancelBody) -> Cancelled | NotKept:
     answer = done_of(await call.replicate(bodies.cancel_of(body)), Cancelled)
     if isinstance(answer, Cancelled):
         for outcome, sent_id in zip(answer.results, body.msg_ids, strict=True):
-            # An invalid id became 0 in the command. Return the id as the client sent it.
+            # Report each id as the client sent it. In the command, a malformed id was replaced by 0.
             outcome.msg_id = sent_id
     return answer
 

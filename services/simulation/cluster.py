@@ -190,8 +190,8 @@ def open_cluster(nodes: int, seed: int, now: datetime | None) -> Iterator[Simula
     if asyncio._get_running_loop() is not None:
         raise ClusterFailed(ELSEWHERE)
     with ExitStack() as stack:
-        # The simulator jumps over idle time, but only to the next timer. So turn off the timer with which a waiting
-        # consumer polls its queue every second. Polling is needed only for messages that arrive in a Raft snapshot.
+        # A waiting consumer polls its queue every second, which would limit each jump over idle time to one second.
+        # Turn the polling off. It is needed only to notice messages that arrive in a Raft snapshot.
         stack.enter_context(replaced(consuming, RECHECK_S=RUN_SECONDS_MAX))
         stack.enter_context(replaced(mufakat.sync, Portal=_refuse))
         stack.enter_context(seeded_random(seed))

@@ -144,7 +144,7 @@ def _read_handle(call: SqsCall, queue: Queue, text: str) -> Handle:
         raise SqsError("ReceiptHandleIsInvalid", message)
     handle = Handle(int(found[1]), found[2], None if found[3] is None else int(found[3]))
     held = store_of(call.node()).messages.get(handle.message_id)
-    # Check the queue only if the receipts match. Otherwise this node may lag, and not know that the message moved.
+    # Check the queue only if our copy has the same receipt. A lagging node may have the message in its old queue.
     if held is not None and held.receipt == int(handle.receipt) and held.queue != queue.name:
         raise SqsError("ReceiptHandleIsInvalid", f'The receipt handle "{text}" is not valid for this queue.')
     return handle

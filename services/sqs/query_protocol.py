@@ -94,8 +94,8 @@ def _unescaped(text: bytes) -> str:
     """Decodes %-escapes with the quoted-printable decoder, which is fast because it is written in C.
 
     Quoted-printable writes `=20` for `%20`, so each `%` is replaced by `=`. The decoder does not report invalid
-    escapes, so this function checks that each `%` made the text two bytes shorter. A `%` before a line break would
-    pass that check, because the decoder drops both bytes. That case is rejected separately.
+    escapes. A valid escape turns three bytes into one, so this function checks the length of the result. A `%` before
+    a line break is invalid but would pass that check, because the decoder drops both. It is rejected separately.
     """
     if b"%" in text or b"+" in text:
         plain = a2b_qp(text.replace(b"+", b" ").replace(b"=", b"=3D").replace(b"%", b"="))

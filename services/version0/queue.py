@@ -151,8 +151,8 @@ class Version0QueueMachine(QueueMachine):
     def hand_over(self, context: ApplyContext, to: QueueMachine) -> None:
         """Transfers the state to `to`, which uses the current rules.
 
-        The byte limits grow, so that all messages still fit. The current rules count an overhead for each message,
-        and allow dead letters only half of the total limit `bytes_max`. Existing queues get no dead letter limit.
+        Those rules count an overhead for each message, and allow dead letters only half of the total byte limit. So
+        the byte limits are raised to keep room for all messages. Existing queues get no dead letter limit.
         """
         store = QueueStore()
         vars(store).update(vars(self.store))

@@ -122,7 +122,7 @@ class HttpLink:
 
     def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> HttpEvents:
         """See `WebSocketLink.subscribe`."""
-        # Unlike a WebSocket, this link cannot break. `is_open` is False only after the client was closed.
+        # This link has no lasting connection that could break. So `is_open` is False only after the client closed.
         if not self.is_open:
             raise NodeLost(f"{self.address}: the client was closed")
         source = self._messages if operation == "queue.consume" else self._watched

@@ -20,5 +20,5 @@ def command(shell: str) -> None:
     kind = get_completion_class(shell)
     if kind is None:
         raise click.ClickException(f"Your version of click does not support {shell}: pip install --upgrade click")
-    # The script calls `mufakat` by name, so completion covers all installed commands, not only this one.
+    # The script gets its suggestions by running `mufakat`, so it completes all subcommands, not just `command`.
     click.echo(kind(command, {}, "mufakat", "_MUFAKAT_COMPLETE").source())

@@ -10,16 +10,16 @@ at one node need only one log entry per round trip.
 
 A caller's *claim* is the `Idempotency-Key` of its request. A retry with the same claim gets the same lease.
 
-A lease is granted to one *boot* of a node (one run of its process). A lease of this boot is in one of three states:
+A lease is granted to one *boot* of a node (one run of its process). Each lease of this process is in one of 3 states:
 - A caller has the lease.
 - A `Fill` is in progress, and may pass the lease to a caller.
-- The lease is queued to be given back to the cluster (`_return_if_unused`).
+- The lease is queued to be given back to the cluster, because no caller needs it.
 This node finds its leases in the state machine, so it also gives back a lease whose `Fill` result was lost.
 
 When a lease ends for any reason, this node proposes a new `Fill` for the waiting callers. Its result is the value,
-a lease for the next caller, or `filling` (another node got the lease). A newly written value also reaches the callers
-only through a `Fill`. The leader delays a `Fill` result until no node serves the old value from its memory any more.
-Without this delay, a caller could see the new value here and then the old value on another node.
+a lease for the next caller, or `filling` (another node got the lease). Even after the value is written, the callers
+get it through a `Fill`, not from this node's replica. The leader delays the result of a `Fill` until no node serves
+the old value any more. Otherwise a caller could see the new value here and then the old value on another node.
 """
 
 import asyncio
@@ -265,8 +265,8 @@ class FillCoordinator:
             await self._node.read_index()
         version = self._node.machine.version
         claim = caller.claim if version >= Fill.FIELDS_SINCE["claim"] else None
-        # An earlier attempt of this request may have got the lease through another node. With `beside`, both
-        # nodes then share the lease. Without it, the lease moves to this node.
+        # An earlier attempt of this request may have got the lease through another node. If the flag `beside` is
+        # set, that node and this node share the lease. Otherwise the lease moves from that node to this node.
         beside = bool(caller.claim) and version >= Fill.FIELDS_SINCE["beside"]
         return Fill(key, self._node.id, caller.lease_ms, self._asker, claim, beside)
 

@@ -30,11 +30,11 @@ class Hold(Struct, frozen=True, gc=False):
     node: str
     #: The expiry in cluster time (the group's replicated clock). None: the lock is held until it is released.
     expires_ms: int | None
-    #: The id of the `Waiter` that got this hold. It is "" if `unheard` is empty.
+    #: The id of the first request that asked for this hold. It is "" whenever the next field, `unheard`, is empty.
     waiter: str = ""
-    #: The ids of the granted requests whose responses may not have reached the client. If a client disconnects, its
-    #: node cancels the request. If all are cancelled, no client knows about the hold, so the lock is released.
-    #: Emptied when the owner is known to have the lock (as after a renewal), or when there are too many ids.
+    #: The ids of the requests that got this hold, but whose clients may not have received the response. If all these
+    #: clients disconnect, nobody knows about the hold, so their nodes cancel the requests and the lock is released.
+    #: This tracking ends (the tuple is emptied) if the owner uses the hold, e.g. renews it, or if the tuple is full.
     unheard: tuple[str, ...] = ()
     #: A label, such as a date, for work that must run only once. "" if the request had no period.
     period: str = ""
@@ -75,8 +75,8 @@ class Waiter(Struct, frozen=True, gc=False):
     #: The node and boot id of the newest request.
     node: str
     boot: str
-    #: The sort key of all wait lists and of `LockTables.waiters`. It is the log index of the first request. A
-    #: waiter gets a higher number if waiters are reordered to avoid a deadlock.
+    #: Orders the waiters, both within each wait list and across all keys. Normally it is the log index of the first
+    #: request. Reordering waiters to avoid a deadlock gives them higher numbers.
     arrived_index: int
     #: The requests in order of arrival. Never empty.
     listeners: tuple[Listener, ...] = ()

@@ -112,7 +112,7 @@ class QueueMachine:
         return type(command) in SHORT
 
     def to_store(self, answer: Answer) -> Answer:
-        """Returns the result to store under an idempotency key. Payloads are left out; `repeat` adds them again."""
+        """Returns the result to store under an idempotency key. It omits payloads, which a retry looks up again."""
         if "messages" not in answer:
             return answer
         return {**answer, "messages": [without_content(result) for result in answer["messages"]]}
