@@ -181,7 +181,7 @@ class Listener(web.Server):
         connection.usage.requests += 1
         connection.last_headers = headers
         if connection._close:
-            # The node is stopping. This request began after `shutdown` called `stop_reading`, so call it again.
+            # The node began to stop before this request started. Fail the request if its body is still incomplete.
             connection.stop_reading()
         if _CONTENT_ENCODING in headers or _EXPECT in headers:
             self._check_headers(request)
@@ -246,8 +246,8 @@ class HttpConnection(DirectHandler):
         self.usage.peer = transport.get_extra_info("peername")
         self.address = counted_address(self.usage.peer)
         super().connection_made(transport)
-        # Reuse aiohttp's idle timer for the header timeout of the first request. Start it with the shorter of the
-        # two timeouts. If it fires too early, aiohttp restarts it, but aiohttp never shortens a running timer.
+        # Reuse aiohttp's idle timer for the header timeout of the first request. aiohttp can extend a running timer,
+        # but never shortens it. So start the timer with the header timeout or the idle timeout, whichever is shorter.
         if self._keepalive_handle is not None:
             self._keepalive_handle.cancel()
         limits, now = self._listener.limits, self._loop.time()
@@ -321,7 +321,7 @@ class HttpConnection(DirectHandler):
         if transport.is_closing():
             return "the last response", -transport.get_write_buffer_size()
         if request is None and self.writing_paused:
-            # The client has not finished reading a response. The two request counters serve as its id.
+            # The client is still reading a response. The numbers of received and of queued requests identify it.
             return (self._request_count, len(self._messages)), -transport.get_write_buffer_size()
         if request is None or self._reading_paused or request.content.is_eof() or request.content.exception():
             return None

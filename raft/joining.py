@@ -4,8 +4,8 @@ Each data directory has a random id, its *incarnation*. The Raft configuration *
 incarnation, so that a wiped disk is recognized. A node with an empty directory (an *empty* node) polls its peers:
 
     empty ──all peers that reply are empty, and form a majority with this node──> founder of a new group
-      ├──it is not a member, but may add itself──> learner whose node id is not bound yet
-      ├──the leader finds its node id not bound yet, or bound to this directory──> admitted
+      ├──this node is not a member, but may add itself──> learner whose node id is not bound yet
+      ├──the leader finds this node's id not bound yet, or bound to this directory──> admitted
       └──not a member, or its id is bound to another directory──> rejected until an operator adds or replaces it
 
 A node with any data participates at once. An empty node may have forgotten votes that it granted and entries that
@@ -27,9 +27,9 @@ created, so the old disk never stored B (*).
      not store E first, because it would then have rejected B for its older term. So S stored B first, and E follows
      B in its log. By Log Matching, X's old disk then stored B as well, which contradicts (*).
 - No term has two leaders. For that, the old X and the new X would have to vote for different winners of one term.
-  The new X votes only in terms after T. Suppose that the old X voted for the winner of such a term. Another voter of
-  that winner is in B's majority, and stored B before it voted. So the winner had B when it asked the old X for its
-  vote. That is impossible, because B did not exist yet.
+  The new X votes only in terms after T. Suppose that the old X voted for the winner of such a term. As in case 3,
+  some other node first stored B and then voted for that winner. By Raft's election restriction, the winner then had
+  B when it asked the old X for its vote. That is impossible: B was created after X's old disk was lost.
 - A new group is founded only if a majority of the nodes is empty. If these nodes were wiped, the old group has lost
   its quorum. Entries that remain on an unreachable node are then not part of the new group.
 """
@@ -170,8 +170,8 @@ async def answer(
 
 
 def _knows_no_group(core: RaftCore) -> bool:
-    """Returns True if this node is a founder with no entries that never saw a leader: the group may not exist yet.
-    A node that has just joined an existing group has no entries either, but unlike a founder it knows no voters."""
+    """Returns True if the group may not exist yet: this node is a founder, has no entries, and never saw a leader.
+    A founder knows the initial voters, whereas a node that has just joined an existing group knows no voters."""
     return core.log.last_index == 0 and not core.state.leader_changes and bool(core.configuration.voters)
 
 

@@ -13,8 +13,8 @@ A be the leader that created the last entry of a new leader B. B starts from a v
 B's time is never ahead of A's. By induction, B is never ahead of any leader that created an entry in its log.
 Therefore, after any entry in this log, cluster time advances no faster than real time.
 
-B must ignore times from leaders other than A. For example, a deposed leader has reached 900, but A started from 500
-and created an entry with a timeout of 300. If B started from 900, that timeout would expire at once.
+B must ignore times from leaders other than A. Suppose that B received the time 900 from a deposed leader, but A
+started from 500 and granted a lock until 800. If B started from 900, that lock would expire at once.
 """
 
 from mufakat_server.raft.core.server import Server

@@ -7,9 +7,9 @@ committed nor reverted, and the group would be stuck. The leader puts each voter
     alive     is not silent, and has replied to a message that was sent in this term
     unknown   any other voter, for example just after an election
 
-An unknown voter becomes alive or silent within an election timeout. Until then the caller must retry. Before a voter
-is removed, "alive" also requires a reply to a message sent after the removal was requested. An older reply proves
-little, because its sender may have failed since.
+An unknown voter becomes alive or silent within an election timeout. Until then the caller must retry. For a removal
+the rule is stricter: a remaining voter is alive only if it has replied to a message sent after the removal was
+requested. An older reply proves little, because its sender may have failed since.
 """
 
 from collections.abc import Sequence

@@ -140,8 +140,8 @@ class PeerLink:
         self._stream: Stream | None = None
         #: The last text frame with this node's group identities and cluster id that was sent on the stream.
         self._sent_identity = ""
-        #: The cluster id in `_sent_identity`, or None while any group identity is still unknown. `flush` checks for
-        #: a changed identity only if this attribute differs from the current cluster id.
+        #: The cluster id in `_sent_identity`, or None while any group identity is still unknown. As long as this
+        #: equals the current cluster id, `_sent_identity` is up to date and need not be checked.
         self._final_cluster_id: str | None = None
         #: Number of streams that the peer has open to this node. They carry the peer's replies.
         self._peer_streams = 0

@@ -82,8 +82,8 @@ _OPERATIONS: dict[str, type[RequestVote] | type[AppendEntries]] = {
     "request_vote": RequestVote,
     "append_entries": AppendEntries,
 }
-#: These replies count towards quorums, so they are rejected if the sender has lost its disk since it joined. A
-#: ReadIndex request also counts, but is not listed: only a leader uses it, and a leader checks every sender's disk.
+#: These replies count towards quorums, so they are rejected if the sender has lost its disk since it joined.
+#: ReadIndex also counts but need not be listed: only a leader uses it, and a leader checks all requests in this way.
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
 logger = get_logger("raft.transport")
@@ -205,7 +205,7 @@ class PeerListener:
         if kind == TEXT:
             claims.update(data.decode("utf-8", "replace"))
         if claims.cluster != self._cluster.id and self._is_of_other_cluster(peer, claims):
-            # The cluster ids differ, but one of them was still unknown at the handshake. A reconnect gets a 403.
+            # Wrong cluster. The handshake passed because a cluster id was still unknown. A reconnect gets a 403.
             return False
         if kind == TEXT:
             return True

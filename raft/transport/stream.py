@@ -74,7 +74,7 @@ class Stream(asyncio.Protocol):
         #: Completes when the connection is closed. The result is the error, or None.
         self.ended: asyncio.Future[BaseException | None] = self._loop.create_future()
         self._is_ping_answered = True
-        #: Bytes written since the last ping. If even more bytes are unacknowledged, the ping is still on its way.
+        #: Bytes written after the last ping. If more bytes than this are unacknowledged, they include the ping.
         self._bytes_after_ping = 0
         #: At the previous call of `_ping`: whether the ping had not arrived yet, and the size of the write buffer.
         self._was_ping_in_transit = False
@@ -147,8 +147,8 @@ class Stream(asyncio.Protocol):
             self.close()
 
     def _ping(self) -> None:
-        """Sends the next ping, or aborts the connection if a pong is overdue. To tolerate a slow link, a pong is
-        overdue only if the ping reached the peer an interval ago and the write buffer's size has not changed."""
+        """Sends the next ping, or aborts the connection if a pong is overdue. To tolerate a slow link, it aborts only
+        if the peer already had the ping at the previous call, and the write buffer has kept its size since then."""
         unsent, before = self.unsent_bytes, self._unsent_then
         queued = unsent + unacknowledged_bytes(self._transport.get_extra_info("socket"))
         in_transit, was_in_transit = queued > self._bytes_after_ping, self._was_ping_in_transit

@@ -27,7 +27,7 @@ BATCH_BYTES_MAX = 32 << 10
 async def write(call: Call, command: Any) -> dict[str, Any]:
     """Replicates a write command and returns its result, or raises an error of `Call.replicate`. This node may then
     serve the written values locally."""
-    # Call `call.node()` first. If this node's cache data is damaged, it raises, and no `WriteBatcher` exists.
+    # This call raises if this node's cache data is damaged. In that case there is no `WriteBatcher` to look up.
     call.node()
     write_batcher: WriteBatcher = call.context.parts[WriteBatcher]
     is_plain = type(command) is Put and command.if_version is None and command.lease is None

@@ -129,7 +129,7 @@ async def listen_to(
     tls: Tls | None = None,
     is_plain_served: bool = False,
 ) -> OpenPort:
-    """Like `listen`, without aiohttp. The caller closes the port, and the listener closes its connections.
+    """Like `listen`, without aiohttp. The caller must close the returned port. `listener` closes the connections.
 
     Raises:
         CannotListen: the address cannot be bound.

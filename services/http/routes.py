@@ -152,8 +152,8 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
     response = encoded_response(content)
     if call.undo is not None:
         await deliver(call, partial(write, request, response))
-    # The metrics compute successes as status 200 minus `"ok": false` responses. The middleware counts the 200 after
-    # this function returns. So do not await below: a Prometheus scrape in between would see too few successes.
+    # The success metric is (status 200 count) minus (`"ok": false` count). The middleware counts the 200 only after
+    # this function returns. So do not await after the next line, or a Prometheus scrape could see too few successes.
     count_declined(operation, call.context, answer)
     return response
 

@@ -51,7 +51,7 @@ class Service:
     has_leases: bool = False
 
     def replicated(self, begins: int = FIRST_VERSION, known: int = KNOWN) -> ReplicatedMachine:
-        """Creates the state machine. The log starts in format version `begins`. This node supports up to `known`."""
+        """Creates the state machine. `begins` is the initial log version, and `known` the highest supported one."""
         version0 = Version0Rules(self.version0_machine, Version0Table, apply_once)
         return ReplicatedMachine(self.machine, known, version0=version0, begins=begins)
 

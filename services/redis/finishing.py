@@ -5,8 +5,8 @@ The protocol does not mark the end of a pipeline, and a pipeline may arrive in p
 pipeline only after it has all replies. So the node withholds the last byte of the replies. If the client then stays
 quiet for a moment, the pipeline is complete: the node sends that byte and runs no more commands.
 
-    client   INCR a  INCR a     INCR a                        INCR a (never runs)
-    node                 :1 :2         :3    (quiet) last byte
+    client sends   INCR a  INCR a          INCR a       (quiet)                    INCR a (never runs)
+    node replies                   :1  :2          :3            last byte of :3
 """
 
 import asyncio
@@ -27,8 +27,8 @@ QUIET_SECONDS = 0.015
 RESENDING_LIBRARIES = (b"go-redis", b"ioredis", b"jedis", b"lettuce", b"node-redis", b"redis-py")
 #: On a connection younger than this, the client may not have reported its library name yet.
 HANDSHAKE_SECONDS = 0.5
-#: The error for Redisson. Its locks fail after `READONLY`, the usual error of a stopping node, but are retried after
-#: `TRYAGAIN`. Redisson reports no library name, so users must set the client name "redisson".
+#: The error for the client Redisson, which retries a lock request after `TRYAGAIN`, but not after a stopping node's
+#: usual `READONLY`. Redisson reports no library name, so users must set the client name "redisson".
 _TRY_AGAIN = RedisError("TRYAGAIN this node is stopping, so the command was not executed")
 
 
@@ -52,8 +52,8 @@ class Finisher:
         #: Completes after the last reply.
         self.done: asyncio.Future[None] = self._loop.create_future()
         self._held = b""
-        #: True if commands that arrive after the stop get an error reply. Stays False if an earlier command is
-        #: unanswered. That command may have run, and the client would take the error for its reply.
+        #: True if commands that arrive after the stop get an error reply. Stays False if an earlier command got no
+        #: reply: the client would think that the error is for that command, although that command may have run.
         self._rejects = False
 
     def write(self, replies: bytes) -> None:

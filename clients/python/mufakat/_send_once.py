@@ -22,9 +22,9 @@ from mufakat.errors import Refused
 from mufakat.messages import Draft
 from mufakat.queues import Queue
 
-#: The largest `spread_seconds` that needs no relay queue. It is below five minutes to allow for clock differences.
+#: No relay queue is needed if all senders send within this time. It is below five minutes because clocks may differ.
 DIRECT_SECONDS_MAX = 60
-#: The largest `spread_seconds` for the relay queue that has a window of one hour.
+#: A relay queue with a window of one hour is enough if all senders send within this time.
 HOUR_SECONDS_MAX = 3_300
 #: Suffix and `dedup_window` of the relay queues. A week is the longest window that the cluster allows.
 HOUR = ("scheduled-hour", 3_600)
@@ -75,7 +75,7 @@ async def _empty(relay: Queue) -> None:
 async def _forward(relay: Queue, taken: Mapping[str, Any]) -> None:
     delivery = {"msg_id": taken["msg_id"], "receipt": taken["receipt"]}
     try:
-        # `then` enqueues the message in its target queue, unless another sender has taken over the message.
+        # The ack also enqueues the message in its target queue (`then`), unless another sender has taken it over.
         await relay.client.calls.ask("queue.ack", {**delivery, "then": [taken["payload"]]})
     except Refused as error:
         # An invalid message must not block the messages behind it.

@@ -1,10 +1,10 @@
 """Implements `AcquireMany`, which grants several locks to one owner atomically.
 
 Each lock has a wait list. A request that must wait joins the lists of all its locks in one log entry. Any two such
-requests are therefore in the same order in every list, so they cannot deadlock with each other. A request
-overtakes others only if that avoids a deadlock. A request is granted when it is first in every list and conflicts
-with no current holder. The owner then has one *hold* (a granted lock) per key, and renews and releases each hold
-separately. Cancelling the request ends all its holds.
+requests are therefore in the same order in every list, so they cannot deadlock with each other. The lists are in
+order of arrival, unless another order avoids a deadlock. A request is granted when it is first in every list and
+conflicts with no current holder. The owner then has one *hold* (a granted lock) per key, and renews and releases
+each hold separately. Cancelling the request ends all its holds.
 """
 
 from mufakat_server.raft.state_machine import ApplyContext
@@ -24,7 +24,7 @@ class MultiLock(Waiters):
         tables, asked = self._tables, new_waiter(context, command)
         waiters = asked.per_key()
         for each in waiters:
-            # `_lock` removes expired holds and waiters. That can change other locks, so do it for all keys first.
+            # Remove expired holds and waiters. This can change other locks, so do it for all keys before any check.
             self._lock(context, each.key)
         locks = [tables.locks.get(each.key) for each in waiters]
         held = [self._hold_in(lock, asked.owner) for lock in locks if lock is not None]
@@ -52,8 +52,8 @@ class MultiLock(Waiters):
         return answer
 
     def _wait_for_all(self, context: ApplyContext, command: AcquireMany, asked: Waiter, holds: list[Hold]) -> Answer:
-        """Adds the request to all its wait lists. Rejects it as a deadlock if the owner holds one of the locks. Does
-        the same if the owner already waits for one of them in a request for other locks or other modes."""
+        """Adds the request to all its wait lists, or rejects it as a deadlock. It is a deadlock if the owner holds
+        one of the locks, or already waits for one of them in a different request (other locks or other modes)."""
         for each in asked.per_key():
             waiter = self._live_waiter(context, each.key, each.owner)
             if waiter is not None and self._is_same(waiter, asked):

@@ -120,7 +120,7 @@ class WaitLists:
             wait_list = self._lists[queue] = WaitList(self._node, queue, self._waking)
         waiter = wait_list.join()
         if self._node.closed is not None:
-            # The node has closed, so `_wake_all` will not run again. Wake this consumer to give it the error.
+            # This consumer missed the wake-up when the node closed. Wake it now, so that it gets the error.
             waiter.wake()
         self.waiting += 1
         try:
