@@ -33,9 +33,9 @@ from mufakat_server.raft.yielding import PAUSE_SECONDS, in_slices
 
 #: Maximum number of chunks that are encoded but not written yet.
 ENCODED_MAX = 16
-#: Bytes of a snapshot that cost at most one *work unit* (about 10 us) to produce. Applying entries is counted in work
-#: units too, and enough of that work triggers a snapshot. The threshold is at least the cost of the last snapshot.
-#: Otherwise a busy node with a large state would spend most of its time on snapshots.
+#: Applying entries is measured in *work units* (about 10 us each), and enough work triggers a snapshot. That work
+#: must be at least the cost of the last snapshot, or a busy node with a large state would mostly take snapshots.
+#: This cost is estimated from the snapshot's size: producing this many bytes takes at most one work unit.
 BYTES_PER_WORK = 128
 #: After a failed snapshot, the next attempt waits for this many more entries.
 RETRY_ENTRIES = 1_000
@@ -140,7 +140,7 @@ class Snapshotter:
     async def _take(self, meta: SnapshotMeta, chunks: Iterator[bytes]) -> None:
         node = self._node
         encoded: _Encoded = node.disk.threads.queue(ENCODED_MAX)
-        # Compact the log on disk even if a follower is catching up, because followers are served from memory.
+        # Compact the log on disk even if a follower is catching up: it gets its entries from the in-memory log.
         retain_from = self._retain_from(meta.index)
         writing = asyncio.ensure_future(
             node.disk.save_snapshot(meta, _drain(encoded), compact_index=retain_from - 1)

@@ -389,8 +389,8 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
             election_timeout_max_ms=settings.election_timeout_max_ms,
             lease_ms=settings.cache_lease_ms if SERVICES[group].has_leases else 0,
             lease_drift_percent=settings.cache_lease_drift_percent,
-            # The most log that the leader retains for a follower that receives a snapshot. The log after the snapshot
-            # may already be `snapshot_bytes` long. Doubling that leaves room for writes during the transfer.
+            # Limits the log that the leader keeps for a follower that is receiving a snapshot. When the transfer
+            # starts, the log after the snapshot may be `snapshot_bytes` long. Twice that leaves room for new writes.
             catch_up_bytes_max=max(settings.catch_up_bytes_max, 2 * settings.snapshot_bytes),
         ),
         voters=() if settings.join else tuple(sorted(settings.cluster)),

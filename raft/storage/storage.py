@@ -80,8 +80,8 @@ class Storage:
         # For the disk thread.
         self.compact = wal.compact
         self.seal = wal.seal
-        # For the snapshot thread. Recovery uses a snapshot file only after the log has a marker for it.
-        # `mark_snapshot` writes the marker for a saved snapshot, and `write` does so for a received one.
+        # For the snapshot thread. Recovery uses a snapshot file only if a record in the log (a *marker*) names it.
+        # So a saved snapshot must then be passed to `mark_snapshot`, and a received snapshot to `write`.
         self.save_snapshot = snapshots.save
         self.received_bytes = snapshots.received_bytes
         self.receive_snapshot = snapshots.receive
@@ -120,7 +120,7 @@ class Storage:
         self._snapshots.prune(meta)
 
     def close(self, *, seal: bool = True) -> None:
-        """Closes all files and releases the lock. After a disk error, pass `seal=False` to write no final record."""
+        """Closes all files and releases the lock. After a disk error, pass `seal=False`: nothing is then written."""
         try:
             self._wal.close(seal=seal)
         finally:

@@ -14,7 +14,7 @@ from mufakat_server.services.launcher.errors import ClusterError, format_os_erro
 #: Maximum number of failures that the error message lists.
 NAMED_MAX = 3
 
-#: The names of the symbolic links to follow at the levels NODE, `data` and GROUP. None means any name.
+#: A symbolic link is followed if its name is in the set for its level: NODE, `data` or GROUP. None means any name.
 _FOLLOWED: tuple[frozenset[str] | None, ...] = (None, frozenset({"data"}), frozenset(GROUPS))
 
 

@@ -39,7 +39,7 @@ QUEUED_BYTES_MAX, MESSAGE_OVERHEAD_BYTES = 64 << 20, 200
 #: Maximum deliveries and socket writes per iteration of the event loop. Matching one pattern counts as a delivery.
 #: A large delivery or write counts once more for each `COUNTED_BYTES` of its size.
 DELIVERIES_PER_TURN, WRITES_PER_TURN, COUNTED_BYTES = 2_000, 200, 16 << 10
-#: Long patterns cost extra: (pattern length * channel length) / `COUNTED_PAIRS` deliveries.
+#: Matching a pattern also counts as (pattern length * channel length) / `COUNTED_PAIRS` further deliveries.
 COUNTED_PAIRS = 2_000
 
 SWITCHED, DOWN, UP = b"+switch-master", b"+sdown", b"-sdown"
@@ -53,7 +53,7 @@ SENTINEL_CHANNELS = frozenset(
 )
 #: Patterns that match only those channels. node-redis uses them.
 _SENTINEL_PATTERNS = SENTINEL_CHANNELS | {b"[-+]sdown", b"[-+]odown"}
-#: Some libraries receive Sentinel messages through this pattern, so its subscribers stay connected without a leader.
+#: Some libraries get Sentinel messages through `*`, so its subscribers stay connected while there is no leader.
 ALL = b"*"
 
 #: Keyspace notifications (*key events*) are always on. So that a subscriber of `*` is not flooded with them, they
@@ -129,8 +129,8 @@ class Channels:
         self._backlog_bytes -= self._backlogs.pop(session, 0)
 
     async def catch_up(self) -> bool:
-        """Waits until all messages that were published before this call are delivered. Returns False if this node
-        has no leader. The caller must then change its subscriptions without an `await` in between."""
+        """Waits until all messages that were published before this call are delivered. Change subscriptions right
+        after this call, with no `await` in between. Returns False if this node has no leader."""
         try:
             await self._context.wait_started(GROUP)
             await self._node.read_index()

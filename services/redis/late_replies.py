@@ -55,10 +55,10 @@ class LateReplies:
             is_replaced = self._expired[key]
             is_pinned = self._changes[key][4]
             if outcome == OK and is_pinned and (is_replaced or self._is_late):
-                # The key is a lock: `SET NX PX` pins a key against eviction. Reply nil, so that lock libraries retry.
+                # A key that is protected from eviction, as by `SET NX PX`, is a lock. Nil makes lock libraries retry.
                 return None
             if is_replaced and self._is_late:
-                # Nil would make the client retry. The command may be a script whose other effects must not repeat.
+                # Not nil, because the client would then retry, and a script could repeat its other effects.
                 return _EXPIRED
         return outcome
 

@@ -104,7 +104,7 @@ def configure_of(name: str, attributes: Mapping[str, str], queues: Mapping[str, 
     labels: dict[str, str | None] = {MODIFIED: str(now_s)}
     for attribute, text in attributes.items():
         if attribute == "FifoQueue":
-            # Tools resend this attribute. Only check it: the `.fifo` suffix of the name decides the queue type.
+            # Some tools send this with every update. It is only checked: the name's `.fifo` suffix decides the type.
             _check_queue_type(name, text)
         elif attribute == "RedrivePolicy":
             changes |= redrive_settings(name, text, queues)
@@ -185,7 +185,7 @@ def _check_throughput_limit(attributes: Mapping[str, str], queue: Queue | None) 
 
 
 def _other_encryption(attributes: Mapping[str, str]) -> dict[str, None]:
-    """Returns the labels to remove, because enabling one kind of encryption disables the other."""
+    """Returns the label to remove, if any: enabling KMS encryption disables SQS encryption, and vice versa."""
     has_key, is_managed = bool(attributes.get("KmsMasterKeyId")), attributes.get("SqsManagedSseEnabled") == "true"
     if has_key and is_managed:
         raise SqsError(

@@ -15,7 +15,7 @@ from mufakat_server.services.api.errors import from_raft
 
 @dataclass(frozen=True, slots=True)
 class Kind:
-    """A value of `ERRORS`. `query` and `json` are the codes in the two protocols. Both default to the dict key."""
+    """An error's HTTP status, and its codes in the two protocols. An empty code means the error's name."""
 
     status: int = 400
     #: The code in the query protocol. SDKs that use the JSON protocol report this code, too.

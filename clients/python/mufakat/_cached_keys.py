@@ -78,7 +78,7 @@ class KeyTemplate:
             key = f"{self._function_name}({texts})"
             return key if len(key) <= GENERATED_CHARACTERS_MAX else f"cached:{_digest(key)}"
         # Do not cache a call with the string "None" as an argument: its key would equal the key for the value None.
-        # A special key would not help, because code that deletes the key from the template would miss it.
+        # Do not give it another key either: code that builds the key from the template could not delete that entry.
         if any(each.looks_like_none(bound.arguments) for each in self._placeholders):
             return None
         return self._template.format_map(bound.arguments)

@@ -52,7 +52,7 @@ RESULT_SECONDS = 86_400.0
 Returned = TypeVar("Returned")
 
 #: The occurrence (one due time of a schedule) that `MufakatScheduler` is sending. The broker reads it from here,
-#: because taskiq passes only the message to `kick`.
+#: because taskiq passes only the message to the broker.
 _sending: ContextVar[Occurrence | None] = ContextVar("sending", default=None)
 
 

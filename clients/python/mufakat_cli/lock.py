@@ -99,7 +99,7 @@ def acquire_command(
     once = period_of(period, period_start)
     if slots is not None or take > 1:
         fields |= {"slots": slots, "take": take}
-    # `_take` changes the SIGINT handler; restore it afterwards.
+    # Ctrl-C is ignored once the lock is granted. Restore the current SIGINT handler when this command ends.
     click.get_current_context().call_on_close(partial(signal.signal, signal.SIGINT, signal.getsignal(signal.SIGINT)))
 
     def print_response(response: Mapping[str, Any]) -> None:
@@ -361,7 +361,7 @@ async def _take(
     """
     from mufakat import MufakatError
 
-    # Check if this owner already holds the lock. Unlike a waiting acquire, this fails fast if no node is reachable.
+    # Check if this owner already holds the lock. If no node is reachable, this fails fast; an acquire might wait.
     status = await client.ask("lock.status", {"key": fields["key"]}, changes=False)
     had_it = any(each["owner"] == fields["client_id"] for each in status["holders"])
     try:
@@ -383,8 +383,8 @@ async def _take(
 async def _acquire(
     client: "Client", fields: Mapping[str, Any], wait: float, period: Period | None, *, had_it: bool
 ) -> dict[str, Any]:
-    """Sends `lock.acquire` and returns the response. If `period.confirm` corrects the period's name (for example
-    around midnight), releases the lock and acquires it again with the new name."""
+    """Sends `lock.acquire` and returns the response. After the grant, the call may turn out to belong to another
+    period (for example around midnight). The lock is then released, and acquired again for that period."""
     from mufakat import MufakatError
 
     until_s = time.monotonic() + wait

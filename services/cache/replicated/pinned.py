@@ -2,8 +2,8 @@
 
 Pinned lines are outside the LRU order, so eviction never has to skip them. Their quota is half of the cache, so a
 full cache always has other lines to evict. A commit (an atomic write) that consumes elements, as `LPOP` does, may
-also use a reserve above the quota. A worker writes a record for each job that it takes, so without the reserve it
-could not empty a full queue.
+also use a reserve above the quota. The reason: a worker that takes a job from a queue also stores a record of that
+job. Without the reserve, this write would fail when the quota is used up, and the queue could never be emptied.
 """
 
 from collections.abc import Iterable, Mapping
@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping
 from mufakat_server.services.cache.replicated.limits import TAG_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.line import Line
 
-#: Pinned lines may use at most `lines_max` and `bytes_max` divided by this number.
+#: The quota is the cache's limits on lines (`lines_max`) and on bytes (`bytes_max`), divided by this number.
 PINNED_QUOTA_DIVISOR = 2
 #: The reserve is `lines_max` and `bytes_max` divided by this number.
 RESERVE_DIVISOR = 8

@@ -24,13 +24,13 @@ from mufakat_server.services.lock.replicated.tables import LockTables
 
 #: Maximum number of visits in one search. Enough for two locks, each with 10,000 holders and 10,000 waiters.
 STEPS_MAX = 40_000
-#: Maximum number of holds and waiters that `may_be_waited_for` visits.
+#: Maximum number of holds and waiters visited by the cheap check that follows edges backward from a requester.
 LOOKED_BACK_MAX = 1_000
 #: Maximum number of edges of a cycle that a result lists.
 CYCLE_SHOWN_MAX = 16
 
-#: Records how far a search has scanned each wait list: `(key, exclusive) -> arrived_index`. `arrived_index` is the
-#: sort key of a wait list. `exclusive` is True if the scan was for a waiter that is exclusive or wants slots.
+#: Maps `(key, exclusive)` to the position (`arrived_index`) up to which a search has scanned that key's wait list.
+#: `exclusive` is True if the scan looked for the blockers of a waiter that is exclusive or wants slots.
 Looked = dict[tuple[str, bool], int]
 
 
@@ -76,7 +76,7 @@ class Search:
 
         The cycle begins with `request`. Each waiter waits for the owner of the next, and the last waits for the
         requester. The cost is linear in the number of reachable holders and waiters, not in the number of edges. If
-        the cycle includes a semaphore, `_waits_forever` needs several more passes of that cost.
+        the cycle includes a semaphore, confirming the deadlock takes several more passes of that cost.
 
         Raises: GraphTooLarge.
         """
@@ -100,7 +100,7 @@ class Search:
                 reached[owner] = waiter
                 for other in waits.get(owner, {}).values():
                     if blocks_all and other.key == key and other.arrived_index < waiter.arrived_index:
-                        # `other` is ahead of `waiter` in the same list, so the scan for `waiter` covers both.
+                        # Skip `other`: it is ahead of `waiter` in the same list, so its blockers block `waiter` too.
                         continue
                     live = other if other.deadline_ms > now_ms else other.at(now_ms)
                     if live is not None:
@@ -109,7 +109,7 @@ class Search:
 
     def _blockers(self, lock: Lock, waiter: Waiter) -> Iterator[Hold | Waiter]:
         """Yields the holders and waiters that block `waiter`. Skips the part of the wait list that was scanned
-        before. Counts steps without calling `self.spend`, for speed: a search can have thousands of steps."""
+        before. The step limit is checked inline, because a method call for each of thousands of steps is slow."""
         blocks_all, arrived_index = _conflicts_with_all(waiter), waiter.arrived_index
         looked, now_ms, steps_max = self._looked, self._now_ms, self.steps_max
         seen = max(looked.get((waiter.key, True), 0), looked.get((waiter.key, blocks_all), 0))

@@ -29,7 +29,7 @@ Send = Enqueue | EnqueueBatch | AckThen
 SKEW_MS_MAX = 60_000
 #: Replaces `SKEW_MS_MAX` for a retried request, because the date may have been in the future at the first attempt.
 REPEAT_MS_MAX = 86_400_000
-#: The longest sleep of `report_dates`. During a sleep, the wall clock may jump, or this node may become the leader.
+#: The longest sleep between checks of the dates. Meanwhile, the wall clock may jump or this node may become leader.
 POLL_S = 0.5
 
 
@@ -41,10 +41,10 @@ async def replicate_dated(call: Call, command: Send, messages: Sequence[NewMessa
     """
     node, now_ms = call.node(), call.context.environment.wall_ms()
     dates_ms = [None if each.not_before is None else since_1970_ms(each.not_before) for each in messages]
-    # A retry must match `original`. So `original` holds the dates, because the delays differ between attempts.
+    # `original` is used to recognize a retry. It has dates in place of delays, as the delays differ on each attempt.
     original = _with_delays(command, dates_ms)
-    # Do not store a past date. The message would wait for a `ReachDate`, and later messages of its message group
-    # could overtake it.
+    # Do not store a date that has passed. Its message would stay delayed until the next `ReachDate`, and later
+    # messages of the same message group (an ordered group, as in SQS FIFO) could be delivered before it.
     stored_ms = [0 if each is None or each <= now_ms else each for each in dates_ms]
     if machine_of(node).version >= ReachDate.SINCE and any(stored_ms):
         command = _with_dates(command, stored_ms)

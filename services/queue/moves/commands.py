@@ -6,7 +6,7 @@ from msgspec import Struct
 
 
 class Move(Struct, frozen=True):
-    """Starts moving the messages that are ready now. The leader then moves them in batches by proposing `MoveOn`."""
+    """Starts a *move* of the messages that are ready now. The leader then proposes a command for each batch."""
 
     OP: ClassVar[str] = "move"
     SINCE: ClassVar[int] = 7

@@ -24,7 +24,7 @@ from mufakat_server.services.queue.replicated.sharded_table import ShardedTable
 
 #: Maximum number of waiting positions in a tuple. Each change copies the tuple, so larger groups use a sorted set.
 TUPLE_MAX = 64
-#: Maximum number of new positions that are not sorted yet. Sorting is deferred, as many become active right away.
+#: Maximum number of new positions kept unsorted. Many become active right away and never need sorting.
 UNSORTED_MAX = 1024
 
 

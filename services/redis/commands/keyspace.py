@@ -35,7 +35,7 @@ from mufakat_server.services.redis.table import NO_KEYS, Arguments, connection, 
 KEYS_RETURNED_MAX = 100_000
 #: Maximum number of keys that one `SCAN` examines. Also applies to each command in a transaction or script.
 SCANNED_MAX = 10_000
-#: If at most this many keys start with the pattern's literal prefix, `SCAN` sorts only these keys by checksum.
+#: If at most this many keys start with the fixed part of its pattern (`a:` in `a:*`), `SCAN` examines only them.
 ORDERED_MAX = 1_000
 #: A `SCAN` cursor is this number plus the checksum at which the scan continues. The sum fits a JavaScript number.
 #: Nodes of older releases issue random cursors up to 2**47. Such a cursor, like any unknown cursor, restarts the
@@ -56,7 +56,7 @@ class NameRanges(NamedTuple):
 
 
 def ranges_of(database: int, allowed: tuple[bytes, ...], prefix: bytes = b"") -> NameRanges:
-    """Returns ranges within the `allowed` prefixes. They cover all allowed keys with `prefix`, and perhaps more."""
+    """Returns the ranges of the keys that start with both `prefix` and one of `allowed`. They may cover more."""
     prefixes = narrowed(allowed, prefix)
     plain = [each for each in prefixes if not database and ESCAPE.encode() not in each]
     return NameRanges(
@@ -254,8 +254,8 @@ def _swapped(arguments: Arguments) -> tuple[int, int]:
 
 def _swap(databases: tuple[int, int], found: list[bytes], bytes_max: float, staged: StagedChanges) -> int:
     """Swaps keys between the two databases until `bytes_max` bytes are written. Returns how many it swapped."""
-    # A key grows when it leaves database 0, because its name is escaped. Setting `staged.consumes` lets the command
-    # use reserve memory. Otherwise a full cache could stop the command halfway.
+    # A key grows when it leaves database 0, because its name is escaped. So a full cache could stop the swap halfway.
+    # Setting `staged.consumes` counters this: it lets the command use memory that the cache keeps in reserve.
     staged.consumes, before = True, staged.changed_bytes
     for count, key in enumerate(found):
         if staged.changed_bytes - before > bytes_max:
