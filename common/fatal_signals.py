@@ -26,7 +26,7 @@ def on_fatal_signals(report: Callable[[str, int], None]) -> None:
     """
     with contextlib.suppress(OSError, RuntimeError, ValueError):  # stderr is closed, or is not a file
         faulthandler.enable()
-    # These signals cannot end process 1 of a container: the kernel discards them if the process has no handler.
+    # Process 1 of a container needs no report: without a handler, the kernel discards these signals and it runs on.
     if os.getpid() == 1:
         return
 

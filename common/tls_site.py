@@ -1,7 +1,7 @@
 """Accepts TLS connections and passes them to a *listener*, the object that serves a protocol such as HTTP or Redis.
 
     accept ──first byte is TLS──> handshake ──> listener
-                   └──otherwise──> listener without TLS; it rejects most requests unless `is_plain_served`
+                   └──otherwise──> listener without TLS; by default, it then rejects most requests
 
 The listener's own limits apply only after the handshake, so this module limits the number and duration of handshakes.
 If too many are pending, it finds the client address with the most handshakes and aborts that client's oldest one.

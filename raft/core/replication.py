@@ -60,8 +60,8 @@ def _release_notice_is_due(raft: Server, peer: NodeId, progress: Progress) -> bo
     """Returns True if the leader must tell this follower now which writes are *released*.
 
     A write is released when no node can still serve the old value from its cache (`raft.core.leases`). Only then may
-    the client get its response. The message is urgent if clients of the follower wait for a release, or if the leader
-    needs the follower's applied index from the reply."""
+    the client get its response. The follower must be told now if its clients are waiting for such a response, or if
+    the leader needs the follower's applied index, which comes with the follower's reply."""
     return progress.released_index < progress.commit_wanted or raft.leases.wants_applied(peer)
 
 
@@ -141,7 +141,7 @@ def _send_tail_probe(raft: Server, peer: NodeId, progress: Progress) -> None:
     index = progress.next_index - 1
     term = raft.log.term_at(index)
     if term is None:
-        # The last entry sent is now compacted, so its term is unknown. Probe again to find the peer's last index.
+        # The last entry sent was compacted, so its term is unknown. Search again for the end of the peer's log.
         progress.become_probe()
     else:
         _send(raft, peer, progress, index, term, ())
@@ -281,8 +281,8 @@ def on_append_entries_reply(raft: Server, message: AppendEntriesReply) -> None:
         maybe_commit(raft)
         transfer.maybe_finish(raft, message.sender)
     elif progress.match_index < raft.log.last_index and message.match_index <= progress.match_index:
-        # The peer is behind and made no progress, so check for lost messages. The reply's index can be lower than
-        # `progress.match_index`: if that entry is compacted, the heartbeat and its reply use index 0.
+        # The peer is behind and made no progress, so check for lost messages. The reply may even report index 0:
+        # a heartbeat uses that index if the leader has compacted the peer's last matching entry.
         _recover_from_loss(raft, message.sender, progress)
 
 
@@ -297,8 +297,8 @@ def _recover_from_loss(raft: Server, peer: NodeId, progress: Progress) -> None:
     """Asks whether the entries in flight have arrived. Without this check, a lost message would go unnoticed until
     the leader has new entries to send.
 
-    Every heartbeat reply should trigger the check, as in etcd. So the minimum time between checks is only half a
-    heartbeat interval, which allows for a reply that arrives slightly early."""
+    As in etcd, every heartbeat reply should trigger the check. Checks are limited to one per half heartbeat interval.
+    With a full interval, a reply that arrives slightly early would trigger no check."""
     if not progress.take_loss_check(raft.now_ms, raft.config.heartbeat_ms // 2):
         return
     if progress.state is ProgressState.PROBE:

@@ -80,10 +80,11 @@ class Peers:
         self._known = known
         self._observers = observers
         self._on_failure = on_failure
-        #: By peer: the identity that it sent on each open stream (`_streams`), and its reported address (`_named`).
+        #: By peer: the identity that it sent on each of its open streams.
         self._streams: dict[NodeId, list[PeerClaims]] = {}
+        #: By peer: the address that it reported when it last opened a stream.
         self._named: dict[NodeId, str] = {}
-        #: The peers that are new enough to send `lives`. A *life*, or group identity, is the id of a group's log.
+        #: The peers whose release is new enough to send group identities (*lives*): the ids of the groups' logs.
         self._sends_lives: set[NodeId] = set()
         self._closing: set[asyncio.Task[None]] = set()
         self._started = False
@@ -143,9 +144,8 @@ class Peers:
         return peer in self._streams and peer in self._sends_lives
 
     def known_by(self, group: str, peer: NodeId) -> int | None:
-        """Returns the newest log format version of `peer`, or None if it is disconnected or has a new disk.
-        After the peer restarts, its old stream may still look open. So this returns the minimum over its streams.
-        """
+        """Returns the newest log version that `peer` supports, or None if it is disconnected or has a new disk.
+        If its streams disagree, as when one from before its restart still looks open, the lowest version counts."""
         node = self.nodes[group]
         streams = self._streams.get(peer, ())
         versions = [each.known for each in streams if does_reply_count(node, peer, *each.of(group))]

@@ -1,8 +1,8 @@
 """Queries a running cluster for its nodes and their membership in each Raft group.
 
-The topology lists the nodes that `up` starts, but members may have been added or removed later. So a member can be
-missing from the topology, and a node of the topology may no longer be a member. The member list of a group is taken
-from its leader or, if there is no leader, from the most up-to-date node.
+The *topology* is the list of nodes that `mufakat up` starts. It can differ from the members of a group, because
+members may have been added or removed later. The member list of a group is taken from its leader or, if there is no
+leader, from the most up-to-date node.
 """
 
 from collections.abc import Collection

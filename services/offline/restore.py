@@ -7,13 +7,13 @@ A restored group must not reuse a counter value: a fencing token, message id, re
 may have received such values from the original group or from an earlier restore. Each counter therefore jumps to a
 value that is based on the wall clock time of the restore, which is recorded in `life`:
 
-    floor      = microseconds since NUMBERS_SINCE_US
-    next value = max(floor, value in the backup + NUMBERS_SKIPPED + microseconds since the backup was taken)
+    floor      = microseconds since 2020-01-01
+    next value = max(floor, value in the backup + a fixed margin + microseconds since the backup was taken)
 
 The floor grows by a million per second, faster than a state machine can issue values. So a later restore starts above
 all earlier values, whichever backup it uses, and needs no record of earlier restores. If a clock was wrong, the
 counters in a backup may already be above the floor. The second argument of `max` covers that case. The floor
-reaches `NUMBERS_MAX` in the year 2305.
+reaches the upper limit of the counters, 2**53, in the year 2305.
 """
 
 import os
@@ -44,8 +44,8 @@ NUMBERS_SKIPPED = 10_000_000
 NUMBERS_MAX = 2**53
 #: Maximum time by which this host's clock may be behind the timestamp of the backup.
 CLOCK_BEHIND_US_MAX = NUMBERS_SKIPPED // 2
-#: All nodes must be restored within one day of the first node. After that, an empty directory may belong to a node
-#: that voted in the restored group and then lost its disk. A restore could make that node vote twice in one term.
+#: All nodes must be restored within one day of the first node. Later, a node may be empty because it lost its disk
+#: after voting in the restored group. If restored again, it would not know its vote and could vote twice in a term.
 LIFE_AGE_US_MAX = 86_400_000_000
 
 
@@ -110,7 +110,7 @@ def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> Resto
 
     Args:
         life: the group identity, if another node was already restored. If empty, a new identity is created.
-        has_begun: skips the one-day limit. Pass True if other restored nodes have started, but this node never has.
+        has_begun: accepts a `life` older than a day. Pass True if other restored nodes have run, but never this one.
 
     Raises:
         CorruptSnapshot: the backup is damaged or invalid.

@@ -1,7 +1,7 @@
 """Request structs of the queue operations, and their conversion to commands.
 
-For compatibility, some requests accept and ignore a field, such as `payload` in a pop and `queue` in an ack. Requests
-give times in seconds. Commands use milliseconds, rounded up so that a short time never becomes 0.
+For compatibility, some requests accept a field that they ignore. For example, an ack ignores its field `queue`.
+Requests give times in seconds. Commands use milliseconds, rounded up so that a short time never becomes 0.
 The conversion functions raise `ApiError` 400 for an invalid field and 413 for a value that is too large.
 """
 
@@ -350,7 +350,7 @@ def enqueue_batch_of(body: EnqBatchBody, bounds: Bounds) -> EnqueueBatch:
 def _batch_of(
     items: list[EnqItem], field: str, queue_default: str, bounds: Bounds
 ) -> tuple[tuple[NewFields, ...], tuple[More, ...]]:
-    """Returns the messages' basic fields and optional fields. The second tuple is empty if no message has any."""
+    """Returns the basic fields of each message, and the optional fields of each (empty if no message uses them)."""
     messages: list[NewFields] = []
     more: list[More] = []
     for number, item in enumerate(items):

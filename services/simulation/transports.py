@@ -33,7 +33,7 @@ class Sockets:
     def __init__(self, network: Network) -> None:
         self._network = network
         self._loop = network.loop
-        #: Maps a real socket to its simulated one, from `loop.sock_connect` until `create_connection` is called.
+        #: Real socket given to `loop.sock_connect` -> the simulated socket that replaces it and has no transport yet.
         self._connected: dict[Any, Socket] = {}
 
     def addresses_of(self, host: Any, port: Any) -> list[tuple[Any, ...]]:

@@ -50,8 +50,8 @@ async def receive_message(call: SqsCall, params: shapes.ReceiveMessage) -> shape
     # retry is a new request, and the messages of a lost response are redelivered after their visibility timeout.
     call.key = None if attempt is None else sha256(f"{queue.name} {attempt}".encode()).hexdigest()
     if call.key is not None and kind is Receive:
-        # A retry may have other parameters, so `fingerprinted` makes it match by queue name alone. The suffix avoids
-        # a clash with a key that an older release stored for a `Dequeue` command.
+        # A retry may change the other parameters, so compare only its queue name with the first request. Add a suffix
+        # to the key, because an older release may have stored the plain key for a `Dequeue` command.
         call.key, call.fingerprinted = f"{call.key}-{Receive.OP}", Receive(queue.name)
     command = kind(
         queue.name, count, visibility_ms_of(params.visibility_timeout), waits=wait_s > 0, several=is_fifo,

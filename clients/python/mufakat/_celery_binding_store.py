@@ -3,10 +3,10 @@
 Each binding is a *label* (a name and a value) on the empty queue `kombu.bindings.1.EXCHANGE`. Labels are as durable
 as messages, writing them needs no admin token, and the cluster never deletes a queue that has labels. Such a queue
 is a *page*. Its labels have a size limit, so a large exchange continues on `kombu.bindings.2.EXCHANGE`, and so on.
-The argument `prefix` is prepended to all queue names in the cluster, but not to the queue name inside a binding.
+The functions take a `prefix`, which starts all queue names in the cluster. A binding names its queue without it.
 
-A binding may have a *lease*: it expires unless it is renewed. The name of a label is a hash of its value, including
-the expiry time. So a renewal creates a new label, and removing the expired label cannot undo the renewal.
+A binding may have a *lease*: it expires unless it is renewed. A label's name is a hash of the binding and its expiry
+time, so a renewal creates a new label. Another program that removes the expired label thus cannot undo the renewal.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class Binding(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_active(self) -> bool:
-        """True until the lease ends. A plain binding stays active even then, until `sweep` removes it as unused."""
+        """True until the lease ends. Always True with `is_plain`: such a binding works until it is removed."""
         return self.is_plain or time() < self.end_s
 
     def until(self, until_s: float | None) -> Binding:

@@ -120,8 +120,8 @@ class Prefetcher:
                 # Cancel idle long polls, to free their capacity for the waiting queues.
                 if poll.is_long:
                     poll.answer.cancel()
-        # Request one message from each chosen queue. Divide the remaining capacity among the queues that had messages
-        # at their last poll (`full` counts them). Use a long poll only for an empty queue, if no other queue waits.
+        # Request one message from each chosen queue. The queues whose last poll had messages share the rest of the
+        # capacity. A queue whose last poll was empty gets a long poll, unless some queue is still waiting for a poll.
         full = sum(not self._wait_list[queue] for queue in chosen)
         more = int(free - poll_count) // full if full and free < inf else 0
         short_wait = SHORT_POLL_SECONDS if all(self._wait_list[queue] for queue in left) else 0.0

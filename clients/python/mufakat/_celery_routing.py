@@ -199,8 +199,8 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         kind = self._type_of(exchange)
         if kind == "fanout":
             declared.fanouts[queue] = exchange
-            # Store a binding, so that senders can look up the type of the exchange. Skip the exchange of Celery's
-            # control commands, because its senders always declare it.
+            # Store a binding only to tell the exchange's type to senders that have not declared the exchange.
+            # Celery's control commands (`.pidbox`) do not need that, because their senders always declare it.
             if not exchange.endswith(".pidbox"):
                 declared.bind(exchange, Binding(kind), _celery_bindings.LEASE_SECONDS)
         elif exchange == _EVENTS:
@@ -230,7 +230,7 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         return [*rows, *(("", None, queue) for queue, source in self._declared.fanouts.items() if source == exchange)]
 
     def _queue_bind(self, exchange: str, routing_key: str, pattern: str | None, queue: str) -> None:
-        """Does nothing. The base class calls this for `_EVENTS`, whose bindings stay in the connection."""
+        """Does nothing. The base class calls this for Celery's event exchange, whose bindings are kept locally."""
 
     def _leave_fanout(self, queue: str) -> None:
         if self._declared.fanouts.pop(queue, None) is not None:
@@ -263,8 +263,8 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
             # Derive the reply queue's name from the routing key, so that control commands need no stored binding.
             self._put(f"{routing_key}.{exchange}", message)
             return
-        # A worker confirms `add_consumer` before it has bound the queue, and nothing announces the new binding. So
-        # poll briefly for it. Do not poll after a recent warning, or each unroutable task would delay the sender.
+        # A worker told to consume a new queue replies before binding it, so poll briefly for a task's binding.
+        # Skip that after a recent warning about dropped messages, or each unroutable task would be slow to send.
         waits = "task" in message["headers"] and self._declared.may_warn(exchange) and not self.deadletter_queue
         give_up_s = monotonic() + (BINDING_WAIT_SECONDS if waits else 0)
         while not self._route(message, exchange, routing_key or ""):

@@ -34,9 +34,9 @@ from mufakat.locks import Held
 PREFIX = "dogpile:"
 #: Longer keys are hashed, because the cluster accepts keys of at most 256 bytes.
 KEY_BYTES_MAX = 200
-#: Placeholder that is stored while a missing value is computed. The result is stored only if the key's version is
-#: unchanged. Deleting a missing key changes no version, so without the placeholder a deletion would go unnoticed.
-#: The text is dogpile's serialized `NO_VALUE`, so older releases of this library see a miss.
+#: Placeholder that is stored while a missing value is computed. If the key is deleted meanwhile, the stale result
+#: must not be stored. The key's version reveals a deletion, but only if the key existed, hence the placeholder.
+#: The text is dogpile's serialized `NO_VALUE`, so older releases of this library read it as a miss.
 BEGUN = '{"ct": 0, "v": 0}|cdogpile.cache.api\nNO_VALUE\n.'
 #: TTL of the placeholder.
 BEGUN_SECONDS = 86_400.0
@@ -218,10 +218,10 @@ class _Mutex(CacheMutex):
         """Acquires the lock and records the key's version. Raises `LockTimeout` if another caller holds the lock."""
         client, key = self._client, PREFIX + self._name
         if not client.cache_breaker.is_available or key in client.refused_values:
-            # The cache is down or has recently refused this value. Skip the lock: waiting for it would gain nothing.
+            # The cache is down or recently rejected this key's value. Do not lock: callers could not share a result.
             return
         try:
-            # Detect an outage with a quick request first. `acquire` may also be slow because the lock is taken.
+            # Check for an outage first. A slow `acquire` would not prove one, because the lock may just be taken.
             await client.lock_breaker.ask("lock.status", {"key": key}, changes=False)
             lock = client.lock(key, ttl=self._ttl, wait=None if wait else 0)
             begun.held = await client.lock_breaker.run(lock.acquire())

@@ -45,8 +45,8 @@ SERVER = "mufakat-server"
 #: The Raft groups of a cluster. Each has its own leader.
 GROUPS = ("lock", "queue", "cache")
 HOST = "127.0.0.1"
-#: A cluster reserves this many consecutive ports for clients. A node's Raft port is its client port plus
-#: `PEER_PORT_OFFSET`. All these ports are below the ephemeral range, so outgoing connections cannot take them.
+#: Each test cluster reserves this many consecutive client ports. A node's Raft port is its client port plus a
+#: fixed offset. All these ports are below the ephemeral range, so outgoing connections cannot take them.
 PORTS_EACH = 10
 PORTS = range(10_000, 20_000, PORTS_EACH)
 PEER_PORT_OFFSET = 10_000
@@ -61,7 +61,7 @@ POLL_SECONDS = 0.01
 LOG_LINES = 8
 
 Found = TypeVar("Found")
-#: An alias for `datetime`, because the attribute `SimulatedCluster.datetime` hides the class name there.
+#: An alias for type annotations in a class below, where an attribute named `datetime` hides this type.
 _Moment = datetime
 
 

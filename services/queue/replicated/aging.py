@@ -3,14 +3,14 @@
 Items are kept in order of age, so only the oldest is checked. No search is needed, and a changed setting applies
 immediately to any number of existing messages.
 
-- A ready message without its own TTL is dropped when it is older than `message_ttl` and reaches the head of the
+- A ready message without its own TTL is dropped when it is older than the queue's TTL and reaches the head of the
   queue, as in RabbitMQ. Until then it takes space, but is never delivered. A delayed message is checked when its
   delay ends, and a message in flight when it is requeued.
-- Dead letters are sorted by id, which is their enqueue order. The oldest are dropped after `dead_ttl`, or when they
+- Dead letters are sorted by id, which is their enqueue order. The oldest are dropped when they expire, or when they
   exceed the count or size limit of their queue, or the size limit for all queues together.
 
-`Queue.due_ms` is the time of the next cleanup of a queue. After each log entry, `update_due_times` recomputes it for
-the queues that the entry changed.
+Each queue has a *due time*, the time of its next cleanup. After each log entry, that time is recomputed for the
+queues that the entry changed.
 """
 
 from collections.abc import Iterator

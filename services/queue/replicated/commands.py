@@ -1,9 +1,9 @@
 """Log commands of the queue service. They are pure data; the module `machine` applies them.
 
-A command is stored on disk as its `OP` and its fields in order. So never reuse an `OP`, and add a field only at the
-end and with a default. Also list the new field in `ADDED`. Otherwise, a request that is retried after an upgrade
-would look like a different request with the same `Idempotency-Key`. `SINCE` and `FIELDS_SINCE` give the version of
-the log format that introduced a command or a field.
+A command is stored on disk as its name (`OP`) and its fields in order. So never reuse a name, and add a field only at
+the end and with a default. Also list that default in the class attribute `ADDED`. Otherwise the new field changes the
+hash of a request, and a retry after an upgrade looks like another request with the same `Idempotency-Key`. The class
+attributes `SINCE` and `FIELDS_SINCE` give the version of the log format that introduced a command or a field.
 
 Times are in milliseconds. Message ids are integers (decimal strings in the API). Payloads are JSON text and are
 never parsed. A receipt identifies one delivery of a message; None means the current delivery.
@@ -13,8 +13,8 @@ from typing import Any, ClassVar
 
 from msgspec import Struct
 
-#: The optional fields of an `Enqueue`: `(group, dedup_id, until_done, headers)`. Later messages with the same
-#: `dedup_id` are dropped: with `until_done`, until this message is removed or dead; otherwise during `dedup_window`.
+#: The optional fields of an `Enqueue`: `(group, dedup_id, until_done, headers)`. Duplicates (same `dedup_id`) are
+#: dropped for a time that the queue sets. With `until_done`, they are dropped until this message is removed or dead.
 More = tuple[str, str, bool, bytes]
 
 #: The first fields of an `Enqueue`: `(queue, payload, priority, delay_ms, ttl_ms)`.
@@ -40,7 +40,7 @@ class Enqueue(Struct, frozen=True):
     dedup_id: str = ""
     until_done: bool = False
     headers: bytes = b""
-    #: If not 0, the message is delayed until this Unix time (ms), and not by `delay_ms`. See `ReachDate`.
+    #: If not 0, the message is delayed until the leader's clock reaches this Unix time. `delay_ms` is then ignored.
     date_ms: int = 0
 
 
@@ -60,7 +60,7 @@ class EnqueueBatch(Struct, frozen=True):
 
 
 class ReachDate(Struct, frozen=True):
-    """Reports the leader's wall clock. Up to `DUE_ALONE_MAX` messages whose `date_ms` has passed become ready.
+    """Reports the leader's wall clock. A limited number of messages whose `date_ms` has passed become ready.
 
     The state machine does not remember this time, so a wrong clock cannot make later messages ready too early.
     """
@@ -232,7 +232,7 @@ class Configure(Struct, frozen=True):
 class ChangeDelay(Struct, frozen=True):
     """Changes the delay of a queue's messages from `old_ms` to `new_ms`, measured from when each was enqueued.
 
-    One log entry checks at most `DUE_ALONE_MAX` messages.
+    One log entry checks a limited number of messages, so a large queue needs several entries.
     """
 
     OP: ClassVar[str] = "change_delay"
@@ -240,13 +240,13 @@ class ChangeDelay(Struct, frozen=True):
     queue: str
     old_ms: int
     new_ms: int
-    #: See `Purge`.
+    #: Only ids between these bounds are checked. A `before_id` of 0 means all current messages.
     before_id: int = 0
     after_id: int = 0
 
 
 class Redrive(Struct, frozen=True):
-    """Requeues up to `SWEEP_PER_ENTRY_MAX` dead letters as if they were new messages."""
+    """Requeues a limited number of dead letters as if they were new messages."""
 
     OP: ClassVar[str] = "redrive"
     ADDED: ClassVar[dict[str, Any]] = {"ids": ()}
@@ -254,12 +254,12 @@ class Redrive(Struct, frozen=True):
     queue: str
     #: Only messages with a lower id are affected. 0 means all current messages.
     before_id: int = 0
-    #: If not empty, only these messages are affected. At most `SWEEP_PER_ENTRY_MAX` ids.
+    #: If not empty, only these messages are affected. Give no more ids than one log entry can requeue.
     ids: tuple[int, ...] = ()
 
 
 class Purge(Struct, frozen=True):
-    """Removes up to `SWEEP_PER_ENTRY_MAX` messages in the given states from a queue."""
+    """Removes a limited number of messages in the given states from a queue."""
 
     OP: ClassVar[str] = "purge"
     SINCE: ClassVar[int] = 1

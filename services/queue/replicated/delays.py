@@ -25,8 +25,8 @@ DATES_TOPIC = "queue.dates"
 def with_dates(
     context: ApplyContext, messages: tuple[NewFields, ...], dates_ms: tuple[int, ...]
 ) -> tuple[NewFields, ...]:
-    """Returns the messages with each date encoded as a delay, and emits `DATES_TOPIC`. A message with a date is due
-    at `DATED_MS + date`. `DATED_MS` is so large that cluster time never reaches it."""
+    """Returns the messages with each date stored as a delay that ends at the date plus a huge offset, `DATED_MS`.
+    Cluster time never gets that far, so the delay does not end by itself. Also emits `DATES_TOPIC`."""
     context.events.append((DATES_TOPIC, None))
     return tuple([
         (queue, payload, priority, DATED_MS + date_ms - context.time_ms if date_ms else delay_ms, ttl_ms)
