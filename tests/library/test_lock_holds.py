@@ -87,7 +87,8 @@ async def test_lock_is_lost_after_its_ttl_if_renewals_fail(caplog):
     async with scripted(timeout=0.05, lock_acquire=granted(0.6), lock_renew=NO_LEADER) as (client, _):
         with pytest.raises(mufakat.LockLost):
             async with client.lock("a", ttl=0.6):
-                await asyncio.sleep(30)
+                await asyncio.sleep(WITHIN_SECONDS)
+                pytest.fail("the block was not cancelled")
 
     assert "cannot renew the lock 'a', which expires in " in caplog.text
 
@@ -319,10 +320,10 @@ async def test_lock_is_released_if_ctrl_c_interrupts_acquire_or_release(monkeypa
             with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):
                 patched.setattr(Portal, "_wait", interrupted_late)
                 mk.lock("granted").acquire()
-            held = mk.lock("released").acquire()
+            held = mk.lock("released", period="today").acquire()
             with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):
                 patched.setattr(Portal, "run", interrupted_early)
-                held.release()
+                held.release(done=True)
             # Keep the client open, because closing it would release the locks too.
             released.wait(2 * WITHIN_SECONDS)
 
@@ -332,4 +333,5 @@ async def test_lock_is_released_if_ctrl_c_interrupts_acquire_or_release(monkeypa
         await node.wait_asked("lock.release", 2)
         released.set()
         await working
-        assert ["granted", "released"] == node.values_of("lock.release", "key")
+        releases = [(each.body["key"], each.body.get("done")) for each in node.of("lock.release")]
+        assert releases == [("granted", None), ("released", True)]
