@@ -4,17 +4,18 @@ import asyncio
 import gc
 from collections.abc import Awaitable, Callable
 from itertools import count
-from socket import socket
+from socket import create_server, socket
 from time import monotonic
 from typing import Any
 
 import pytest
-from aiohttp import web
+from aiohttp import ClientSession, web
 from aiohttp.test_utils import TestServer
 
 import mufakat
 from mufakat import _calls, _http
 from mufakat._http import GET_OPERATIONS
+from mufakat._link import NodeLost
 from mufakat.backoff import Backoff
 from mufakat.errors import error_of
 from mufakat.testing import simulated_cluster
@@ -203,6 +204,16 @@ async def test_first_attempt_counts_against_the_call_timeout():
                 await client.cache().incr("a")
 
         assert monotonic() - began_s < 3.5, "the client's timeout is 3 s"
+
+
+async def test_a_timeout_over_http_is_named_in_the_error():
+    """`TimeoutError` has no text of its own."""
+    with create_server(("127.0.0.1", 0)) as silent:
+        async with ClientSession() as session:
+            link = _http.HttpLink(session, f"http://127.0.0.1:{silent.getsockname()[1]}", {}, frozenset(), None)
+
+            with pytest.raises(NodeLost, match=r": timed out$"):
+                await link.ask("lock.status", {"key": "a"}, None, 0.05)
 
 
 async def test_backoff_leaves_time_for_another_attempt(monkeypatch):

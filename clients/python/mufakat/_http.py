@@ -108,7 +108,7 @@ class HttpLink:
             detail = f"{self.address} cannot be reached: {why(error)}"
             return Answer(503, {"ok": False, "reason": "", "detail": detail})
         except (OSError, ClientError, TimeoutError, ValueError) as error:
-            raise NodeLost(f"{self.address}: {error or 'timed out'}") from error
+            raise NodeLost(f"{self.address}: {why(error)}") from error
 
     def request(self, operation: str, body: Mapping[str, Any], headers: Mapping[str, str]) -> Any:
         """Returns the HTTP request for an operation, as an async context manager."""
@@ -158,7 +158,7 @@ class HttpLink:
                 async for event in _server_sent(response):
                     yield event
         except (OSError, ClientError, TimeoutError, ValueError) as error:
-            raise NodeLost(f"{self.address}: {error or 'timed out'}") from error
+            raise NodeLost(f"{self.address}: {why(error)}") from error
         raise NodeLost(f"{self.address} closed the connection")
 
 
