@@ -25,7 +25,7 @@ AT_ONCE_MS = 1
 
 
 def advance(store: QueueStore, count_max: int) -> int:
-    """Cleans up the queues that are due. Drops at most `count_max` items and returns their number."""
+    """Cleans up the queues that are due. Drops at most twice `count_max` items and returns their number."""
     dropped = 0
     while dropped < count_max and (name := store.queue_calendar.pop_due(store.time_ms)) is not None:
         queue = store.queues[name]
