@@ -15,7 +15,7 @@ import sys
 import time
 import uuid
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -39,6 +39,8 @@ GROUPS = ("lock", "queue", "cache")
 #: The nodes of the combined topology.
 NODES = ("node1", "node2", "node3")
 
+#: The `mufakat` command of this clone.
+COMMAND = (sys.executable, "-m", "mufakat_server.services.cli")
 #: The command that starts a stub node.
 STUB = (sys.executable, str(Path(__file__).with_name("stub_node.py")))
 
@@ -135,6 +137,10 @@ class Cluster:
     def data_dir(self, node_id: str) -> Path:
         return node_folder(self.surroundings, node_id) / "data"
 
+    def log_records(self, node_id: str) -> list[dict[str, Any]]:
+        lines = (node_folder(self.surroundings, node_id) / "node.log").read_text().splitlines()
+        return [json.loads(line) for line in lines if line.startswith("{")]
+
 
 def node_folder(surroundings: LauncherContext, node_id: str) -> Path:
     """Returns the folder with the log, the data directory and the marker files of a node in the combined topology."""
@@ -176,6 +182,12 @@ def running_cluster(
     with cluster_in(folder, environ, **options) as surroundings:
         request = Request(topology, "local", free_port_offset(topology))
         yield Cluster(surroundings, up(surroundings, request), request.port_offset)
+
+
+def patched_cluster(folder: Path, module: str) -> AbstractContextManager[Cluster]:
+    """Like `running_cluster`, but the nodes run a module of this folder instead of `mufakat serve`."""
+    command = (sys.executable, "-m", f"tests.cluster.{module}")
+    return running_cluster(folder, {"PYTHONPATH": str(ROOT)}, serve_command=command)
 
 
 def is_ready(port: int) -> bool:

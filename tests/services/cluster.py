@@ -64,7 +64,6 @@ class Replica:
         self.subscribers: list[tuple[str, Callable[[Any], None]]] = []
         #: Number of calls to `read_index`.
         self.read_rounds = 0
-        self.lease_valid = True
         self.withheld: Any = None
         #: The first node is the leader.
         self.queries = SimpleNamespace(ask_leader=self._ask_leader)
@@ -171,7 +170,7 @@ class Replica:
         return self.log.time_ms
 
     def may_serve_locally(self) -> bool:
-        return self.lease_valid
+        return True
 
     def removal_unknown_ms(self) -> int:
         return 1_800

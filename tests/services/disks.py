@@ -1,4 +1,4 @@
-"""Builds sample data directories, as a stopped node would leave them."""
+"""Builds sample data directories, as a stopped node would leave them, and damages them."""
 
 from pathlib import Path
 
@@ -57,3 +57,14 @@ def write_disk(directory: Path, group: str, *, snapshot_at: int = 0, members: Co
         storage.save_snapshot(meta, applied(group, entries[:snapshot_at]).snapshot())
         storage.mark_snapshot(meta)
     storage.close()
+
+
+def damage_log(directory: Path) -> Path:
+    """Flips a bit in an early entry of the oldest segment, and returns the segment's path."""
+    segment = min(directory.glob("*.wal"))
+    content = bytearray(segment.read_bytes())
+    at = content.index(b"MR", 150)
+    assert content.find(b"MR", at + 2) > 0, "damage in the last record would look like a torn write"
+    content[at + 30] ^= 1
+    segment.write_bytes(content)
+    return segment

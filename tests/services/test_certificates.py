@@ -95,10 +95,8 @@ def test_a_missing_package_gives_an_install_hint(tmp_path, monkeypatch):
     assert 1 == told.exit_code and "pip install cryptography" in told.output
 
 
-# Warnings of a node
-
-
-def test_a_node_warns_about_an_expiring_certificate(tmp_path):
+def test_a_node_warns_about_an_expiring_certificate_and_while_tls_is_optional(tmp_path):
+    """`MUFAKAT_TLS_OPTIONAL` is meant to be temporary, and it is easy to forget."""
     files = Authority(tmp_path).issue("node1")
     used = encryption(load_settings({**environ_of(files), **environ_of(files, "MUFAKAT_PEER_TLS_")}))
     assert used.clients is not None
@@ -109,11 +107,4 @@ def test_a_node_warns_about_an_expiring_certificate(tmp_path):
     assert [0, 2, 2] == [len(each) for each in told.values()]
     assert "the certificate for clients expires in 3 days" in told[3][0]
     assert "the certificate for peers has expired" in told[-1][1]
-
-
-def test_a_node_warns_while_tls_is_optional(tmp_path):
-    """The setting is meant to be temporary, and it is easy to forget."""
-    files = Authority(tmp_path).issue("node1")
-    used = encryption(load_settings({**environ_of(files), "MUFAKAT_TLS_OPTIONAL": "true"}))
-
     assert "MUFAKAT_TLS_OPTIONAL" in used.warnings(0, is_optional=True)[0]

@@ -1,4 +1,4 @@
-"""Tests `mufakat wal verify` and `mufakat wal dump`. Errors give a message and an exit code, never a traceback."""
+"""Tests `mufakat wal`, and the arguments of `backup` and `restore`. Errors give a message, never a traceback."""
 
 import errno
 import os
@@ -10,6 +10,7 @@ from click.testing import CliRunner, Result
 from mufakat_server.raft.storage.files import RealFiles
 from mufakat_server.raft.storage.side_directories import DAMAGED_SUFFIX, put_aside
 from mufakat_server.services.cli.main import main
+from tests.services.disks import damage_log
 from tests.storage.builders import segments
 from tests.storage.test_dump import filled
 
@@ -29,9 +30,7 @@ def test_a_repaired_node_verifies_as_clean(tmp_path):
     filled(tmp_path / "a node" / "lock")
     filled(tmp_path / "a node" / "queue")
     aside = put_aside(tmp_path / "a node" / "queue", DAMAGED_SUFFIX)
-    content = bytearray(segments(aside)[0].read_bytes())
-    content[900] ^= 1
-    segments(aside)[0].write_bytes(content)
+    damage_log(aside)
 
     node, itself = run("wal", "verify", tmp_path / "a node"), run("wal", "verify", aside)
     dumped = run("wal", "dump", tmp_path / "a node")
@@ -78,3 +77,21 @@ def test_a_segment_that_is_a_folder_gives_a_short_error(tmp_path):
 
     assert result.exit_code == 1
     assert told(result) == f"{last} cannot be read: is a directory."
+
+
+@pytest.mark.parametrize(
+    ("arguments", "problem"),
+    [
+        (["backup", "x.backup"], "Say which group with `--group`."),
+        (["backup", "--group", "lock", "--id", "node1", "x.backup"], "--id goes with --data-dir."),
+        (["backup", "--data-dir", ".", "--node", "localhost:1", "x.backup"], "--node is for a running node"),
+        (["backup", "--data-dir", ".", "--id", "no id", "/tmp/x.backup"], "--id: 'no id' is not a node id"),
+        (["restore"], "Name the FILE to restore from."),
+        (["restore", "--abandon", __file__], "--abandon takes no other arguments"),
+    ],
+)
+def test_invalid_arguments_are_rejected(arguments, problem):
+    result = run(*arguments)
+
+    assert result.exit_code == 2
+    assert problem in told(result)

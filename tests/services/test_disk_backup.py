@@ -117,19 +117,3 @@ def test_a_target_inside_the_data_directory_is_rejected(tmp_path):
             back_up_disk(tmp_path / "data", "", file)
 
     assert content_of(tmp_path) == before
-
-
-@pytest.mark.parametrize(
-    ("arguments", "problem"),
-    [
-        (["x.backup"], "Say which group with `--group`."),
-        (["--group", "lock", "--id", "node1", "x.backup"], "--id goes with --data-dir."),
-        (["--data-dir", ".", "--node", "localhost:1", "x.backup"], "--node is for a running node"),
-        (["--data-dir", ".", "--id", "no id", "/tmp/x.backup"], "--id: 'no id' is not a node id"),
-    ],
-)
-def test_invalid_option_combinations_are_rejected(arguments, problem):
-    result = run("backup", *arguments)
-
-    assert result.exit_code == 2
-    assert problem in told(result)

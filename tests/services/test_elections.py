@@ -3,22 +3,16 @@
 from types import SimpleNamespace
 from typing import Any
 
-import aiohttp
-
 from mufakat_server.raft.election_history import ElectionRecord, Step
 from mufakat_server.services.operations import elections
 from mufakat_server.services.operations.groups import GroupQuery
 from mufakat_server.services.simulation.world import World, mufakat_world
-
-
-async def get(url: str) -> Any:
-    async with aiohttp.ClientSession() as session, session.get(url) as response:
-        return await response.json()
+from tests.services.test_history import ask
 
 
 def told(world: World, node: str) -> list[dict[str, Any]]:
     """Returns the elections of the `lock` group that this node reports."""
-    answer = world.run(get(f"{world.url(node)}/elections?group=lock"))
+    answer = ask(world, "/elections?group=lock", at=node)
     assert (answer["ok"], answer["node"]) == (True, node)
     return answer["groups"]["lock"]["elections"]
 

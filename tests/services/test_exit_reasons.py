@@ -5,16 +5,15 @@ import json
 import os
 import socket
 import subprocess
-import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
-from mufakat_server.raft.storage import StorageError, open_storage
 from mufakat_server.raft.storage.files import RealFile, RealFiles
 from mufakat_server.services.app import CANNOT_LISTEN_CODE
 from mufakat_server.services.node.exit_reasons import advice_for, describe
+from tests.cluster.tools import COMMAND, ROOT
 
 
 def fail(*arguments: object) -> None:
@@ -22,7 +21,7 @@ def fail(*arguments: object) -> None:
 
 
 def failure(call: Callable[[], object]) -> BaseException:
-    with pytest.raises((OSError, StorageError)) as raised:
+    with pytest.raises(OSError) as raised:
         call()
     return raised.value
 
@@ -56,12 +55,6 @@ def test_each_errno_has_specific_advice(number, said):
     assert describe(error) == f"/data/lock/1.wal: {os.strerror(number)}"
 
 
-def test_the_error_names_a_data_directory_that_is_a_file(tmp_path):
-    (tmp_path / "data").touch()
-
-    assert describe(failure(lambda: open_storage(tmp_path / "data/lock"))) == f"{tmp_path}/data/lock: Not a directory"
-
-
 @pytest.mark.parametrize("call", ["pread", "pwrite", "fdatasync", "ftruncate", "posix_fallocate", "fstat"])
 def test_errors_on_an_open_file_include_its_path(tmp_path, monkeypatch, call):
     """Python adds the path to errors from `open`, but not to errors from calls on a descriptor."""
@@ -92,13 +85,13 @@ def test_the_error_names_a_directory_that_cannot_be_synced(tmp_path, monkeypatch
 def serve(folder: Path, *flags: str) -> tuple[int, str]:
     """Runs a node that is expected to exit. Returns its exit code and its output."""
     done = subprocess.run(
-        [sys.executable, "-m", "mufakat_server.services.cli", "serve", "--client-port", "0", *flags],
+        [*COMMAND, "serve", "--client-port", "0", *flags],
         capture_output=True,
         text=True,
         timeout=60,
         check=False,
         cwd=folder,
-        env={"PATH": os.environ["PATH"], "PYTHONPATH": str(Path(__file__).parents[2])},
+        env={"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT)},
     )
     return done.returncode, done.stdout + done.stderr
 

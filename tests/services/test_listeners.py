@@ -86,26 +86,19 @@ def test_a_port_serves_any_protocol_until_it_is_closed(run):
 
 
 @each_loop
-def test_a_tls_port_sends_an_error_to_a_plaintext_client(run, tls):
+@pytest.mark.parametrize(("is_optional", "plain"), [(False, b"use TLS hello"), (True, b"served hello")])
+def test_a_tls_port_sends_an_error_to_a_plaintext_client_unless_tls_is_optional(run, tls, is_optional, plain):
     """The protocol writes the error itself, in a format that its clients understand."""
 
     async def work() -> None:
-        opened = await listen_to(Greeters(), "127.0.0.1", 0, backlog=2, tls=tls)
+        opened = await listen_to(Greeters(), "127.0.0.1", 0, backlog=2, tls=tls, is_plain_served=is_optional)
         port = port_of(opened)
 
-        assert [b"served hello", b"use TLS hello"] == [await say_hello(port, tls.client), await say_hello(port)]
+        assert [b"served hello", plain] == [await say_hello(port, tls.client), await say_hello(port)]
 
         opened.close()
 
     run(work())
-
-
-async def test_optional_tls_serves_both_tls_and_plaintext(tls):
-    opened = await listen_to(Greeters(), "127.0.0.1", 0, backlog=2, tls=tls, is_plain_served=True)
-
-    assert [b"served hello"] * 2 == [await say_hello(port_of(opened), context) for context in (tls.client, None)]
-
-    opened.close()
 
 
 async def test_a_failed_handshake_is_counted(tls):

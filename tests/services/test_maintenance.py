@@ -1,8 +1,10 @@
 """Tests the admin routes for backup, state hash, repair and membership changes on a real node."""
 
 import asyncio
+import base64
 import errno
 import os
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -18,9 +20,11 @@ from mufakat_server.raft.membership import Membership
 from mufakat_server.raft.storage import open_storage
 from mufakat_server.raft.storage.backup import backup_chunks, verify_backup
 from mufakat_server.services.app import create_app
-from mufakat_server.services.operations import maintenance
+from mufakat_server.services.node.last_backup import FILE_NAME
+from mufakat_server.services.operations import backups, maintenance
 from mufakat_server.services.replicated.versions import KNOWN
 from tests.helpers import eventually, serving
+from tests.services.disks import damage_log
 from tests.services.test_replicated_snapshots import restored
 
 
@@ -131,10 +135,10 @@ async def test_a_damaged_group_is_unavailable_and_repair_moves_its_data_aside(tm
     folder = tmp_path / "data" / "lock"
     async with ready_node(tmp_path) as client:
         sound = await client.post("/admin/repair", json={})
-    segment = min(folder.glob("*.wal"))
-    content = bytearray(segment.read_bytes())
-    content[content.index(b"MR", 64) + 20] ^= 1
-    segment.write_bytes(content)
+        for key in "xyz":
+            await client.post("/lock/acquire", json={"key": key, "client_id": "me"})
+    segment = damage_log(folder)
+    content = segment.read_bytes()
 
     async with serving(node_app(tmp_path)) as client:
         reason = await why_lock_is_not_ready(client)
@@ -152,8 +156,8 @@ async def test_a_damaged_group_is_unavailable_and_repair_moves_its_data_aside(tm
     assert hindered.status == 503
     assert f"{folder} to {folder}.damaged-" in hindrance and "Read-only file system" in hindrance
     assert str(segment) in reason and "mufakat repair node1" in reason
-    assert (refused.status, (served.status)) == (503, 200)
-    assert (aside / segment.name).read_bytes() == bytes(content)
+    assert (refused.status, served.status) == (503, 200)
+    assert (aside / segment.name).read_bytes() == content
     assert aside.name.startswith("lock.damaged-")
     assert 'mufakat_group_refused{group="lock"} 1.0' in page
     assert 'mufakat_data_put_aside_total{group="lock"} 1.0' in page
@@ -187,3 +191,58 @@ async def test_a_partly_applied_membership_change_returns_outcome_unknown(tmp_pa
 
             assert (response.status, (await response.json())["reason"]) == (504, "outcome_unknown")
             assert Membership.change.call_count == 2
+
+
+# The backup over the stream, and the record of the last backup
+
+
+async def backup_over_stream(client: TestClient, credit: int, **headers: str) -> tuple[int, list[Any]]:
+    """Returns the final status and the data of the events."""
+    events = []
+    async with client.ws_connect("/stream", headers=headers) as socket:
+        await socket.receive_json()
+        await socket.send_json([[1, "admin.backup_parts", {"group": "lock"}, {"credit": credit}]])
+        while True:
+            for _, status, body in await socket.receive_json():
+                if status != 100:
+                    return status, events
+                events.append(body["data"])
+
+
+async def test_parts_form_a_backup_file(tmp_path, monkeypatch):
+    monkeypatch.setattr(backups, "PART_BYTES_MAX", 16)
+    async with ready_node(tmp_path, groups="lock") as client:
+        status, (file, *parts) = await backup_over_stream(client, 1000)
+        last = (await get(client, "/backups"))["groups"]["lock"]
+
+    path = tmp_path / file["name"]
+    path.write_bytes(b"".join(base64.b64decode(part["base64"]) for part in parts))
+    assert status == 200
+    assert verify_backup(path).head.taken_ms / 1000 == last["taken_at"]
+
+
+async def test_stalled_backup_is_aborted_and_not_recorded(tmp_path, monkeypatch):
+    monkeypatch.setattr(backups, "STALL_SECONDS_MAX", 0.01)
+    async with ready_node(tmp_path, groups="lock") as client:
+        status, events = await backup_over_stream(client, 2)
+
+        assert (status, len(events)) == (408, 2)
+        assert (await get(client, "/backups"))["groups"] == {"lock": None}
+
+
+async def test_only_an_admin_gets_a_backup_over_the_stream(tmp_path):
+    async with ready_node(tmp_path, groups="lock", auth_tokens="client:a-token-of-a-client") as client:
+        assert await backup_over_stream(client, 1000, Authorization="Bearer a-token-of-a-client") == (403, [])
+
+
+async def test_time_of_the_last_backup_survives_a_restart_and_a_damaged_record_does_no_harm(tmp_path):
+    began = time.time()
+    async with ready_node(tmp_path, groups="lock,queue,cache") as client:
+        await (await client.get("/admin/backup?group=queue")).read()
+    (tmp_path / "data" / "cache" / FILE_NAME).write_text("damaged")
+
+    async with ready_node(tmp_path, groups="lock,queue,cache") as client:
+        groups = (await get(client, "/backups"))["groups"]
+
+    assert (groups["lock"], groups["cache"]) == (None, None)
+    assert 0 <= groups["queue"]["age_s"] <= time.time() - began

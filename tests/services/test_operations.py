@@ -73,12 +73,9 @@ async def test_a_request_for_another_group_returns_that_groups_addresses():
     assert (told["groups"], told["addresses"]) == (["lock"], ["127.0.0.1:8100", "127.0.0.1:8101"])
     assert "this node hosts `lock`; use 127.0.0.1:8100, 127.0.0.1:8101." in told["detail"]
 
-
-async def test_without_known_addresses_the_error_names_the_other_group():
-    told = await refusal_of("/cache/read?key=a", "GET")
-
-    assert "addresses" not in told
-    assert told["detail"].endswith("use a node of `cache`.")
+    unknown = await refusal_of("/cache/read?key=a", "GET")
+    assert "addresses" not in unknown
+    assert unknown["detail"].endswith("use a node of `cache`.")
 
 
 @pytest.mark.parametrize(

@@ -23,12 +23,11 @@ from mufakat_server.services.offline.disks import load_disk
 from mufakat_server.services.offline.restore import CounterJump
 from mufakat_server.services.replicated.machine import ReplicatedMachine
 from tests.services.crash_injection import STEPS_MAX, is_killed_at
-from tests.services.disks import LIFE, TERM, applied, entries_of, write_disk
+from tests.services.disks import LIFE, TERM, applied, damage_log, entries_of, write_disk
 from tests.services.test_cli_storage import run, told
 from tests.services.test_disk_backup import content_of
 from tests.services.test_exit_reasons import last_line, serve
 from tests.services.test_replicated_snapshots import restored
-from tests.storage.builders import segments
 
 
 def node_data(root: Path, *groups: str, node: str = "node1") -> Path:
@@ -64,8 +63,9 @@ def voters_of(directory: Path) -> tuple[str, ...]:
 
 @pytest.mark.parametrize("group", ["lock", "queue", "cache"])
 def test_recovery_creates_a_new_group_identity_with_one_voter(group, tmp_path):
-    """The new group has the complete state, and the old folder is kept."""
+    """The new group has the complete state, and the old folder is kept. An earlier attempt's folder is removed."""
     data = node_data(tmp_path, group)
+    write_disk(data / f"{group}.recovering-20260131T120000", group)
     before = content_of(data / group)
 
     agreed(data)
@@ -128,26 +128,17 @@ def test_the_directory_of_a_running_node_is_rejected(data):
 
 
 def test_damaged_data_is_reported_and_left_unchanged(tmp_path):
-    """The intact group is not recovered either, because the command handles all requested groups or none."""
+    """The command handles all requested groups or none. So the intact group is recovered only if it is named."""
     data = node_data(tmp_path, "lock", "queue")
-    log = segments(data / "queue")[0]
-    content = bytearray(log.read_bytes())
-    content[300] ^= 1
-    log.write_bytes(content)
+    log = damage_log(data / "queue")
 
     result = run("recover", data, "--yes")
 
     assert result.exit_code == 1
     assert told(result).startswith(f"{log}: damaged at byte ")
     assert sorted(path.name for path in data.iterdir()) == ["lock", "queue"]
-
-
-def test_one_group_of_several_can_be_recovered(tmp_path):
-    data = node_data(tmp_path, "lock", "queue")
-
-    agreed(data, "queue")
-
-    assert [path.name.partition("-")[0] for path in sorted(data.iterdir())] == ["lock", "queue", "queue.recovered"]
+    agreed(data, "lock")
+    assert [path.name.partition("-")[0] for path in sorted(data.iterdir())] == ["lock", "lock.recovered", "queue"]
 
 
 def test_a_full_disk_is_reported_and_changes_no_data(data):
@@ -231,28 +222,20 @@ def test_data_without_a_configuration_is_recovered_with_the_given_id(tmp_path):
     assert "mufakat member add ID HOST:PORT" in told(result)
 
 
-@pytest.mark.parametrize(
-    ("make", "problem"),
-    [
-        (lambda root: write_disk(root / "lock.damaged-20260131T120000", "lock"), "There is no log in"),
-        (lambda root: open_storage(root / "lock")[0].close(), "holds no entry of the group lock"),
-        (lambda root: None, "There is no log in"),
-    ],
-    ids=["put aside", "empty", "nothing"],
-)
-def test_a_folder_without_data_is_reported(make, problem, tmp_path):
-    make(tmp_path)
-
-    with pytest.raises(ClusterError, match=problem):
-        agreed(tmp_path, node="node1")
-
-
-def test_a_moved_aside_folder_must_be_renamed_first(tmp_path):
-    aside = tmp_path / "node1" / "data" / "lock.damaged-20260131T120000"
+def test_a_folder_without_usable_data_is_reported(tmp_path):
+    empty, aside = tmp_path / "empty" / "lock", tmp_path / "repaired" / "lock.damaged-20260131T120000"
+    open_storage(empty)[0].close()
     write_disk(aside, "lock")
+    (tmp_path / "nothing").mkdir()
 
-    with pytest.raises(UsageError, match="has to be called lock"):
-        agreed(aside)
+    for root, error, problem in (
+        (tmp_path / "nothing", UsageError, "There is no log in"),
+        (empty.parent, ClusterError, "holds no entry of the group lock"),
+        (aside.parent, UsageError, "There is no log in"),
+        (aside, UsageError, "has to be called lock"),
+    ):
+        with pytest.raises(error, match=problem):
+            agreed(root, node="node1")
 
 
 # Interrupted recovery
@@ -338,14 +321,6 @@ def test_a_temporary_folder_is_ignored_if_the_old_one_was_not_moved_aside(data):
 
     assert recovered.fresh
     assert (data / "lock.recovering-20260131T120000").exists()
-
-
-def test_a_recovery_removes_the_temporary_folder_of_an_earlier_attempt(data):
-    write_disk(data / "lock.recovering-20260131T120000", "lock")
-
-    agreed(data)
-
-    assert not list(data.glob("*.recovering*"))
 
 
 def test_a_single_node_group_is_left_unchanged(data):

@@ -17,6 +17,7 @@ from mufakat_server.raft.storage import CorruptSnapshot, DiskFull, open_storage
 from mufakat_server.raft.storage.backup import BackupEncoder, BackupHead
 from mufakat_server.raft.storage.side_directories import copy_ownership
 from mufakat_server.raft.storage.snapshots import Snapshots
+from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.lock.replicated.commands import Acquire
 from mufakat_server.services.offline import restore
 from mufakat_server.services.offline.restore import (
@@ -29,7 +30,7 @@ from mufakat_server.services.offline.restore import (
     write_group,
 )
 from mufakat_server.services.queue.bodies import MSG_ID_DIGITS_MAX
-from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue
 from tests.services.backups import PLACE, TAKEN_MS, backup_in
 from tests.services.test_replicated_snapshots import live, restored
 
@@ -118,15 +119,23 @@ def test_a_slightly_slow_clock_reuses_no_number(behind_us, number):
     assert [number, *begins] == sorted({number, *begins})
 
 
-@pytest.mark.parametrize("name", ["lock", "queue"])
-def test_a_restored_group_issues_numbers_above_the_jump(name, monkeypatch, tmp_path):
+@pytest.mark.parametrize(
+    ("name", "command", "field"),
+    [
+        ("lock", Acquire("new", "me"), "token"),
+        ("queue", Enqueue("new", b"1"), "msg_id"),
+        ("queue", Dequeue("q", 1), "receipt"),
+        ("cache", Put("new", b"1", "node1"), "version"),
+    ],
+)
+def test_a_restored_group_issues_numbers_above_the_jump(name, command, field, monkeypatch, tmp_path):
     at(monkeypatch, NOON_US)
     group = load_backup(backup_in(tmp_path, name))
-    ask = Acquire("new", "me") if name == "lock" else Enqueue("new", b"1")
 
-    [(answer, _)] = live(restored(name, group.chunks), [(10_000_000, ask, None)], first_index=group.index + 1)
+    [(answer, _)] = live(restored(name, group.chunks), [(10_000_000, command, None)], first_index=group.index + 1)
 
-    assert NOON_US - NUMBERS_SINCE_US <= int(answer["token" if name == "lock" else "msg_id"]) < NUMBERS_MAX
+    (issued,) = answer.get("messages", [answer])
+    assert NOON_US - NUMBERS_SINCE_US <= int(issued[field]) < NUMBERS_MAX
     assert NOON_US - NUMBERS_SINCE_US <= group.index < NUMBERS_MAX
     assert len(str(NUMBERS_MAX)) <= MSG_ID_DIGITS_MAX
 

@@ -236,14 +236,3 @@ def test_the_output_shows_how_to_start_the_cluster(tmp_path, monkeypatch):
     assert told(nothing) == "No restore is unfinished. Nothing was removed."
     assert done.exit_code == 0, done.output
     assert "Start the cluster: `mufakat up --mode local --topology combined`." in told(done)
-
-
-@pytest.mark.parametrize(
-    ("arguments", "problem"),
-    [([], "Name the FILE to restore from."), (["--abandon", __file__], "--abandon takes no other arguments")],
-)
-def test_invalid_arguments_are_rejected(arguments, problem):
-    result = run("restore", *arguments)
-
-    assert result.exit_code == 2
-    assert problem in told(result)

@@ -1,17 +1,10 @@
 """Tests that a follower behind the compacted log receives a snapshot, even if it fails during the transfer."""
 
-import aiohttp
 
 from mufakat_server.raft.core.progress import ProgressState
 from mufakat_server.services.simulation.world import mufakat_world
+from tests.services.test_history import ask
 from tests.simulation.plan import SMALL_SNAPSHOTS
-
-
-async def take_locks(url: str, count: int) -> None:
-    async with aiohttp.ClientSession() as session:
-        for number in range(count):
-            async with session.post(f"{url}/lock/acquire", json={"key": f"k{number}", "client_id": "me"}) as answer:
-                assert answer.status == 200
 
 
 def test_a_follower_that_loses_power_during_the_transfer_catches_up_quickly():
@@ -23,7 +16,8 @@ def test_a_follower_that_loses_power_during_the_transfer_catches_up_quickly():
         behind = next(node for node in world.nodes.values() if node is not leader)
         world.until(lambda: core.configuration.incarnation_of(behind.name), 10, "its incarnation is known")
         behind.kill()
-        world.run(take_locks(world.url(leader.name), 50))
+        for number in range(50):
+            ask(world, "/lock/acquire", at=leader.name, key=f"k{number}", client_id="me")
         world.until(lambda: core.log.first_index > 10, 10, "the log is compacted")
         behind.disk.delay_s = (0.02, 0.02)
         behind.start()

@@ -4,13 +4,12 @@ The recorded logs in tests/released/data/logs include an upgrade. These are the 
 """
 
 import gc
-import sys
-from typing import Any
 
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.services.lock.replicated.commands import Acquire, Release
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Pop
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
+from tests.helpers import count_instructions
 from tests.services.log import Log
 
 DAY_MS = 86_400_000
@@ -81,30 +80,21 @@ def test_a_retry_of_a_waiting_request_is_cancelled_and_can_be_sent_again():
 # Cost of the upgrade
 
 
-def calls_of_the_end(locks: int) -> int:
-    """Counts the Python calls of the upgrade entry, in a group with `locks` held locks and stored responses."""
+def upgrade_cost(locks: int) -> int:
+    """Counts the instructions of the upgrade entry, in a group with `locks` held locks and stored responses."""
     log = Version0Log("lock")
     for number in range(locks):
         log(Acquire(f"k{number}", "me"), key=f"key{number}")
-    calls = 0
-
-    def count(frame: Any, event: str, argument: Any) -> None:
-        nonlocal calls
-        calls += event == "call"
-
     # The garbage collector could run finalizers of objects from other tests.
     gc.disable()
-    sys.setprofile(count)
     try:
-        log.end_version0()
+        return count_instructions(log.end_version0)
     finally:
-        sys.setprofile(None)
         gc.enable()
-    return calls
 
 
 def test_upgrade_cost_does_not_grow_with_locks_and_stored_responses():
     """A busy group stores 100,000 responses. Work for each one would stall all nodes at once and lose the leader."""
-    calls_of_the_end(locks=1)  # warm-up
+    upgrade_cost(locks=1)  # warm-up
 
-    assert calls_of_the_end(locks=10) == calls_of_the_end(locks=1_000)
+    assert upgrade_cost(locks=10) == upgrade_cost(locks=1_000)

@@ -30,16 +30,12 @@ from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion, Unk
 from tests.helpers import serving
 from tests.services.releases import NEXT, EarlierNote, Note, Take, nexts, todays
 from tests.services.test_maintenance import node_app, why_lock_is_not_ready
-from tests.services.test_replicated_snapshots import digest
+from tests.services.test_replicated_snapshots import digest, live
 
 
 def applied(machine: ReplicatedMachine, *commands: Any) -> list[tuple[dict, list]]:
     """Applies the commands and returns the result and the events of each."""
-    told = []
-    for index, command in enumerate(commands, 1):
-        context = ApplyContext(index, 1_000)
-        told.append((machine.apply(context, encode_command(command)), context.events))
-    return told
+    return live(machine, [(1_000, command, None) for command in commands], first_index=1)
 
 
 class Node:
