@@ -6,13 +6,17 @@ response.
 """
 
 import json
+import os
 import re
 import subprocess
 import threading
 from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
-from tests.cluster.tools import ROOT
+from mufakat_server.services.launcher.home import Home
+from tests.cluster.tools import ROOT, kill_nodes_of
 
 #: Timeout of one command. `make up` may wait for up to 90 seconds.
 COMMAND_SECONDS_MAX = 100.0
@@ -132,3 +136,15 @@ class DocRunner:
         """Substitutes the test cluster's ports and the placeholder values into a command."""
         command = re.sub(r"\b8\d\d\d\b", lambda port: self.ports[port[0]], command)
         return re.sub(r"\b[A-Z][A-Z_]+\b", lambda word: self._known.get(word[0], word[0]), command)
+
+
+@contextmanager
+def shell_for_make(home: Path, offset: int) -> Iterator[DocRunner]:
+    """Yields a shell in which `make up` starts three nodes. They start faster than nine, and respond the same."""
+    environ = {"MUFAKAT_HOME": str(home), "TOPOLOGY": "combined", "MODE": "local", "PORT_OFFSET": str(offset)}
+    ports = {f"8{service}0{place}": str(8001 + offset + place) for service in range(3) for place in range(3)}
+    try:
+        with DocRunner({"PATH": os.environ["PATH"], **environ}, ports) as reader:
+            yield reader
+    finally:
+        kill_nodes_of(Home(home))

@@ -15,6 +15,7 @@ from importlib.abc import MetaPathFinder
 from pathlib import Path
 
 from mufakat_server.common.log_file import LogFile
+from mufakat_server.raft.storage.files import RealFile
 from mufakat_server.services import process
 from mufakat_server.services.cli.main import main
 
@@ -36,11 +37,16 @@ def fail_with_a_full_log() -> None:
     raise OSError(errno.EIO, "Input/output error", "/a/file")
 
 
+def fail_to_sync(*_: object) -> None:
+    raise OSError(errno.EIO, "Input/output error")
+
+
 FAULTS: dict[str, Callable[[], object]] = {
     "sys.exit": lambda: sys.exit(0),
     "os._exit": lambda: os._exit(0),
     "thread": lambda: threading.Thread(target=lambda: 1 / 0).start(),
     "full log": fail_with_a_full_log,
+    "broken disk": lambda: setattr(RealFile, "sync", fail_to_sync),
 }
 
 

@@ -12,6 +12,8 @@ import uuid
 from dataclasses import dataclass, field
 from typing import Any
 
+from tests.cluster.tools import ASK_SECONDS_MAX
+
 #: The headers that Windows PowerShell sends with every request.
 HEADERS = {
     "User-Agent": "Mozilla/5.0 (Windows NT; Windows NT 10.0; en-US) WindowsPowerShell/5.1",
@@ -34,7 +36,6 @@ class Step:
     body: Any = None
     #: Maps a name to a response field. Later bodies refer to the field's value as "$name".
     save: dict[str, str] = field(default_factory=dict)
-    within_seconds: float = 20.0
 
 
 def play(steps: list[Step], *, port_offset: int) -> None:
@@ -59,7 +60,7 @@ def play(steps: list[Step], *, port_offset: int) -> None:
 
 def _send_until_answered(step: Step, port_offset: int, saved: dict[str, Any], where: str) -> tuple[int, str]:
     headers = HEADERS if step.body is None else {**HEADERS, "Idempotency-Key": uuid.uuid4().hex}
-    until = time.monotonic() + step.within_seconds
+    until = time.monotonic() + ASK_SECONDS_MAX
     while True:
         try:
             status, text = _send(step, port_offset, saved, headers)
@@ -67,13 +68,11 @@ def _send_until_answered(step: Step, port_offset: int, saved: dict[str, Any], wh
             status, text = 0, repr(error)
         if 0 < status < 500:
             return status, text
-        assert time.monotonic() < until, f"{where}: {status} {text} after {step.within_seconds} s"
+        assert time.monotonic() < until, f"{where}: {status} {text} after {ASK_SECONDS_MAX} s"
         time.sleep(0.1)
 
 
-def _send(
-    step: Step, port_offset: int, saved: dict[str, Any], headers: dict[str, str]
-) -> tuple[int, str]:
+def _send(step: Step, port_offset: int, saved: dict[str, Any], headers: dict[str, str]) -> tuple[int, str]:
     content = "" if step.body in (None, ()) else json.dumps(step.body)
     for name, value in saved.items():
         content = content.replace(f'"${name}"', json.dumps(value))

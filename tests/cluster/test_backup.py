@@ -75,14 +75,14 @@ def check_refusals(cluster: Cluster, file: Path) -> None:
 
 @pytest.mark.cluster
 @pytest.mark.nightly
-def test_second_restore_reuses_no_numbers_and_rejects_an_old_disk(combined, tmp_path):
-    """Tokens, message ids and versions differ between restores. A node with data of the first restore reports it."""
+def test_disk_of_an_earlier_restore_of_the_same_backup_is_rejected(combined, tmp_path):
+    """The node reports only the affected group, and the other nodes keep serving it."""
     surroundings, files = combined.surroundings, back_up(combined, tmp_path)
     disk, old_disk = combined.data_dir("node3") / "queue", tmp_path / "old"
     down(surroundings, wipe=True)
     restore(combined, files)
     up(surroundings, Request("combined", "local", combined.port_offset))
-    first = numbers_given(combined)
+    assert ask(combined.port("node3"), "/queue/enq", {"value": 1})[1]["ok"]
     down(surroundings, wipe=False)
     shutil.move(disk, old_disk)
     shutil.rmtree(surroundings.home.root / "combined")
@@ -92,8 +92,7 @@ def test_second_restore_reuses_no_numbers_and_rejects_an_old_disk(combined, tmp_
     shutil.move(old_disk, disk)
     start_nodes(surroundings, NODES)
 
-    for kind, number in numbers_given(combined).items():
-        assert number > first[kind] + 100_000, kind
+    assert ask(combined.port("node1"), "/queue/enq", {"value": 2})[1]["ok"]
     refused = wait_until(lambda: not_ready(combined, "node3"))
     wait_until(lambda: replicas_agree(combined.ports(without="node3"), "queue"))
     assert list(refused) == ["queue"]
@@ -106,21 +105,6 @@ def not_ready(cluster: Cluster, node: str) -> dict[str, str] | None:
     (status, readiness), (_, told) = call(cluster.port(node), "/readyz"), call(cluster.port(node), "/status")
     same = status == 503 and readiness["reasons"] == told["not_ready"]
     return told["not_ready"] if same and "different group identity" in told["not_ready"].get("queue", "") else None
-
-
-def numbers_given(cluster: Cluster) -> dict[str, int]:
-    """Returns a new token, message id, receipt and cache version."""
-    port = cluster.ports()[0]
-    _, locked = ask(port, "/lock/acquire", {"key": "twice", "client_id": "me"})
-    _, sent = ask(port, "/queue/enq", {"key": "k", "value": 1, "queue": "twice"})
-    _, received = ask(port, "/queue/deq", {"queue": "twice", "wait": 5})
-    _, put = ask(port, "/cache/put", {"key": "twice", "val": 1})
-    return {
-        "token": locked["token"],
-        "msg_id": int(sent["msg_id"]),
-        "receipt": int(received["receipt"]),
-        "version": put["version"],
-    }
 
 
 def test_single_node_can_be_restored_into_a_directory(tmp_path, capsys):

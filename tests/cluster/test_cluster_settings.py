@@ -20,6 +20,7 @@ from mufakat_server.services.launcher.status import status_text
 from tests.cluster.tools import mufakat
 
 TOKENS = "admin:an-admin-token"
+SECRET = "only for these tests"
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -39,19 +40,38 @@ def environ_of(shell: LauncherContext, node_id: str) -> dict[str, str]:
     return dict(pair.split("=", 1) for pair in pairs if "=" in pair)
 
 
-def test_nodes_get_the_cluster_settings_from_any_shell(shell, request_combined):
-    """Otherwise a node could silently run without authentication."""
-    up(shell(MUFAKAT_AUTH_TOKENS=TOKENS, MUFAKAT_SNAPSHOT_ENTRIES="5000"), request_combined)
+def test_nodes_get_the_settings_of_the_first_up_from_any_shell(shell, request_combined):
+    """Otherwise a node could silently run without authentication.
+
+    Per-node variables are not passed on. With MUFAKAT_JOIN, all nodes would wait for an existing cluster.
+    """
+    settings = {"MUFAKAT_AUTH_TOKENS": TOKENS, "MUFAKAT_SNAPSHOT_ENTRIES": "5000", "MUFAKAT_CLUSTER_SECRET": SECRET}
+    up(shell(**settings, MUFAKAT_JOIN="true", MUFAKAT_NODE_ID="node7"), request_combined)
     stop_nodes(shell(), ["node1"])
 
     # Another spelling of the same value is not a conflict.
     start_nodes(shell(MUFAKAT_SNAPSHOT_ENTRIES="5_000", MUFAKAT_LOG_LEVEL="INFO"), ["node1"])
-    started = environ_of(shell(), "node1")
+    environs = {node_id: environ_of(shell(), node_id) for node_id in ("node1", "node2")}
     down(shell(), wipe=False)
     up(shell(), request_combined)
+    environs["node3"] = environ_of(shell(), "node3")
 
-    for environ in (started, environ_of(shell(), "node2")):
-        assert (environ["MUFAKAT_AUTH_TOKENS"], environ["MUFAKAT_SNAPSHOT_ENTRIES"]) == (TOKENS, "5000")
+    assert shell().home.stored_secret() == SECRET
+    for node_id, environ in environs.items():
+        assert settings.items() <= environ.items()
+        assert ("MUFAKAT_JOIN" in environ, environ["MUFAKAT_NODE_ID"]) == (False, node_id)
+
+
+def test_secrets_cannot_be_replaced_and_are_never_shown(shell, request_combined):
+    up(shell(MUFAKAT_AUTH_TOKENS=TOKENS, MUFAKAT_CLUSTER_SECRET=SECRET), request_combined)
+
+    with pytest.raises(Conflict, match="MUFAKAT_CLUSTER_SECRET in this shell's environment is not the secret"):
+        start_nodes(shell(MUFAKAT_CLUSTER_SECRET="another secret of the cluster"), ["node1"])
+    with pytest.raises(Conflict, match=r"MUFAKAT_AUTH_TOKENS is \(set; not shown\) in this shell's") as raised:
+        up(shell(MUFAKAT_AUTH_TOKENS="admin:another-token"), request_combined)
+
+    shown = str(raised.value) + show_settings(shell(), as_json=False) + show_settings(shell(), as_json=True)
+    assert [secret for secret in ("an-admin-token", "another-token", SECRET) if secret in shown] == []
 
 
 def test_conflicting_variable_is_rejected_and_both_sources_are_named(shell, request_combined):
@@ -72,36 +92,6 @@ def test_conflicting_variable_is_rejected_and_both_sources_are_named(shell, requ
         assert f"MUFAKAT_SNAPSHOT_ENTRIES is 600 {here}, but 500 for this cluster, see {path}." in text
         assert f"MUFAKAT_CACHE_LEASE_MS is 700 {here}, but 600 (the default) for this cluster, see {path}." in text
         assert "`mufakat config set MUFAKAT_CACHE_LEASE_MS`" in text
-
-
-def test_secrets_are_hidden_in_errors_and_in_the_settings_list(shell, request_combined):
-    up(shell(MUFAKAT_AUTH_TOKENS=TOKENS), request_combined)
-
-    with pytest.raises(Conflict) as raised:
-        up(shell(MUFAKAT_AUTH_TOKENS="admin:another-token"), request_combined)
-
-    shown = show_settings(shell(), as_json=False) + show_settings(shell(), as_json=True)
-    for text in (str(raised.value), shown):
-        assert "an-admin-token" not in text
-        assert "another-token" not in text
-        assert shell().home.stored_secret() not in text
-    assert "MUFAKAT_AUTH_TOKENS is (set; not shown) in this shell's environment" in str(raised.value)
-
-
-def test_first_up_stores_the_secret_and_later_commands_cannot_replace_it(shell, request_combined):
-    """Per-node variables are not passed on. With MUFAKAT_JOIN, all nodes would wait for an existing cluster."""
-    secret = "the secret of the cluster"
-    up(shell(MUFAKAT_CLUSTER_SECRET=secret, MUFAKAT_JOIN="true", MUFAKAT_NODE_ID="node7"), request_combined)
-    stop_nodes(shell(), ["node1"])
-
-    with pytest.raises(Conflict, match=r"MUFAKAT_CLUSTER_SECRET in this shell's environment is not the secret"):
-        start_nodes(shell(MUFAKAT_CLUSTER_SECRET="another secret of the cluster"), ["node1"])
-    start_nodes(shell(), ["node1"])
-
-    for node_id in ("node1", "node2"):
-        environ = environ_of(shell(), node_id)
-        assert shell().home.stored_secret() == secret == environ["MUFAKAT_CLUSTER_SECRET"]
-        assert ("MUFAKAT_JOIN" in environ, environ["MUFAKAT_NODE_ID"]) == (False, node_id)
 
 
 def test_config_set_takes_effect_at_the_next_start_of_a_node(shell, request_combined, capsys):

@@ -78,9 +78,9 @@ def test_container_log_size_is_limited(topology, text):
     assert all("<<: *node\n" in service for service in services.values())
 
 
-@pytest.mark.parametrize("name", COMPOSE_FILES.values())
-def test_compose_file_passes_on_every_cluster_setting(name):
-    environment = (ROOT / "docker" / name).read_text().partition("x-environment:")[2].partition("\n\n")[0]
+@compose_files
+def test_compose_file_passes_on_every_cluster_setting(topology, text):
+    environment = text.partition("x-environment:")[2].partition("\n\n")[0]
 
     handed_on = set(re.findall(r"^  (MUFAKAT_\w+):", environment, flags=re.MULTILINE))
 

@@ -1,9 +1,6 @@
-"""Tests real nodes with failing, corrupted or lost disks. For full disks, see `tests/node/test_disk_faults.py`."""
+"""Tests real nodes with corrupted or lost disks. For full disks, see `tests/node/test_disk_faults.py`."""
 
-import json
 import shutil
-import sys
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -14,28 +11,10 @@ from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes
 from mufakat_server.services.launcher.repair import repair_node
 from mufakat_server.services.launcher.topology import Node
 from tests.cluster.load import Clients
-from tests.cluster.tools import (
-    GROUPS,
-    NODES,
-    ROOT,
-    Cluster,
-    ask,
-    call,
-    mark,
-    mufakat,
-    reasons,
-    replicas_agree,
-    running_cluster,
-    wait_until,
-)
+from tests.cluster.tools import GROUPS, NODES, Cluster, ask, call, mufakat, reasons, replicas_agree, wait_until
+from tests.services.disks import damage_log
 
 pytestmark = pytest.mark.cluster
-
-
-def log_lines(cluster: Cluster, node_id: str) -> list[dict[str, Any]]:
-    """Returns the decoded JSON records among the last 200 lines of the node's log."""
-    lines = cluster.backend.log_tail(cluster.backend.topology.node(node_id), 200)
-    return [json.loads(line) for line in lines if line.startswith("{")]
 
 
 def wait_on_disk(cluster: Cluster, node_id: str, group: str) -> None:
@@ -46,36 +25,6 @@ def wait_on_disk(cluster: Cluster, node_id: str, group: str) -> None:
         return standing["durable_index"] >= standing["commit_index"]
 
     wait_until(is_on_disk)
-
-
-def damage_log(folder: Path) -> None:
-    """Flips a bit in an early entry of the oldest segment. Intact entries follow, so this is not a torn write."""
-    segment = min(folder.glob("*.wal"))
-    content = bytearray(segment.read_bytes())
-    at = content.index(b"MR", 150)
-    assert content.find(b"MR", at + 2) > 0, "what is damaged at the end would be taken for torn"
-    content[at + 30] ^= 1
-    segment.write_bytes(content)
-
-
-@pytest.mark.long
-def test_failed_sync_exits_with_a_clear_error_and_restart_recovers(tmp_path):
-    """The last log record names the error and the remedy. No acknowledged write is lost."""
-    command = (sys.executable, "-m", "tests.cluster.faulty_node")
-    with running_cluster(tmp_path / "home", {"PYTHONPATH": str(ROOT)}, serve_command=command) as cluster:
-        victim = cluster.leader("cache")
-        with Clients(cluster.ports()) as clients:
-            clients.wait_for(30)
-            broken = mark(cluster.surroundings, victim, "broken")
-            wait_until(lambda: not cluster.backend.processes()[victim].is_running)
-            clients.wait_for(30)
-        last = log_lines(cluster, victim)[-1]
-        broken.unlink()
-        cluster.start(victim)
-
-        assert "Input/output error" in last["error"]
-        assert "start the node again" in last["advice"]
-        assert clients.missing(cluster.port(victim)) == []
 
 
 @pytest.mark.long
@@ -92,14 +41,13 @@ def test_node_with_a_corrupt_log_stays_out_of_the_group_until_repaired(combined,
     port, folder = combined.port(victim), combined.data_dir(victim) / "cache"
     wait_on_disk(combined, victim, "cache")
     kill_nodes(combined.surroundings, [victim])
-    damage_log(folder)
-    damaged = min(folder.glob("*.wal")).read_bytes()
+    damaged = damage_log(folder).read_bytes()
 
     start_nodes(combined.surroundings, [victim])
     wait_until(lambda: set(reasons(port)) == {"cache"})
     reason = reasons(port)["cache"]
     status, refused = call(port, "/cache/put", {"key": "k", "val": 1})
-    critical = [line for line in log_lines(combined, victim) if line["level"] == "critical"]
+    critical = [line for line in combined.log_records(victim) if line["level"] == "critical"]
     assert ".wal: damaged at byte" in reason and f"mufakat repair {victim}" in reason
     assert (status, refused["reason"]) == (503, "storage_failed")
     assert ask(port, "/lock/acquire", {"key": "a", "client_id": "me"})[0] == 200

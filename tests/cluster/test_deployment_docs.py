@@ -20,7 +20,7 @@ from mufakat_server.services.cli.settings import take_env_file
 from mufakat_server.services.launcher.access import own_address
 from mufakat_server.services.launcher.containers import OTHER_VOLUMES
 from tests.cluster.doc_runner import DocRunner
-from tests.cluster.tools import ROOT, free_node_port, is_ready, wait_until
+from tests.cluster.tools import COMMAND, ROOT, free_node_port, is_ready, wait_until
 from tests.helpers import code_blocks
 
 pytestmark = pytest.mark.cluster
@@ -50,10 +50,7 @@ def started_by_systemd(settings: Path) -> tuple[list[str], dict[str, str]]:
     unit = unit.replace("/var/lib/mufakat", str(settings.with_suffix("")))
     (arguments,) = re.findall(r"^ExecStart=\S+/mufakat (.*)$", unit, re.MULTILINE)
     environ = dict(re.findall(r"^Environment=(\w+)=(.*)$", unit, re.MULTILINE))
-    return [sys.executable, "-m", "mufakat_server.services.cli", *arguments.split()], {
-        "PATH": os.environ["PATH"],
-        **environ,
-    }
+    return [*COMMAND, *arguments.split()], {"PATH": os.environ["PATH"], **environ}
 
 
 def back_up(settings: Path) -> None:

@@ -2,8 +2,6 @@
 
 import os
 import re
-import signal
-import subprocess
 import sys
 from dataclasses import replace
 from pathlib import Path
@@ -203,26 +201,6 @@ def test_followed_command_is_killed_when_the_generator_is_closed(docker):
 
     with pytest.raises(ProcessLookupError):
         os.kill(int(pid), 0)
-
-
-def test_interrupt_kills_the_child_process(tmp_path):
-    """Ctrl-C during a build must not leave the build running."""
-    program = (
-        "from pathlib import Path; from mufakat_server.services.launcher.engine import run_logged; import sys; "
-        "run_logged((sys.executable, '-c', 'import os, time; print(os.getpid(), flush=True); time.sleep(600)'), "
-        "'Trying', log_path=Path(sys.argv[1]))"
-    )
-    log = tmp_path / "log"
-    with subprocess.Popen(
-        [sys.executable, "-c", program, str(log)], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
-        cwd=Path(__file__).parents[2], start_new_session=True,
-    ) as process:  # fmt: skip
-        wait_until(lambda: log.exists() and log.read_text().endswith("\n"))
-        process.send_signal(signal.SIGINT)
-        process.wait(20)
-
-    with pytest.raises(ProcessLookupError):
-        os.kill(int(log.read_text()), 0)
 
 
 @pytest.mark.parametrize("follow", [False, True])

@@ -3,7 +3,6 @@
 import json
 import os
 import signal
-import sys
 from collections.abc import Iterator
 
 import pytest
@@ -14,15 +13,15 @@ from mufakat_server.services.last_run import LAST_RUN_NAME, REASON_LENGTH_MAX, R
 from mufakat_server.services.launcher.exits import Exit, container_exit, process_exit
 from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes
 from mufakat_server.services.process_file import LockState
-from tests.cluster.tools import NODES, ROOT, Cluster, mark, mufakat, node_folder, running, running_cluster, wait_until
+from tests.cluster.load import Clients
+from tests.cluster.tools import NODES, Cluster, mark, mufakat, patched_cluster, running, wait_until
 
 NO_REASON = "it recorded no reason, as after SIGKILL or a crash of the interpreter"
 
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    command = (sys.executable, "-m", "tests.cluster.ending_node")
-    with running_cluster(tmp_path_factory.mktemp("exits"), {"PYTHONPATH": str(ROOT)}, serve_command=command) as made:
+    with patched_cluster(tmp_path_factory.mktemp("exits"), "ending_node") as made:
         yield made
 
 
@@ -35,18 +34,31 @@ def exits(cluster: Cluster) -> list[tuple[str, int | None, str]]:
     return [(row["state"], row["exit"]["code"], row["exit"]["reason"]) for row in rows]
 
 
-def records(cluster: Cluster, node_id: str) -> list[dict]:
-    lines = (node_folder(cluster.surroundings, node_id) / "node.log").read_text().splitlines()
-    return [json.loads(line) for line in lines if line.startswith("{")]
-
-
 def previous_run(cluster: Cluster, node_id: str) -> dict:
-    return [each for each in records(cluster, node_id) if each["event"].startswith("the previous run")][-1]
+    return [each for each in cluster.log_records(node_id) if each["event"].startswith("the previous run")][-1]
 
 
 def send(cluster: Cluster, *numbers: int) -> None:
     for process, number in zip(cluster.backend.processes().values(), numbers, strict=True):
         os.kill(process.pid, number)
+
+
+@pytest.mark.cluster
+@pytest.mark.long
+def test_a_failed_sync_ends_a_node_with_advice_and_loses_no_acknowledged_write(nodes):
+    nodes.start(*NODES)
+    victim = nodes.leader("cache")
+    with Clients(nodes.ports()) as clients:
+        clients.wait_for(30)
+        mark(nodes.surroundings, victim, "broken disk")
+        wait_until(lambda: victim not in running(nodes.surroundings.home))
+        clients.wait_for(30)
+    last = nodes.log_records(victim)[-1]
+    nodes.start(victim)
+
+    assert "Input/output error" in last["error"]
+    assert "start the node again" in last["advice"]
+    assert clients.missing(nodes.port(victim)) == []
 
 
 @pytest.mark.cluster
@@ -60,7 +72,7 @@ def test_an_end_by_a_signal_leaves_a_reason(nodes):
     caught, crashed, killed = exits(nodes)
 
     assert caught == ("dead", 128 + signal.SIGUSR1, "it received SIGUSR1")
-    assert records(nodes, "node1")[-1]["reason"] == "it received SIGUSR1"
+    assert nodes.log_records("node1")[-1]["reason"] == "it received SIGUSR1"
     assert crashed == ("dead", 139, "the interpreter crashed (Segmentation fault); the log has its stack")
     assert killed[:2] == ("dead", None) and killed[2].startswith(NO_REASON)
     start_nodes(nodes.surroundings, NODES)
@@ -78,7 +90,7 @@ def test_an_end_by_an_error_leaves_a_reason_even_if_the_log_is_full(nodes):
 
     errors = ["SystemExit(0)", "ZeroDivisionError('division by zero')", "/a/file: Input/output error"]
     assert [(*each[:2], each[2].partition(";")[0]) for each in found] == [("dead", 1, error) for error in errors]
-    assert [records(nodes, node_id)[-1]["error"] for node_id in NODES[:2]] == errors[:2]
+    assert [nodes.log_records(node_id)[-1]["error"] for node_id in NODES[:2]] == errors[:2]
     start_nodes(nodes.surroundings, NODES)
     assert previous_run(nodes, "node3")["reason"].startswith(errors[2])
 
@@ -94,7 +106,7 @@ def test_a_stop_and_an_end_during_the_next_start_leave_their_own_reasons(nodes):
     stopped, killed, vanished = exits(nodes)
 
     assert stopped == ("stopped", 0, "it received SIGTERM")
-    assert records(nodes, "node1")[-1]["reason"] == "it received SIGTERM"
+    assert nodes.log_records("node1")[-1]["reason"] == "it received SIGTERM"
     assert killed == ("dead", 137, "the command `kill` or `kill-leader` sent SIGKILL")
     assert vanished[2].startswith(NO_REASON)
 

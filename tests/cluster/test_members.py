@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
@@ -17,7 +16,7 @@ from mufakat_server.services.launcher.lifecycle import LauncherContext, Request,
 from mufakat_server.services.launcher.nodes import kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.launcher.status import state_of
 from mufakat_server.services.process_file import probe_lock
-from tests.cluster.tools import GROUPS, Cluster, ask, call, mufakat, reasons, wait_until
+from tests.cluster.tools import COMMAND, GROUPS, Cluster, ask, call, mufakat, reasons, wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -57,16 +56,12 @@ def newcomer(cluster: Cluster, port: int) -> Iterator[None]:
         "MUFAKAT_CLUSTER_SECRET": home.cluster_secret({}),
         "MUFAKAT_DATA_DIR": str(home.root / "node4"),
     }
-    process = subprocess.Popen(
-        [sys.executable, "-m", "mufakat_server.services.cli", "serve"], env=environ, stderr=subprocess.DEVNULL
-    )
-    try:
-        live = ("127.0.0.1", port), "/livez"
-        wait_until(lambda: ask_once(*live)[0] == 200)
-        yield
-    finally:
-        process.kill()
-        process.wait()
+    with subprocess.Popen([*COMMAND, "serve"], env=environ, stderr=subprocess.DEVNULL) as process:
+        try:
+            wait_until(lambda: ask_once(("127.0.0.1", port), "/livez")[0] == 200)
+            yield
+        finally:
+            process.kill()
 
 
 @pytest.mark.long

@@ -6,7 +6,6 @@ import os
 import signal
 import socket
 import subprocess
-import sys
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -15,7 +14,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.cluster.tools import call, free_node_port, is_ready, wait_until
+from tests.cluster.tools import COMMAND, call, free_node_port, is_ready, wait_until
 
 resource = pytest.importorskip("resource")
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -46,8 +45,7 @@ class Node:
             **{f"MUFAKAT_{name.upper()}": value for name, value in settings.items()},
         }
         with self.log.open("wb") as stderr:
-            command = [sys.executable, "-m", "mufakat_server.services.cli", "serve"]
-            self.process = subprocess.Popen(command, env=environ, stderr=stderr, preexec_fn=prepare)
+            self.process = subprocess.Popen([*COMMAND, "serve"], env=environ, stderr=stderr, preexec_fn=prepare)
 
     def __enter__(self) -> "Node":
         try:

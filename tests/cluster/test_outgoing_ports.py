@@ -19,6 +19,7 @@ from mufakat_server.services.launcher.members import Target, add_member
 from mufakat_server.services.launcher.processes import is_port_free
 from mufakat_server.services.launcher.topology import COMBINED, SEPARATED, choose_peer_port_offset
 from mufakat_server.services.node.exit_reasons import CannotListen, advice_for
+from tests.cluster.test_redis_ports import served
 from tests.cluster.tools import cluster_in, free_node_port, wait_until
 from tests.services.test_listeners import Greeters
 
@@ -107,10 +108,10 @@ def test_a_client_port_needs_a_valid_peer_port():
         load_settings({**environ, "MUFAKAT_CLUSTER": "node1=h:9500"})
 
 
-def test_a_cluster_of_an_older_release_keeps_its_peer_ports(stubs, request_combined, set_outgoing_range, capsys):
+def test_an_older_cluster_keeps_its_peer_ports_and_gets_redis(stubs, request_combined, set_outgoing_range, capsys):
     down(stubs, wipe=False)
     content = json.loads(stubs.home.cluster_path.read_text())
-    del content["record"]["peer_port_offset"]
+    del content["record"]["peer_port_offset"], content["is_without_redis"]
     stubs.home.cluster_path.write_text(json.dumps(content))
     first = 18_001 + request_combined.port_offset
     set_outgoing_range(first, first + 1)
@@ -119,6 +120,7 @@ def test_a_cluster_of_an_older_release_keeps_its_peer_ports(stubs, request_combi
 
     assert "MUFAKAT_PEER_PORT_OFFSET" not in backend.node_environ(backend.topology.nodes[0])
     assert f"Note: the peer ports {first}, {first + 1} are in the range" in capsys.readouterr().out
+    assert None not in served(stubs)
 
 
 def test_nodes_with_moved_peer_ports_form_a_cluster_and_admit_a_node(

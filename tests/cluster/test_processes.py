@@ -34,13 +34,6 @@ def test_platform_without_fcntl_recommends_docker_compose(arguments, tmp_path, m
     assert (1, 1) == (said.exit_code, len(said.stderr.splitlines())) and "docker compose up" in said.stderr
 
 
-def test_file_lock_prevents_starting_a_running_node_again(stubs):
-    backend = stubs.require_backend()
-
-    with pytest.raises(Conflict, match="node1 runs already"):
-        backend.start(backend.topology.node("node1"))
-
-
 @pytest.mark.parametrize("note", ["no note", '{{"node": "node1", "pid": {pid}, "started": "of another"}}'])
 def test_node_with_a_corrupt_process_file_is_found_by_its_lock(stubs, monkeypatch, note):
     """A process that only reads the file, or that has the recorded pid, must not be killed as the node."""
@@ -59,23 +52,21 @@ def test_node_with_a_corrupt_process_file_is_found_by_its_lock(stubs, monkeypatc
         reader.kill()
 
 
-def test_reused_pid_is_not_mistaken_for_the_node(stubs):
+def test_only_the_file_lock_shows_that_a_node_runs(stubs):
+    """node1 runs. The pid of node2 was reused. node3 has exited before it wrote its process file."""
     backend = stubs.require_backend()
-    kill_nodes(stubs, ["node1"])
-    path = node_folder(stubs, "node1") / "data" / PROCESS_NAME
-    path.write_text(json.dumps({"node": "node1", "pid": os.getpid(), "started": "another boot/1"}))
+    kill_nodes(stubs, ["node2"])
+    reused = {"node": "node2", "pid": os.getpid(), "started": "another boot/1"}
+    (node_folder(stubs, "node2") / "data" / PROCESS_NAME).write_text(json.dumps(reused))
+    stop_nodes(stubs, ["node3"])
+    reserve(node_folder(stubs, "node3") / "data").close()
 
-    backend.kill(backend.topology.node("node1"))
+    with pytest.raises(Conflict, match="node1 runs already"):
+        backend.start(backend.topology.node("node1"))
+    backend.kill(backend.topology.node("node2"))
 
-    assert backend.processes()["node1"].state == "dead"
-
-
-def test_node_that_exits_before_writing_its_process_file_is_dead_not_stopped(stubs):
-    stop_nodes(stubs, ["node1"])
-
-    reserve(node_folder(stubs, "node1") / "data").close()
-
-    assert stubs.require_backend().processes()["node1"] == NodeProcess(None, "dead")
+    assert backend.processes()["node2"].state == "dead"
+    assert backend.processes()["node3"] == NodeProcess(None, "dead")
 
 
 def test_start_mark_is_stable_and_exists_only_for_a_live_process(monkeypatch):

@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-import sys
 
 import pytest
 
@@ -13,7 +12,7 @@ from mufakat_server.services.launcher.nodes import stop_nodes
 from mufakat_server.services.launcher.probe import GroupReport, NodeReport
 from mufakat_server.services.launcher.quorum import outages
 from mufakat_server.services.launcher.topology import Node
-from tests.cluster.tools import mufakat, running
+from tests.cluster.tools import COMMAND, mufakat, running
 
 WARNING = (
     "Warning: `lock`, `queue`, `cache` will reject all requests: without node2, only 1 of 3 voters would work "
@@ -26,7 +25,7 @@ def at_a_terminal(cluster: LauncherContext, typed: str, *arguments: str) -> tupl
     ours, its = os.openpty()
     try:
         os.write(ours, typed.encode())
-        command = (sys.executable, "-m", "mufakat_server.services.cli", *arguments)
+        command = (*COMMAND, *arguments)
         environ = {"PATH": os.environ["PATH"], "MUFAKAT_HOME": str(cluster.home.root)}
         code = subprocess.run(command, env=environ, stdin=its, stderr=its, timeout=60, check=False).returncode
         os.write(its, b"END")

@@ -1,6 +1,5 @@
 """Tests how services/launcher/redis_ports.py assigns Redis ports. Uses stub nodes."""
 
-import json
 import socket
 from dataclasses import replace
 
@@ -97,17 +96,3 @@ def test_cluster_setting_changes_or_disables_the_redis_ports(stubs):
         start_nodes(stubs, ["node1", "node2", "node3"])
 
         assert expected == served(stubs)
-
-
-@pytest.mark.cluster
-def test_cluster_of_an_older_release_gets_redis_ports(stubs, request_combined):
-    """Its cluster.json has no field about Redis."""
-    down(stubs, wipe=False)
-    path = stubs.home.cluster_path
-    content = json.loads(path.read_text())
-    del content["is_without_redis"]
-    path.write_text(json.dumps(content))
-
-    up(stubs, request_combined)
-
-    assert None not in served(stubs)

@@ -44,21 +44,11 @@ def test_message_wait_counts_only_while_a_consumer_is_running():
     assert f"1.50 s  the longest wait for {MESSAGE}" in judge.report()
 
 
-def test_checker_detects_overlapping_critical_sections():
+def test_checker_detects_overlapping_critical_sections_and_a_token_that_does_not_increase():
+    """The last critical section overlaps with no other, but its writes to an external system could."""
     judge = Checker()
 
-    with judge.locked("some", 1, 0.0), judge.locked("some", 2, 0.0):
-        pass
-
-    assert f"1  {OVERLAPS} (0)" in judge.report()
-
-
-def test_checker_detects_a_fencing_token_that_does_not_increase():
-    """The critical sections do not overlap here, but their writes to an external system could."""
-    judge = Checker()
-
-    for token in (2, 1):
-        with judge.locked("some", token, 0.0):
-            pass
-
-    assert f"1  {OVERLAPS} (0)" in judge.report()
+    with judge.locked("some", 2, 0.0), judge.locked("some", 3, 0.0):
+        assert f"1  {OVERLAPS} (0)" in judge.report()
+    with judge.locked("some", 1, 0.0):
+        assert f"2  {OVERLAPS} (0)" in judge.report()

@@ -89,8 +89,8 @@ def test_commands_follow_a_replaced_node_of_another_group(tmp_path):
 
 def test_added_container_is_configured_like_the_others(tmp_path):
     """The container gets the shared compose settings, its own port and volume, and the addresses of its peers."""
-    added = Node("queue4", ("queue",), 8103)
-    topology = TOPOLOGIES["separated"].with_added((added,)).shifted(1000)
+    added = Node("queue4", ("queue",), 8103), Node("cache4", ("cache",), 8203)
+    topology = TOPOLOGIES["separated"].with_added(added).shifted(1000)
 
     founding, written = compose_files(Home(tmp_path), topology, 1000)
 
@@ -98,18 +98,10 @@ def test_added_container_is_configured_like_the_others(tmp_path):
     assert founding.read_text().startswith(common)
     assert "&node\n" in common and "&environment\n" in common
     assert "queue1=queue1:8100,queue2=queue2:8101,queue3=queue3:8102,queue4=queue4:8103\n" in services
-    assert '"${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_QUEUE4}:8103"\n' in services
     assert "- queue4:/var/lib/mufakat\n" in services
-    assert "REDIS" not in services
-
-
-def test_added_cache_container_has_a_redis_port(tmp_path):
-    topology = TOPOLOGIES["separated"].with_added((Node("cache4", ("cache",), 8203),))
-
-    _, written = compose_files(Home(tmp_path), topology, 0)
-
-    ports = written.read_text().partition("    ports:\n")[2].partition("    volumes:\n")[0].splitlines()
-    assert [
+    assert services.count("REDIS") == 1
+    assert [line for line in services.splitlines() if "MUFAKAT_PUBLISH" in line] == [
+        '      - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_QUEUE4}:8103"',
         '      - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_CACHE4}:8203"',
         '      - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_CACHE4}:6380"',
-    ] == ports
+    ]

@@ -6,7 +6,6 @@ import signal
 import socket
 import stat
 import subprocess
-import sys
 from dataclasses import replace
 
 import pytest
@@ -23,7 +22,7 @@ from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, star
 from mufakat_server.services.launcher.status import next_steps, status_json, status_text
 from mufakat_server.services.launcher.waiting import wait_ready
 from mufakat_server.services.version import VERSION
-from tests.cluster.tools import NODES, ROOT, STUB, cluster_in, mark, running, states, wait_until
+from tests.cluster.tools import COMMAND, NODES, ROOT, STUB, cluster_in, mark, running, states, wait_until
 
 pytestmark = pytest.mark.cluster
 
@@ -231,7 +230,7 @@ def test_status_lists_the_program_versions_if_they_differ(stubs, monkeypatch):
 def following(surroundings) -> "subprocess.Popen[str]":
     """Starts `mufakat logs --follow` for the cluster."""
     return subprocess.Popen(
-        [sys.executable, "-m", "mufakat_server.services.cli", "logs", "--follow"],
+        [*COMMAND, "logs", "--follow"],
         stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
         cwd=ROOT, env={**surroundings.environ, "MUFAKAT_HOME": str(surroundings.home.root)},
     )  # fmt: skip

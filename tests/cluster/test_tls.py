@@ -3,7 +3,6 @@
 import os
 import ssl
 import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,10 +10,8 @@ from pathlib import Path
 import pytest
 
 import mufakat.sync
-from mufakat_server.services.launcher.home import Home
-from mufakat_server.services.launcher.topology import TOPOLOGIES
-from tests.cluster.doc_runner import DocRunner
-from tests.cluster.tools import ROOT, call, free_port_offset, kill_nodes_of
+from tests.cluster.doc_runner import shell_for_make
+from tests.cluster.tools import COMMAND, ROOT, call, free_port_offset
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
@@ -23,32 +20,24 @@ class Site:
     """The TLS cluster that the commands of the page create."""
 
     def __init__(self, home: Path, offset: int) -> None:
-        self.home = home
-        self.nodes = TOPOLOGIES["combined"].shifted(offset).nodes
+        self.port = 8001 + offset
+        self.url = f"https://127.0.0.1:{self.port}"
         self.ca = str(home / "certs" / "ca.pem")
         self.environ = {"PATH": os.environ["PATH"], "MUFAKAT_HOME": str(home)}
-        self.url = f"https://127.0.0.1:{self.nodes[0].client_port}"
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     """Runs all commands of the page."""
-    offset = free_port_offset("combined")
-    made = Site(tmp_path_factory.mktemp("home"), offset)
-    environ = {**made.environ, "TOPOLOGY": "combined", "MODE": "local", "PORT_OFFSET": str(offset)}
-    try:
-        with DocRunner(environ, {}) as reader:
-            reader.read("tls.md")
-            yield made
-    finally:
-        kill_nodes_of(Home(made.home))
+    home, offset = tmp_path_factory.mktemp("home"), free_port_offset("combined")
+    with shell_for_make(home, offset) as reader:
+        reader.read("tls.md")
+        yield Site(home, offset)
 
 
 def test_plain_http_request_gets_a_hint_to_use_https(site):
-    port = site.nodes[0].client_port
-
-    refused = call(port, "/lock/acquire", {"key": "A", "client_id": "me"})
-    well = call(port, "/livez")
+    refused = call(site.port, "/lock/acquire", {"key": "A", "client_id": "me"})
+    well = call(site.port, "/livez")
 
     assert (400, 200) == (refused[0], well[0])
     assert "This port speaks HTTPS" in refused[1]["detail"]
@@ -60,7 +49,7 @@ def test_operator_commands_connect_over_tls(site, tmp_path):
     environ = {"PATH": os.environ["PATH"], "MUFAKAT_TLS_CA": site.ca}
 
     def run(*words: str) -> subprocess.CompletedProcess[str]:
-        command = [sys.executable, "-m", "mufakat_server.services.cli", *words, *node]
+        command = [*COMMAND, *words, *node]
         return subprocess.run(command, cwd=ROOT, env=environ, capture_output=True, text=True)
 
     told = run("member", "list")
@@ -81,11 +70,11 @@ def test_no_call_fails_during_certificate_rotation(site):
     """New connections get the new certificates, and existing connections keep working."""
 
     def served() -> str:
-        return ssl.get_server_certificate(("127.0.0.1", site.nodes[0].client_port))
+        return ssl.get_server_certificate(("127.0.0.1", site.port))
 
     before, until = served(), time.monotonic() + 30
     with mufakat.sync.connect(site.url, ca=site.ca) as client:
-        command = [sys.executable, "-m", "mufakat_server.services.cli", "certs"]
+        command = [*COMMAND, "certs"]
         with subprocess.Popen(command, cwd=ROOT, env=site.environ, stdout=subprocess.DEVNULL) as making:
             while served() == before and time.monotonic() < until:
                 with mufakat.sync.connect(site.url, ca=site.ca) as another:

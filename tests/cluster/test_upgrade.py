@@ -1,7 +1,6 @@
 """Tests a rolling upgrade of real nodes, and that a downgrade is rejected (services/replicated/versions.py)."""
 
 import re
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,7 +13,7 @@ from mufakat_server.services.launcher.repair import repair_node
 from mufakat_server.services.launcher.status import status_text
 from mufakat_server.services.replicated.versions import KNOWN
 from mufakat_server.services.version import VERSION
-from tests.cluster.tools import NODES, ROOT, Cluster, ask, call, node_folder, reasons, running_cluster, wait_until
+from tests.cluster.tools import NODES, Cluster, ask, call, mark, node_folder, patched_cluster, reasons, wait_until
 from tests.services.releases import NEXT
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -23,14 +22,13 @@ pytestmark = [pytest.mark.cluster, pytest.mark.long]
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
     """A combined cluster that runs the current release."""
-    command = (sys.executable, "-m", "tests.cluster.next_release_node")
-    with running_cluster(tmp_path / "home", {"PYTHONPATH": str(ROOT)}, serve_command=command) as running:
+    with patched_cluster(tmp_path / "home", "next_release_node") as running:
         yield running
 
 
 def upgrade(cluster: Cluster, node_id: str) -> None:
     stop_nodes(cluster.surroundings, [node_id])
-    (node_folder(cluster.surroundings, node_id) / "next").touch()
+    mark(cluster.surroundings, node_id, "next")
     cluster.start(node_id)
 
 

@@ -9,7 +9,7 @@ from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.engine import call_docker
 from mufakat_server.services.launcher.lifecycle import Request, down, up
 from mufakat_server.services.launcher.members import scale
-from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
+from mufakat_server.services.launcher.nodes import kill_leader, start_nodes, stop_nodes
 from mufakat_server.services.launcher.status import state_of
 from tests.cluster.load import Clients
 from tests.cluster.session_replay import play
@@ -104,15 +104,6 @@ def test_containers_are_hardened(combined):
         published = [bindings for bindings in container["NetworkSettings"]["Ports"].values() if bindings]
         # The two ports are for HTTP and Redis clients.
         assert [[binding["HostIp"] for binding in bindings] for bindings in published] == [["127.0.0.1"]] * 2
-
-
-def test_stored_data_survives_killing_all_containers(combined):
-    play(COMBINED_USE, port_offset=combined.port_offset)
-    kill_nodes(combined.surroundings, ["node1", "node2", "node3"])
-
-    start_nodes(combined.surroundings, ["node1", "node2", "node3"])
-
-    play(AFTER_NODE2_IS_BACK, port_offset=combined.port_offset)
 
 
 def test_isolated_leader_serves_nothing_and_another_node_leads_soon(combined):

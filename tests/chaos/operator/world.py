@@ -9,7 +9,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Mapping
@@ -19,7 +18,7 @@ from typing import Any
 
 from mufakat_server.services.launcher.topology import TOPOLOGIES, Topology
 from tests.cluster.load import Clients
-from tests.cluster.tools import free_port_offset
+from tests.cluster.tools import COMMAND, free_port_offset
 
 TOPOLOGY = "combined"
 #: The node that the operator adds to the topology.
@@ -146,7 +145,7 @@ class World:
             Fault: the command timed out or its output is false.
         """
         process = subprocess.Popen(
-            [sys.executable, "-m", "mufakat_server.services.cli", *arguments],
+            [*COMMAND, *arguments],
             env={"PATH": "/usr/bin:/bin", "MUFAKAT_HOME": str(home or self.home), **(environ or {})},
             cwd=self.folder,
             stdin=subprocess.DEVNULL,
@@ -186,7 +185,7 @@ class World:
         """Returns the exit code and the output of `status --json`. These frequent calls are not added to `history`.
         """
         done = subprocess.run(
-            [sys.executable, "-m", "mufakat_server.services.cli", "status", "--json"],
+            [*COMMAND, "status", "--json"],
             env={"PATH": "/usr/bin:/bin", "MUFAKAT_HOME": str(self.home)},
             capture_output=True,
             text=True,
