@@ -1,6 +1,5 @@
 """Tests the administration tabs for nodes, limits and members."""
 
-import json
 import re
 from datetime import datetime, timedelta
 
@@ -9,7 +8,14 @@ from playwright.sync_api import Locator, Page, expect
 
 from mufakat_server.services.launcher.nodes import stop_nodes
 from mufakat_server.services.version import VERSION
-from tests.browser.tools import check_on_all_screens, error_of, give_role, replace_responses, rewrite_responses
+from tests.browser.tools import (
+    check_on_all_screens,
+    edit_bodies,
+    error_of,
+    give_role,
+    replace_responses,
+    rewrite_responses,
+)
 from tests.cluster.tools import ask
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -38,14 +44,11 @@ def test_nodes_show_their_release_and_when_their_certificates_expire(page):
 
 
 def test_node_that_cannot_use_its_data_does_not_count_as_healthy(page):
-    def without_its_group(text):
-        frames = json.loads(text)
-        for _, _, body in frames:
-            if body.get("id") == "queue2" and "groups" in body:
-                body.update(groups={}, not_ready={"queue": "its data is damaged"})
-        return json.dumps(frames)
+    def without_its_group(body):
+        if body.get("id") == "queue2" and "groups" in body:
+            body.update(groups={}, not_ready={"queue": "its data is damaged"})
 
-    rewrite_responses(page, without_its_group)
+    edit_bodies(page, without_its_group)
     page.goto("/")
 
     expect(page.get_by_role("status").first).to_have_text("queue2 cannot use the data on disk.")

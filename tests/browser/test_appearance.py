@@ -1,12 +1,10 @@
 """Tests that the web page and the API documentation are accessible, and readable on every screen."""
 
-import json
-import re
 
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.tools import SCREENS, accessibility_violations, check_on_all_screens, rewrite_responses
+from tests.browser.tools import SCREENS, accessibility_violations, check_on_all_screens, edit_bodies
 from tests.cluster.tools import ask
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
@@ -27,20 +25,17 @@ COLOURED = """canvas => {
 }"""
 
 
-def with_one_slow_change(text: str) -> str:
-    """Rewrites a node's response so that the write latency series has one slow sample and no other samples."""
-    answers = json.loads(text)
-    for _, _, body in answers:
-        for name, values in body.get("columns", {}).items():
-            if name.endswith("write_p99_ms"):
-                values[:] = [None] * 10 + [SLOW_MS] + [None] * 10
-    return json.dumps(answers)
+def with_one_slow_change(body: dict) -> None:
+    """Edits a node's response so that the write latency series has one slow sample and no other samples."""
+    for name, values in body.get("columns", {}).items():
+        if name.endswith("write_p99_ms"):
+            values[:] = [None] * 10 + [SLOW_MS] + [None] * 10
 
 
 @SCREENS
 def test_single_slow_write_is_visible_in_the_chart(page):
     """The sample stretches the axis, so users will look for it."""
-    rewrite_responses(page, with_one_slow_change)
+    edit_bodies(page, with_one_slow_change)
     page.goto("/#/charts")
     chart = page.get_by_role("figure").filter(has_text="A change takes").first
     expect(chart.locator(".u-series")).to_have_count(4)
@@ -121,11 +116,3 @@ def test_details_of_a_row_far_down_are_visible_and_have_a_shareable_url(page, si
     page.get_by_role("button", name="Close").click()
     expect(row).to_be_focused()
     expect(row).to_be_in_viewport()
-
-
-def test_long_duration_is_shown_in_hours(page, site):
-    ask(site.port("cache1"), "/cache/put", {"key": "daily", "val": 1, "ttl": 85_875})
-
-    page.goto("/#/cache?prefix=daily")
-
-    expect(page.get_by_role("row", name=re.compile("^daily"))).to_contain_text("23 h")

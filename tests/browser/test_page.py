@@ -146,9 +146,11 @@ def test_collection_of_another_database_is_shown_but_cannot_be_edited(page, site
 
 
 def test_dead_letters_show_their_reason_and_are_redriven_with_counts(page, site):
-    reject(site.port("queue1"), "letters", 3, "no such address")
+    """A queue with only dead letters opens on them, and stays there."""
+    reject(site.port("queue1"), "only-dead", 3, "no such address")
 
-    page.goto("/#/queues?queue=letters&state=dead")
+    page.goto("/#/queues?contains=only-dead")
+    page.get_by_role("link", name="only-dead").click()
     expect(page.get_by_role("cell", name=re.compile("no such address.* ago, with mailer-2"))).to_have_count(3)
     page.get_by_role("checkbox", name=re.compile(r"Choose \d")).first.check()
     press(page, "Send back the 1 chosen", "Send back")
@@ -156,6 +158,8 @@ def test_dead_letters_show_their_reason_and_are_redriven_with_counts(page, site)
     expect(page.get_by_text("1 message sent back. Dead letters: 3 before, 2 now.")).to_be_visible()
     press(page, "Send back all 2", "Send back")
     expect(page.get_by_text("2 messages sent back. Dead letters: 2 before, 0 now.")).to_be_visible()
+    expect(page.get_by_role("link", name="Ready 3")).to_be_visible()
+    expect(page.get_by_role("link", name="Dead letters 0")).to_have_attribute("aria-current", "page")
 
 
 @pytest.mark.nightly
@@ -222,9 +226,11 @@ def test_queue_can_be_sent_a_message_purged_and_deleted(page, site):
 
 
 @pytest.mark.nightly
-def test_value_can_be_deleted_by_key_or_by_tag(page, site):
+def test_value_shows_a_long_ttl_in_hours_and_can_be_deleted_by_key_or_by_tag(page, site):
     for key in ("cup:1", "cup:2", "cup:3"):
-        ask(site.port("cache1"), "/cache/put", {"key": key, "val": 1, "tags": ["cups"]})
+        ask(site.port("cache1"), "/cache/put", {"key": key, "val": 1, "ttl": 85_875, "tags": ["cups"]})
+    page.goto("/#/cache?prefix=cup:")
+    expect(page.get_by_role("row", name=re.compile("^cup:1"))).to_contain_text("23 h")
     page.goto("/#/cache?key=cup:1")
     press(page, "Delete")
     expect(page.get_by_text("Deleted.")).to_be_visible()

@@ -14,16 +14,6 @@ pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 DEAD = 12
 
 
-def test_message_in_flight_shows_its_consumer(page, site):
-    queue = site.port("queue1")
-    ask(queue, "/queue/push", {"queue": "parcels", "payload": "hello"})
-    ask(queue, "/queue/deq", {"queue": "parcels", "consumer": "<i>worker-3"})
-
-    page.goto("/#/queues?queue=parcels&state=in_flight")
-
-    expect(page.get_by_role("cell", name="<i>worker-3 via queue1")).to_be_visible()
-
-
 @SCREENS
 def test_each_consumer_is_shown_with_its_messages(page, site, width):
     """Each message links to its payload."""
@@ -31,16 +21,17 @@ def test_each_consumer_is_shown_with_its_messages(page, site, width):
     for number in range(4):
         ask(queue, "/queue/push", {"queue": name, "payload": {"number": number}})
     ask(queue, "/queue/deq", {"queue": name, "consumer": "worker-1", "max": 2, "visibility": 900})
-    ask(site.port("queue2"), "/queue/deq", {"queue": name, "consumer": "worker-2", "visibility": 600})
+    ask(site.port("queue2"), "/queue/deq", {"queue": name, "consumer": "<i>worker-2", "visibility": 600})
 
-    page.goto(f"/#/queues?queue={name}")
+    page.goto(f"/#/queues?queue={name}&state=in_flight")
+    expect(page.get_by_role("cell", name="<i>worker-2 via queue2")).to_be_visible()
     page.get_by_role("link", name="Consumers").click()
 
     first = page.locator("tbody").filter(has_text="worker-1 via queue1")
     expect(first).to_contain_text("2 messages")
     expect(first.get_by_role("link")).to_have_count(2)
     expect(first).to_contain_text("14 min")
-    expect(page.locator("tbody").filter(has_text="worker-2 via queue2")).to_contain_text("1 message")
+    expect(page.locator("tbody").filter(has_text="<i>worker-2 via queue2")).to_contain_text("1 message")
     assert accessibility_violations(page) == {}
     first.get_by_role("link").last.click()
     expect(page.get_by_text('{"number":1}')).to_be_visible()
@@ -48,7 +39,7 @@ def test_each_consumer_is_shown_with_its_messages(page, site, width):
 
 @SCREENS
 def test_setting_is_changed_after_a_dialog_that_explains_it(page, site, width):
-    """The other settings stay unchanged."""
+    """An invalid value changes nothing. The other settings stay unchanged."""
     queue, name = site.port("queue1"), f"set-{width}"
     ask(queue, "/queue/push", {"queue": name, "payload": 1})
     _, before = ask(queue, f"/queue/stats?queue={name}")
@@ -57,28 +48,21 @@ def test_setting_is_changed_after_a_dialog_that_explains_it(page, site, width):
     expect(button).to_be_disabled()
     assert accessibility_violations(page) == {}
 
-    page.get_by_role("spinbutton", name="Time to acknowledge").fill("90")
+    field, question = page.get_by_role("spinbutton", name="Time to acknowledge"), page.get_by_role("dialog")
+    field.fill("0")
+    press(page, "Change settings", "Change")
+    expect(question.get_by_role("alert")).to_contain_text("visibility")
+    question.get_by_role("button", name="Cancel").click()
+    expect(page.get_by_text("now 30 s")).to_be_visible()
+
+    field.fill("90")
     button.click()
-    question = page.get_by_role("dialog")
     expect(question).to_contain_text("Time to acknowledge, seconds: 30 s → 90 s. Then a message comes back")
     question.get_by_role("button", name="Change").click()
 
     expect(page.get_by_text("The settings are changed.")).to_be_visible()
     _, after = ask(queue, f"/queue/stats?queue={name}")
     assert after["settings"] == before["settings"] | {"visibility": 90}
-
-
-def test_invalid_setting_shows_the_error_and_stays_unchanged(page, site):
-    ask(site.port("queue1"), "/queue/push", {"queue": "odd", "payload": 1})
-    page.goto("/#/queues?queue=odd&state=settings")
-    page.get_by_role("spinbutton", name="Time to acknowledge").fill("0")
-    page.get_by_role("button", name="Change settings").click()
-    question = page.get_by_role("dialog")
-    question.get_by_role("button", name="Change").click()
-
-    expect(question.get_by_role("alert")).to_contain_text("visibility")
-    question.get_by_role("button", name="Cancel").click()
-    expect(page.get_by_text("now 30 s")).to_be_visible()
 
 
 def test_reader_sees_the_settings_but_cannot_change_them(page):

@@ -1,9 +1,9 @@
-"""Tests that errors are worded for a person, that a queue opens on its messages, and that nothing is cut off."""
+"""Tests that errors are worded for a person, and that nothing is cut off."""
 
 import pytest
 from playwright.sync_api import expect
 
-from tests.browser.tools import error_of, press, reject, replace_responses
+from tests.browser.tools import error_of, press, replace_responses
 from tests.cluster.tools import ask
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
@@ -33,18 +33,6 @@ def test_error_without_a_leader_says_what_the_page_does_and_what_the_person_can_
     expect(problem.get_by_role("link", name="See which nodes are down")).to_have_attribute("href", "#/cluster")
     press(page, "Pause queue")
     expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text("Nothing was changed. Try again later.")
-
-
-def test_queue_with_only_dead_letters_opens_on_them_and_stays_there(page, site):
-    reject(site.port("queue1"), "only-dead", 1, "bounced")
-    page.goto("/#/queues?contains=only-dead")
-
-    page.get_by_role("link", name="only-dead").click()
-
-    expect(page.get_by_role("cell", name="bounced")).to_be_visible()
-    press(page, "Send back all 1", "Send back")
-    expect(page.get_by_role("link", name="Ready 1")).to_be_visible()
-    expect(page.get_by_role("link", name="Dead letters 0")).to_have_attribute("aria-current", "page")
 
 
 def test_last_column_of_the_queues_is_visible_next_to_the_details(page, site):
