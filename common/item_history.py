@@ -62,7 +62,7 @@ class ItemHistory:
 
     def take_sample(self, seconds: float, intervals: int) -> None:
         """Samples all recorded items. `seconds` is the time since the last call, and `intervals` is that time in
-        5-second intervals. If several intervals have passed, records an empty sample for each instead."""
+        5-second intervals. If several intervals have passed, each interval gets an empty sample."""
         self._now_s += seconds
         for name in [name for name, at_s in self._requested.items() if self._now_s - at_s > REQUESTED_SECONDS]:
             del self._requested[name]

@@ -15,7 +15,7 @@ node's id, and only then admits the node. The majority for that entry therefore 
 The leader also gives the group an identity, called `life` in the code (`raft.group_identity`). It tells unrelated
 logs apart, such as those before and after a restore. A node whose data has another identity reports the mismatch.
 
-Safety: a node that was removed and added again is a new server to Raft. Only one case needs a proof: voter X loses
+Safety: a bound node with a wiped disk returns only as a new server, as Raft allows. One case remains: voter X loses
 its disk before its id is bound, and returns as an empty node. Let B be the entry that then binds X's id, and T its
 term. The empty X does not help to commit B, so a majority without X stores B. X's old disk was lost before B was
 created, so the old disk never stored B (*).
@@ -27,9 +27,9 @@ created, so the old disk never stored B (*).
      not store E first, because it would then have rejected B for its older term. So S stored B first, and E follows
      B in its log. By Log Matching, X's old disk then stored B as well, which contradicts (*).
 - No term has two leaders. For that, the old X and the new X would have to vote for different winners of one term.
-  The new X votes only in terms after T. Suppose that the old X voted for the winner of such a term. As in case 3,
-  some other node first stored B and then voted for that winner. By Raft's election restriction, the winner then had
-  B when it asked the old X for its vote. That is impossible: B was created after X's old disk was lost.
+  Admission lets the new X vote only in terms after T. Suppose that the old X voted for the winner of such a term.
+  Majorities overlap, so another node stored B and later voted for that winner. By Raft's election restriction, the
+  winner had B when it asked the old X for its vote. That is impossible: B was created after X's old disk was lost.
 - A new group is founded only if a majority of the nodes is empty. If these nodes were wiped, the old group has lost
   its quorum. Entries that remain on an unreachable node are then not part of the new group.
 """
@@ -72,8 +72,8 @@ BIND_SECONDS_MAX = 0.8
 EMPTY, ADMITTED, REFUSED, WAIT, OTHER_LIFE = "empty", "admitted", "refused", "wait", "other life"
 #: Replaces the verdict of any reply from a node of another cluster. Never sent.
 OTHER_CLUSTER = "other cluster"
-#: Never sent. Replaces an `ADMITTED` or `EMPTY` reply from a node of the old release `fc3f489`. Such a reply lacks
-#: the field `JoinReply.begins`, without which the joining node cannot apply the entries.
+#: Never sent. Replaces an `ADMITTED` or `EMPTY` reply from a node of the old release `fc3f489`. Such a reply does
+#: not say by which rules the log's first entries are applied, so the joining node could not apply them.
 TOO_OLD = "too old"
 
 logger = get_logger("raft.admission")
@@ -207,7 +207,7 @@ class Joining:
         founders: the ids and addresses of the initial voters of a new group, including this node if it is a
             founder.
         joins: if True, this node never creates a new group, and waits for an existing one.
-        joins_itself: ask the leader to add this node, without `mufakat member add` (sent as `JoinRequest.joins`).
+        joins_itself: ask the leader to add this node, without `mufakat member add`.
             This applies only while the disk is empty, so that a removed node cannot return by restarting.
         ask: sends a join request to another node.
         knows_lives: returns True if a peer is connected and its release supports group identities.

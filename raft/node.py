@@ -55,8 +55,8 @@ CLOSED_TOPIC = "raft.closed"
 PEER_LOST_TOPIC = "raft.peer_lost"
 #: Time limit for a stopping node to run `shutdown_hooks` and to finish its pending commands.
 DRAIN_SECONDS_MAX = 1.0
-#: While this many disk operations are queued, an outgoing message that would have to wait for them is dropped,
-#: unless it comes with a write of its own.
+#: While this many disk operations are queued, the node drops messages that only wait for earlier writes, such as
+#: replies to heartbeats. A message that needs a new write, such as a vote, is kept.
 DISK_WAITING_MAX = 1_000
 _BARRIER = Persist(hard_state=None, entries=())
 _REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
@@ -339,7 +339,7 @@ class RaftNode(Driver):
         """Runs `shutdown_hooks` and waits for the pending commands, within a time limit.
 
         Without this wait, a pending command could mark a queue message as delivered, but its consumer would get no
-        response. Requests that stay open, such as a request that waits for a lock, are cancelled later by the leader.
+        response. This does not wait for clients that wait for a lock; the leader removes those waiters later.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(DRAIN_SECONDS_MAX):
@@ -351,7 +351,7 @@ class RaftNode(Driver):
     def admit(self, term: Term, vote: NodeId) -> None:
         """Lets this empty node participate, starting in `term` with its vote set to `vote`."""
         self.core.admit(term, vote, self.now_ms())
-        # Restart the election history, so that it omits `vote`. That is no real vote: it only prevents a second one.
+        # Omit `vote` from the election history. It only stops this node from voting in `term`.
         self.elections = ElectionRecords(self.core)
         self.admitted = True
         self.wake()
@@ -482,7 +482,7 @@ class RaftNode(Driver):
         if persist is None:
             if self.disk.statistics().waiting >= DISK_WAITING_MAX:
                 # Drop the messages, or replies to heartbeats would pile up behind a full or hanging disk. This is
-                # safe: it looks like a lost message, and the sender retries.
+                # safe: the peer sees a lost message, and repeats its request.
                 return
             persist = _BARRIER
         if self._has_sent:

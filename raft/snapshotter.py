@@ -33,9 +33,9 @@ from mufakat_server.raft.yielding import PAUSE_SECONDS, in_slices
 
 #: Maximum number of chunks that are encoded but not written yet.
 ENCODED_MAX = 16
-#: Applying entries is measured in *work units* (about 10 us each), and enough work triggers a snapshot. That work
-#: must be at least the cost of the last snapshot, or a busy node with a large state would mostly take snapshots.
-#: This cost is estimated from the snapshot's size: producing this many bytes takes at most one work unit.
+#: Applying entries is measured in *work units* (about 10 us each), and enough work triggers a snapshot. The
+#: threshold is at least the size of the last snapshot divided by `BYTES_PER_WORK`, which estimates its cost.
+#: With a fixed threshold, a busy node with a large state would spend most of its time on snapshots.
 BYTES_PER_WORK = 128
 #: After a failed snapshot, the next attempt waits for this many more entries.
 RETRY_ENTRIES = 1_000

@@ -89,8 +89,8 @@ class PeerClaims:
         self.known = _decode_known(headers.get(KNOWN_HEADER, ""))
         self._incarnations = _decode(headers.get(INCARNATIONS_HEADER, ""))
         self._lives = _decode(headers.get(LIVES_HEADER, ""))
-        #: By group: the last decision on accepting this peer's messages, after the three inputs that it depends on:
-        #: (Raft configuration, leader, our group identity, decision). An identity that is final is stored as None.
+        #: Group -> (Raft configuration, leader, our group identity, result of `verdicts`). The result stays valid
+        #: while the first three are unchanged. The identity is None if it can no longer change.
         self._verdicts: dict[str, tuple[object, NodeId, str | None, tuple[bool, bool]]] = {}
 
     def update(self, frame: str) -> None:

@@ -2,6 +2,7 @@
 
 A hash, set, list, etc. is stored as a `Collection`: a sequence of elements, each with a key and a value. Some kinds
 of collection are sorted by key. Logs and snapshots contain these layouts, so they must never change.
+In the table, a quoted letter is a literal first byte of the key, and brackets mean a msgpack array.
 
     kind        sorted  key of an element         value
     small hash  no      field                     value
@@ -21,7 +22,7 @@ of collection are sorted by key. Logs and snapshots contain these layouts, so th
 In a stream, "x" is an entry and "p" a pending (unacknowledged) entry. "o" indexes the pending entries by consumer.
 The parts of a key are concatenated. A group or consumer name has a 4-byte length prefix, unless it is the last part.
 A checksum is the CRC-32 of the field or member (4 bytes). Scans use it as a cursor, which stays valid while the
-collection changes. Scores (8 bytes) and ids (16 bytes) are encoded to sort numerically. Brackets mean msgpack.
+collection changes. Scores (8 bytes) and ids (16 bytes) are encoded to sort numerically.
 """
 
 import struct

@@ -2,7 +2,7 @@
 
 A write validates its request, proposes one command and builds the response. The response always comes from the
 result of `apply`, never from a later read of the state machine. A cache *line* is a key with its value. See `reading`
-for reads, `listing` for the states of lines, and `watching` for change events.
+for reads, `listing` for lists of lines, and `watching` for change events.
 """
 
 from collections.abc import AsyncIterator
@@ -147,8 +147,8 @@ async def incr(call: Call, body: bodies.IncrBody) -> answers.Counted | NotKept:
 async def mget(call: Call, body: bodies.KeysBody) -> answers.Items:
     """Read several values.
 
-    Each read is linearizable, but the values are not an atomic snapshot. The request needs at most one log entry.
-    Unlike a single read, it never grants a lease to compute a missing value.
+    Each read is linearizable, but the values are not an atomic snapshot. Unlike a single read, this request
+    never grants a lease to compute a missing value. A node records all keys that it starts to cache in one log entry.
     """
     return answers.Items(items=await read_many(call, body))
 

@@ -72,7 +72,7 @@ STOPPED_EXIT_CODES = (0, 143)
 
 
 class DockerBackend(Backend):
-    """Runs the nodes of one topology as the containers of one compose project."""
+    """Runs the nodes of a cluster as the containers of one compose project."""
 
     mode = "docker"
 
@@ -211,7 +211,7 @@ class DockerBackend(Backend):
         return name.startswith(volume_prefix(self.topology.name)) and not name.startswith(tuple(others))
 
     def has_data(self) -> bool:
-        # Also count the data of nodes that ran as local processes, because they use the same cluster id.
+        # Also count the data of local processes: both modes share one cluster id, which that data still needs.
         return bool(self._volumes()) or any(holds_anything(self._home.root / name) for name in TOPOLOGIES)
 
     def _volumes(self) -> list[str]:

@@ -231,7 +231,7 @@ class LocalBackend(Backend):
         return found, problems
 
     def _data_dirs(self) -> dict[Path, str]:
-        """Maps data directories to node names. Covers all directories in the home, and those of added nodes."""
+        """Maps data directories to node names. Covers the folders found in the home, and each current node."""
         others = {
             folder: f"{folder.parent.parent.name}/{folder.parent.name}" for folder in self._home.data_folders()
         }

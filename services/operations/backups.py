@@ -78,8 +78,8 @@ async def last_backups(call: Call, body: GroupQuery) -> LastBackups:
 async def backup_parts(call: Call, body: OneGroup) -> AsyncIterator[list[Event]]:
     """Take a backup of a group's state, and send it in parts.
 
-    The parts form the same file as `GET /admin/backup`. The file is complete only if the request ends with status
-    200.
+    The parts form the same file as `GET /admin/backup`. The file is complete only if the final response to this
+    request has the status 200.
     """
     async with aclosing(cast(AsyncGenerator[File | bytes], backup(call, body))) as pieces:
         async for piece in pieces:

@@ -2,7 +2,7 @@
 
 A token may be limited to queue names with certain prefixes. A request names only an id, so the queue is looked up
 before the command is proposed. An operator may move the message to a forbidden queue between these two steps. This
-race is harmless, because the client was allowed to remove the message a moment earlier.
+race is harmless: at worst the request removes the message, which the client was allowed to do a moment earlier.
 """
 
 from collections.abc import Sequence
@@ -37,8 +37,8 @@ def _is_allowed(store: QueueStore, prefixes: tuple[str, ...], message_id: int, r
     # Allow the id of a removed message: ids are never reused. Forbid an id not yet issued: any queue may get it.
     if message_id < store.next_id if message is None else message.queue.startswith(prefixes):
         return True
-    # Allow even a forbidden id if its receipt is outdated. Such a request has no effect, since receipts are never
-    # reused. Otherwise one late ack, for a message now in a shared dead letter queue, would fail a whole batch.
+    # Allow a forbidden id with an outdated receipt: the request has no effect, since receipts are never reused.
+    # Rejecting it would fail a whole batch of acks if one message had moved to another team's dead letter queue.
     is_current = message is not None and message.state == IN_FLIGHT and receipt == str(message.receipt)
     return receipt is not None and message_id_of(receipt) < store.next_receipt and not is_current
 

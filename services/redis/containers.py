@@ -19,7 +19,7 @@ from mufakat_server.services.redis.table import Arguments
 PAGE_STEPS, FIND_STEPS = 100, 80
 #: Maximum steps for matching one text against a glob pattern. The match blocks the event loop.
 MATCH_STEPS_MAX = 500_000
-#: Bounds for the `COUNT` of `HSCAN`, `SSCAN` and `ZSCAN`. As in Redis, a small collection needs only one call.
+#: Bounds for `COUNT` in `HSCAN`, `SSCAN` and `ZSCAN`. The minimum makes one call enough for a small collection.
 SCANNED_MAX, SCANNED_MIN = 10_000, 128
 
 #: `(position, value)` of an element. For a missing element: `(position at which to insert it, None)`.

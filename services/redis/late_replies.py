@@ -55,7 +55,7 @@ class LateReplies:
             is_replaced = self._expired[key]
             is_pinned = self._changes[key][4]
             if outcome == OK and is_pinned and (is_replaced or self._is_late):
-                # A key that is protected from eviction, as by `SET NX PX`, is a lock. Nil makes lock libraries retry.
+                # This server pins keys that are written like locks (`SET NX PX`). Nil makes lock libraries retry.
                 return None
             if is_replaced and self._is_late:
                 # Not nil, because the client would then retry, and a script could repeat its other effects.

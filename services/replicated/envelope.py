@@ -6,7 +6,7 @@
 
     ["shared", [bytes, ...], nil, nil]
 
-A group's *log version* tells which commands and fields all its members support. A log entry raises the version.
+A group's *log version* tells which commands and fields all its members support. A special entry raises it.
 `propose` rejects a command that needs a higher version than this node has applied. This local check is enough: an
 applied entry is committed, so every node applies the version change before the new command.
 """

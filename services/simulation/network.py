@@ -201,7 +201,7 @@ class Network:
         self, process: Process, to: Host, port: int, on_done: Callable[[Socket | OSError], None]
     ) -> Callable[[], None]:
         """Starts a connection attempt and returns a function that cancels it. `on_done` gets the socket or the
-        error. The network calls `on_done` directly, even if `process` is frozen."""
+        error. `on_done` bypasses the event loop of `process`, so it runs even if that process is paused."""
         host = self._host_of[process]
         if not host.has_descriptor(process):
             on_done(os_error(errno.EMFILE))

@@ -10,7 +10,7 @@ The cluster chooses that caller by granting it the fill lease, the right to stor
 
 A value is stored only with a valid lease, and invalidating the key ends the lease. So a value that was computed
 from old data is rejected. A caller that stores no value must release its lease, because other callers wait for it.
-A failed release is retried until it succeeds. Expiry is no substitute: no lease expires while there is no leader.
+A failed release is retried until it succeeds. A lease also expires, but only while the cluster has a leader.
 """
 
 from __future__ import annotations
@@ -146,7 +146,7 @@ class Filling(Generic[Value]):
             raise
         except asyncio.CancelledError:
             if not self._breaker.is_confirmed:
-                # A node may have granted a lease and then failed. No response would ever arrive to trigger `undo`.
+                # A node may have granted a lease and then failed. Release it now, because no response will come.
                 self._undo(key, None)
             raise
 

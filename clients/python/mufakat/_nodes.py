@@ -116,7 +116,7 @@ class Nodes:
 
     def learn(self, link: Link, site: Mapping[str, Iterable[str]]) -> bool:
         """Adds the nodes in `site` (group -> addresses). Returns True if each listed group has a node to try."""
-        # If `link` uses https, use it for the new addresses too, so that the access token is never sent unencrypted.
+        # New addresses get the scheme of `link`, so that a client of https never sends its token unencrypted.
         scheme = urlsplit(link.address).scheme
         for group, addresses in site.items():
             for address in (f"{scheme}://{each}" for each in addresses):

@@ -28,7 +28,7 @@ def as_type(value: Any, type: Any) -> Any:
     try:
         _analyze(type)
     except TypeError:
-        # `lru_cache` needs a hashable type, so retry without the cache. `convert` reports an invalid type.
+        # The cache of `_analyze` needs a hashable type, so retry without it. msgspec reports an invalid type below.
         with suppress(TypeError):
             _analyze.__wrapped__(type)
     # JSON object keys are always strings. `str_keys` converts them to the declared key type, such as `int`.

@@ -139,7 +139,7 @@ def lines_command(cluster: Cluster, prefix: str, db: int | None, after: str | No
     The column DB appears if a key is binary or not in Redis database 0. To use such a key, pass its DB as --db.
     """
     if after and after.startswith(visible(ESCAPE)):
-        # The key was copied from output that shows its leading control character as text. Restore that character.
+        # Some stored keys begin with the control character `ESCAPE`, which listings print as text. Restore it.
         after = ESCAPE + after.removeprefix(visible(ESCAPE))
     elif after and db is not None:
         after = escaped(db, after)

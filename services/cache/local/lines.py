@@ -140,7 +140,7 @@ class TinyLfuLines(LocalLines):
 
 
 def make_local_lines(settings: Settings) -> LocalLines:
-    """Creates the table with the configured limits and policy. Raises `SettingsError` if its package is missing."""
+    """Creates the table. Raises `SettingsError` if the configured eviction policy needs a missing package."""
     bounds = {"lines_max": settings.cache_lines_max, "bytes_max": settings.cache_lines_bytes_max}
     if settings.cache_policy == "lru":
         return LocalLines(**bounds)

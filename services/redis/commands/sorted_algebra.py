@@ -42,7 +42,7 @@ class _Source:
             scores = self._found.scores(members)
         else:
             scores = [None if value is None else 1.0 for _, value in self._found.find_all([*map(hashed, members)])]
-        # The product can be NaN (`inf * 0`). As in Redis, NaN is replaced with 0 only after the aggregation.
+        # Score times weight can be NaN (`inf * 0`). As in Redis, NaN becomes 0 only after the aggregation.
         return [None if score is None else score * self.weight for score in scores]
 
 

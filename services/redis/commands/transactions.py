@@ -71,7 +71,7 @@ async def execute(session: Session, arguments: Arguments) -> Any:
     finally:
         if watch is not None:
             session.call.context.parts[Watches].end(watch)
-    # Apply `SELECT` to the connection only now, because a rerun of the transaction must start in the old database.
+    # Apply `SELECT` only now. A write conflict reruns the transaction, and each run must start in the old database.
     for (command, words), reply in zip(queue, () if replies is NO_ARRAY else replies, strict=False):
         if command.name == "select" and reply is OK:
             session.database = int(words[1])

@@ -24,8 +24,8 @@ TIME_MS_MAX, LONG_TIME_MS_MAX = 15, 1000
 SLICE_S = 0.005
 #: The unit, in seconds, in which `StagedChanges.script_steps` counts the time that scripts have used.
 STEP_S = 1e-7
-#: Reading the thread's CPU clock is slow. So it is read only once a script's estimated run time exceeds
-#: `QUICK_SCRIPT_S`, or after a `redis.call` that took longer than `QUICK_CALL_S`.
+#: Reading the thread's CPU clock is slow. So the clock is not read until a script has run for about
+#: `QUICK_SCRIPT_S`, or until a `redis.call` has taken longer than `QUICK_CALL_S`.
 QUICK_SCRIPT_S, QUICK_CALL_S = 1e-3, 1e-4
 #: Maximum memory of a script. The same limit applies to the total size of the replies that the script gets.
 MEMORY_BYTES_MAX = 16 << 20
