@@ -31,16 +31,26 @@ class Sqs:
         """Sends these headers with all later requests."""
         self._client.meta.events.register("before-send.sqs", lambda request, **_: request.headers.update(headers))
 
-    async def queue(self, name: str = "jobs", tags: dict[str, str] | None = None, **attributes: str) -> str:
+    async def queue(self, name: str = "jobs", **attributes: str) -> str:
         """Creates a queue and returns its URL."""
-        answer = await self.create_queue(QueueName=name, Attributes=attributes, **({"tags": tags} if tags else {}))
+        answer = await self.create_queue(QueueName=name, Attributes=attributes)
         return str(answer["QueueUrl"])
+
+    async def fifo_with(self, *bodies: str, **attributes: str) -> str:
+        """Creates a FIFO queue with these messages. The first letter of a body is its message group."""
+        url = await self.queue("jobs.fifo", FifoQueue="true", ContentBasedDeduplication="true", **attributes)
+        for body in bodies:
+            await self.send_message(QueueUrl=url, MessageBody=body, MessageGroupId=body[0])
+        return url
 
     async def received(self, url: str, **members: Any) -> list[dict[str, Any]]:
         """Receives up to ten messages with all their attributes."""
         everything = {name: ["All"] for name in ("MessageSystemAttributeNames", "MessageAttributeNames")}
         answer = await self.receive_message(QueueUrl=url, **{"MaxNumberOfMessages": 10, **everything, **members})
         return list(answer.get("Messages", []))
+
+    async def bodies(self, url: str, **members: Any) -> list[str]:
+        return [each["Body"] for each in await self.received(url, **members)]
 
     async def give_back(self, url: str, message: dict[str, Any]) -> None:
         """Makes a message visible again immediately."""

@@ -40,7 +40,7 @@ async def test_json_that_escapes_every_character(sqs, chunked):
     body = json.dumps({"QueueUrl": url, "Entries": entries}).replace("<", "\\u003c")
 
     assert (await post(sqs, target("SendMessageBatch"), body, chunked=chunked))[0] == 200
-    assert [each["Body"] for each in await sqs.received(url)] == [BODY] * 8
+    assert await sqs.bodies(url) == [BODY] * 8
 
 
 async def test_query_protocol_that_escapes_every_character(sqs):
@@ -51,7 +51,7 @@ async def test_query_protocol_that_escapes_every_character(sqs):
         fields |= {f"{entry}.Id": str(number), f"{entry}.MessageBody": BODY}
 
     assert (await post(sqs, FORM, urlencode(fields)))[0] == 200
-    assert [each["Body"] for each in await sqs.received(url)] == [BODY] * 8
+    assert await sqs.bodies(url) == [BODY] * 8
 
 
 @pytest.mark.parametrize(("operation", "limit"), [("SendMessage", SEND_REQUEST_BYTES_MAX), ("ListQueues", 70_000)])

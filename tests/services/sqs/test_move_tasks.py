@@ -93,15 +93,10 @@ async def test_move_from_a_standard_queue_to_a_fifo_queue_is_rejected(sqs: Sqs) 
 
 
 async def test_invalid_request_is_rejected(sqs: Sqs) -> None:
+    """`documented/queues.py` has the documented errors."""
     for operation, members, code in (
-        (sqs.start_message_move_task, {"SourceArn": arn_of("jobs")}, "InvalidParameterValue"),
-        (sqs.start_message_move_task, {"SourceArn": arn_of("none")}, "ResourceNotFoundException"),
         (sqs.start_message_move_task, {"SourceArn": "dead"}, "InvalidParameterValue"),
-        (sqs.start_message_move_task, {**DEAD, "DestinationArn": arn_of("none")}, "ResourceNotFoundException"),
         (sqs.start_message_move_task, {**DEAD, "DestinationArn": arn_of("dead")}, "InvalidParameterValue"),
-        (sqs.start_message_move_task, {**DEAD, "MaxNumberOfMessagesPerSecond": 501}, "InvalidParameterValue"),
-        (sqs.list_message_move_tasks, {"SourceArn": arn_of("none")}, "ResourceNotFoundException"),
-        (sqs.list_message_move_tasks, {**DEAD, "MaxResults": 11}, "InvalidParameterValue"),
         (sqs.cancel_message_move_task, {"TaskHandle": "one"}, "ResourceNotFoundException"),
     ):
         assert await code_of(operation(**members)) == code, members

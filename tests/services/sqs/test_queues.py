@@ -143,12 +143,9 @@ async def test_list_queues_is_paginated(sqs: Sqs) -> None:
     assert "NextToken" not in second
 
 
-async def test_tags_are_added_listed_and_removed(sqs: Sqs) -> None:
-    url = await sqs.queue(tags={"team": "mail"})
-    await sqs.tag_queue(QueueUrl=url, Tags={"stage": "test", "team": "post"})
-    assert await sqs.list_queue_tags(QueueUrl=url) == {"Tags": {"stage": "test", "team": "post"}}
-    await sqs.untag_queue(QueueUrl=url, TagKeys=["team", "sqs/CreatedTimestamp"])
-    assert await sqs.list_queue_tags(QueueUrl=url) == {"Tags": {"stage": "test"}}
+async def test_untag_does_not_remove_the_label_of_an_attribute(sqs: Sqs) -> None:
+    url = await sqs.queue()
+    await sqs.untag_queue(QueueUrl=url, TagKeys=["sqs/CreatedTimestamp"])
     assert (await attributes_of(sqs, url))["CreatedTimestamp"] != "0"
 
 

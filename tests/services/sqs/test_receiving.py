@@ -1,9 +1,10 @@
-"""Tests retries, limits and receipt handles in situations that Amazon does not document."""
+"""Tests retries, limits, outages and receipt handles in situations that Amazon does not document."""
 
 import asyncio
 
 import pytest
 
+from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
 from mufakat_server.services.queue.local import consuming
 from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.replicated.commands import Dequeue, EnqueueBatch, Receive
@@ -20,26 +21,14 @@ from tests.services.sqs.server import Sqs, code_of
 RETRY = {"ReceiveRequestAttemptId": "attempt"}
 
 
-async def fifo_with(sqs, *bodies, **attributes):
-    """Creates a FIFO queue with these messages. The first letter of a body is its message group."""
-    url = await sqs.queue("jobs.fifo", FifoQueue="true", ContentBasedDeduplication="true", **attributes)
-    for body in bodies:
-        await sqs.send_message(QueueUrl=url, MessageBody=body, MessageGroupId=body[0])
-    return url
-
-
-async def bodies(sqs, url, **members):
-    return [each["Body"] for each in await sqs.received(url, **members)]
-
-
 def limit_in_flight(sqs, count):
     sqs.node.log.apply(SetLimits((("in_flight_per_queue_max", count),)))
 
 
 async def test_attempt_that_found_nothing_or_timed_out_is_a_new_receive(sqs):
-    url = await fifo_with(sqs)
-    assert await bodies(sqs, url, **RETRY) == []
-    await fifo_with(sqs, "a1")
+    url = await sqs.fifo_with()
+    assert await sqs.bodies(url, **RETRY) == []
+    await sqs.fifo_with("a1")
     (first,) = await sqs.received(url, **RETRY)
     sqs.node.log.advance(30_000)
 
@@ -51,26 +40,26 @@ async def test_attempt_that_found_nothing_or_timed_out_is_a_new_receive(sqs):
 
 async def test_retry_never_returns_a_part_of_its_batch(sqs):
     """Otherwise the consumer would get a2 while a1 waits in the queue."""
-    url = await fifo_with(sqs, "a1", "a2")
+    url = await sqs.fifo_with("a1", "a2")
     first, _ = await sqs.received(url, **RETRY)
     await sqs.give_back(url, first)
 
-    assert await bodies(sqs, url, **RETRY) == []
+    assert await sqs.bodies(url, **RETRY) == []
 
 
 async def test_retry_does_not_shorten_an_extended_timeout(sqs):
-    url = await fifo_with(sqs, "a1")
+    url = await sqs.fifo_with("a1")
     (message,) = await sqs.received(url, **RETRY)
     await sqs.change_message_visibility(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"], VisibilityTimeout=100)
 
-    assert await bodies(sqs, url, **RETRY) == ["a1"]
+    assert await sqs.bodies(url, **RETRY) == ["a1"]
     sqs.node.log.advance(99_000)
-    assert await bodies(sqs, url) == []
+    assert await sqs.bodies(url) == []
 
 
 async def test_retry_leaves_no_pending_work_outside_the_snapshot(sqs):
     """A replica that loads a snapshot would lack this work, and could serve message groups in another order."""
-    url = await fifo_with(sqs, "a1")
+    url = await sqs.fifo_with("a1")
     for _ in range(2):
         sqs.node.log.advance(1_000)
         await sqs.received(url, **RETRY)
@@ -82,43 +71,43 @@ async def test_retry_leaves_no_pending_work_outside_the_snapshot(sqs):
 async def test_empty_attempt_id_is_rejected(sqs):
     """Some programs send an empty string for "no id". All their receives would count as retries of one request."""
     with pytest.raises(sqs.exceptions.ClientError, match="parameter ReceiveRequestAttemptId is invalid"):
-        await sqs.received(await fifo_with(sqs), ReceiveRequestAttemptId="")
+        await sqs.received(await sqs.fifo_with(), ReceiveRequestAttemptId="")
 
 
 async def test_retry_may_have_other_parameters_but_gets_no_more_messages_than_it_asks_for(sqs):
-    url = await fifo_with(sqs, "a1", "a2")
+    url = await sqs.fifo_with("a1", "a2")
     await sqs.received(url, **RETRY)
 
-    assert await bodies(sqs, url, **RETRY, WaitTimeSeconds=1, VisibilityTimeout=60) == ["a1", "a2"]
-    assert await bodies(sqs, url, **RETRY, MaxNumberOfMessages=1) == []
+    assert await sqs.bodies(url, **RETRY, WaitTimeSeconds=1, VisibilityTimeout=60) == ["a1", "a2"]
+    assert await sqs.bodies(url, **RETRY, MaxNumberOfMessages=1) == []
 
 
 async def test_retry_gets_the_messages_of_an_attempt_that_waits_at_the_same_node(sqs, monkeypatch):
     """The node has not noticed that the first connection is lost. Only that attempt is woken."""
     monkeypatch.setattr(consuming, "RECHECK_S", 0.1)
-    url = await fifo_with(sqs)
-    polls = [asyncio.create_task(bodies(sqs, url, **RETRY, WaitTimeSeconds=20)) for _ in range(2)]
+    url = await sqs.fifo_with()
+    polls = [asyncio.create_task(sqs.bodies(url, **RETRY, WaitTimeSeconds=20)) for _ in range(2)]
     await eventually(lambda: sqs.host.parts[WaitLists].waiting == 2 and sqs.node.proposed >= 3)
 
-    await fifo_with(sqs, "a1")
+    await sqs.fifo_with("a1")
 
     assert await asyncio.gather(*polls) == [["a1"], ["a1"]]
 
 
 async def test_late_fifo_delete_keeps_the_message(sqs):
-    url = await fifo_with(sqs, "a1")
+    url = await sqs.fifo_with("a1")
     (message,) = await sqs.received(url)
     await sqs.give_back(url, message)
 
-    assert await code_of(sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])) == (
-        "InvalidParameterValue"
-    )
-    assert await bodies(sqs, url) == ["a1"]
+    late = sqs.delete_message(QueueUrl=url, ReceiptHandle=message["ReceiptHandle"])
+
+    assert await code_of(late) == "InvalidParameterValue"
+    assert await sqs.bodies(url) == ["a1"]
 
 
 async def test_fifo_delete_of_a_dead_letter_fails(sqs):
     await sqs.queue("dead.fifo", FifoQueue="true")
-    url = await fifo_with(sqs, "a1", RedrivePolicy=redrive("dead.fifo", maxReceiveCount=1))
+    url = await sqs.fifo_with("a1", RedrivePolicy=redrive("dead.fifo", maxReceiveCount=1))
     (message,) = await sqs.received(url)
     await sqs.give_back(url, message)
 
@@ -128,7 +117,7 @@ async def test_fifo_delete_of_a_dead_letter_fails(sqs):
 
 @pytest.mark.parametrize(("visibility_s", "first_s"), [(30, 29), (100, 60)])
 async def test_retry_of_a_successful_fifo_delete_succeeds_after_the_first_timeout(sqs, visibility_s, first_s):
-    url = await fifo_with(sqs, "a1")
+    url = await sqs.fifo_with("a1")
     (message,) = await sqs.received(url)
     handle = {"QueueUrl": url, "ReceiptHandle": message["ReceiptHandle"]}
     await sqs.change_message_visibility(**handle, VisibilityTimeout=visibility_s)
@@ -152,6 +141,7 @@ async def test_lagging_node_accepts_the_handle_of_a_moved_message(sqs, monkeypat
     await sqs.delete_message(QueueUrl=dead, ReceiptHandle=moved["ReceiptHandle"])
 
     assert len(sqs.node.machine.inner.store.messages) == 0
+    assert moved["MessageId"] == message["MessageId"]
 
 
 def test_sqs_clients_have_120000_messages_in_flight_until_the_limit_is_set():
@@ -172,10 +162,10 @@ def test_sqs_clients_have_120000_messages_in_flight_until_the_limit_is_set():
 async def test_long_poll_waits_at_the_limit_until_a_message_is_deleted(sqs, monkeypatch):
     monkeypatch.setattr(consuming, "RECHECK_S", 0.1)
     limit_in_flight(sqs, 1)
-    url = await fifo_with(sqs, "a1", "b1")
+    url = await sqs.fifo_with("a1", "b1")
     (first,) = await sqs.received(url)
     proposed = sqs.node.proposed
-    polling = asyncio.create_task(bodies(sqs, url, WaitTimeSeconds=20))
+    polling = asyncio.create_task(sqs.bodies(url, WaitTimeSeconds=20))
     await eventually(lambda: sqs.node.proposed > proposed + 1)
 
     await sqs.delete_message(QueueUrl=url, ReceiptHandle=first["ReceiptHandle"])
@@ -184,16 +174,37 @@ async def test_long_poll_waits_at_the_limit_until_a_message_is_deleted(sqs, monk
     assert sqs.node.proposed - proposed < 250, "one proposal per check, not a busy loop"
 
 
+async def test_long_poll_survives_the_loss_of_the_leader(sqs):
+    """An SDK would retry, but Celery workers exit on any 5xx response."""
+
+    async def lose_the_leader(*_, **__):
+        del sqs.node.propose
+        raise OutcomeUnknown
+
+    url = await sqs.queue()
+    await sqs.send_message(QueueUrl=url, MessageBody="1")
+    sqs.node.propose = lose_the_leader
+
+    assert await sqs.bodies(url, WaitTimeSeconds=20) == ["1"]
+
+
+async def test_short_poll_without_a_leader_fails_with_service_unavailable(sqs):
+    url = await sqs.queue()
+    sqs.node.unreadable = NoLeader()
+
+    assert await code_of(sqs.received(url)) == "ServiceUnavailable"
+
+
 async def test_sqs_works_during_an_upgrade():
     """Until all nodes are upgraded, a handle keeps the form that the older nodes can read."""
     async with queues() as served:
         served.node.apply(encode_command(RaiseVersion(7)))
         sqs = Sqs(served.client.port, served.node, served.host)
-        url = await fifo_with(sqs, "a1", "b1")
+        url = await sqs.fifo_with("a1", "b1")
         limit_in_flight(sqs, 1)
 
         (message,) = await sqs.received(url, **RETRY)
-        assert (message["ReceiptHandle"], await bodies(sqs, url)) == ("1-1", [])
+        assert (message["ReceiptHandle"], await sqs.bodies(url)) == ("1-1", [])
         served.upgrade()
         await sqs.delete_message(QueueUrl=url, ReceiptHandle="1-1")
-        assert await bodies(sqs, url, **RETRY) == ["b1"]
+        assert await sqs.bodies(url, **RETRY) == ["b1"]

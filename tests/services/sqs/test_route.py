@@ -101,23 +101,15 @@ async def test_signed_boto3_retries_share_one_idempotency_key(serving, monkeypat
     assert [each.idempotency_key for each, _ in node.calls] == [call.idempotency_key] * 4
 
 
-async def test_the_invocation_id_of_the_php_sdk_sets_the_idempotency_key(serving):
-    """That SDK, which Laravel uses, has `aws` instead of `amz` in the name of the header."""
-    node = await serving()
-
-    await node.send(headers={"aws-sdk-invocation-id": "5b6c"})
-
-    assert [call.idempotency_key for call, _ in node.calls] == ["5b6c"]
-
-
 async def test_the_key_of_a_proxy_counts_only_without_an_invocation_id(serving):
-    """A proxy makes a new key for each attempt of the SDK."""
+    """A proxy makes a new key for each attempt of the SDK. The PHP SDK has `aws` in the name of its header."""
     node = await serving()
 
     await node.send(headers={"Idempotency-Key": "proxy"})
     await node.send(headers={"Idempotency-Key": "proxy", "amz-sdk-invocation-id": "sdk"})
+    await node.send(headers={"aws-sdk-invocation-id": "php"})
 
-    assert [call.idempotency_key for call, _ in node.calls] == ["proxy", "sdk"]
+    assert [call.idempotency_key for call, _ in node.calls] == ["proxy", "sdk", "php"]
 
 
 @pytest.mark.parametrize(("headers", "status"), [({"amz-sdk-invocation-id": "one"}, 200), ({}, 503)])
@@ -165,20 +157,14 @@ async def test_query_protocol_gets_xml_responses(serving):
 
     status, text = await node.post_form("/000000000000/a%2Fb", Action="SendMessage", MessageBody="hello")
     refusal = await node.post_form("/", Action="SendMessage")
+    node.does = lambda call, asked: no_such_queue()
+    _, no_queue = await node.post_form("/000000000000/a", Action="SendMessage", MessageBody="hello")
 
     assert (status, node.calls[0][1].queue_url) == (200, "/000000000000/a%2Fb")
     assert "<SendMessageResult><MessageId>1</MessageId></SendMessageResult>" in text
     assert refusal[0] == 400
     assert "<Code>MissingParameter</Code>" in refusal[1]
-
-
-async def test_query_protocol_has_its_own_text_for_a_missing_queue(serving):
-    node = await serving()
-    node.does = lambda call, asked: no_such_queue()
-
-    _, text = await node.post_form("/000000000000/a", Action="SendMessage", MessageBody="hello")
-
-    assert "<Message>The specified queue does not exist for this wsdl version.</Message>" in text
+    assert "<Message>The specified queue does not exist for this wsdl version.</Message>" in no_queue
 
 
 async def test_request_must_be_signed_if_tokens_are_configured(serving):
