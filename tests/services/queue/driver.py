@@ -3,6 +3,7 @@
 from typing import Any
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.replicated.versions import KNOWN
 from tests.services.log import MachineLog
@@ -36,3 +37,16 @@ class Driver(MachineLog):
     def state(self) -> list[Any]:
         """Returns all replicated state as snapshot records."""
         return list(self.machine.snapshot())
+
+    def all_pages(self, state: str, limit: int, contains: str = "", queue: str = "q") -> list[int]:
+        """Follows the cursor of `peek` through all pages and returns the message ids."""
+        ids: list[int] = []
+        after = None
+        while True:
+            page = queries.peek(self.machine.store, queue, state, limit, self.time_ms, after, contains, wall_ms=0)
+            ids += [int(message["msg_id"]) for message in page["messages"]]
+            assert len(ids) <= len(self.machine.store.messages), "the pagination does not end"
+            if page["next"] is None:
+                return ids
+            after = queries.parse_cursor(page["next"], state)
+            assert after is not None

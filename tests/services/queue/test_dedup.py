@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.services.queue.replicated.commands import Ack, Cancel, Configure, Delete, Dequeue, Enqueue, Nack
+from mufakat_server.services.queue.replicated.commands import Cancel, Configure, Delete, Dequeue, Enqueue, Nack
 
 
 def once(payload: bytes = b"1", *, until_done: bool = True, **more: Any) -> Enqueue:
@@ -31,28 +31,11 @@ def test_undeliverable_message_releases_its_dedup_id(queue, is_with_consumer, is
     assert second == {"ok": True, "msg_id": "2"}
     assert queue(once()) == {"ok": True, "msg_id": "2", "duplicate": True}
     assert [each["payload"] for each in queue(Dequeue("q", 9))["messages"]] == [b"2"]
-
-
-def test_dedup_id_stays_reserved_for_the_window_even_after_an_ack(queue):
-    """The memory of the id is freed when the window ends, without a further request."""
-    queue(Configure("q", dedup_window_ms=2_000))
-    queue(once(until_done=False))
-    queue(Dequeue("q"))
-    queue(Ack(1))
-    queue.advance(1_999)
-    queue = queue.restored()
-
-    again = queue(once(until_done=False))
-    due_ms = queue.machine.next_due_ms()
-    queue.advance(1)
-
-    assert again == {"ok": True, "msg_id": "1", "duplicate": True}
-    assert (due_ms, queue.machine.store.dedup_bytes) == (queue.time_ms, 0)
-    assert queue(once(until_done=False)) == {"ok": True, "msg_id": "2"}
+    assert list(queue.machine.store.queues["q"].ids.holders_of("order-1")) == [2]
 
 
 def test_memory_for_dedup_windows_is_limited(queue, monkeypatch):
-    """Duplicates are still detected at the limit. Deleting a queue frees the memory of its ids."""
+    """Duplicates are still detected at the limit. Deleting a queue or the end of the window frees the memory."""
     monkeypatch.setattr(
         "mufakat_server.services.queue.replicated.capacity.DEDUP_BYTES_MAX", 2 * (300 + len("order-1"))
     )
@@ -65,18 +48,5 @@ def test_memory_for_dedup_windows_is_limited(queue, monkeypatch):
     assert queue(once())["duplicate"]
     queue(Delete("q"))
     assert queue(Enqueue("q", b"", dedup_id="order-3"))["ok"]
-
-
-async def test_batch_response_lists_the_duplicates(served):
-    """Duplicates within the batch count too. Each queue has its own set of ids."""
-    first = await served.ok("enq", {"value": 1, "dedup_id": "a"})
-
-    wanted = (("a", "default"), ("b", "x"), ("b", "x"))
-    answer = await served.ok(
-        "enq_batch", {"messages": [{"payload": 1, "dedup_id": id, "queue": queue} for id, queue in wanted]}
-    )
-    other = await served.ok("push", {"queue": "x", "payload": 1, "dedup_id": "a", "dedup": "window"})
-
-    assert answer == {"ok": True, "msg_ids": [first["msg_id"], "2", "2"], "duplicates": [first["msg_id"], "2"]}
-    assert other == {"ok": True, "msg_id": "3"}
-    assert (await served.get("peek"))[1]["messages"][0]["dedup_id"] == "a"
+    queue.advance(300_000)
+    assert queue.machine.store.dedup_bytes == 0

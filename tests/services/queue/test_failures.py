@@ -1,11 +1,18 @@
-"""Tests the retry backoff of failed messages, the `suspect` flag and the recorded failure details."""
-
+"""Tests deliveries that do not succeed: the retry backoff, cancelled messages and the recorded failure details."""
 
 import pytest
 
-from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue
+from mufakat_server.services.queue.replicated.commands import (
+    Ack,
+    Cancel,
+    Dequeue,
+    Enqueue,
+    Extend,
+    GiveBack,
+    Nack,
+    Reject,
+)
 from mufakat_server.services.queue.replicated.state import QueueSettings
-from mufakat_server.services.queue.replicated.store import UNANSWERED_SINCE
 
 
 def test_retry_delay_grows_up_to_the_maximum():
@@ -16,14 +23,25 @@ def test_retry_delay_grows_up_to_the_maximum():
     assert QueueSettings(retry_ms=7_200_000).pause_ms(3) == 7_200_000, "a delay above the maximum does not grow"
 
 
-@pytest.mark.parametrize("version", [UNANSWERED_SINCE - 1, UNANSWERED_SINCE])
-def test_third_unanswered_delivery_is_suspect_only_in_a_new_log_version(queue, version):
-    queue.version = version
+@pytest.mark.parametrize(
+    "end",
+    [Ack(1), Nack(1), Nack(1, delay_ms=5), Reject(1), GiveBack(((1, "1"),)), GiveBack(((1, "1"),), seen=True), None],
+    ids=["ack", "nack", "nack with a delay", "reject", "undelivered response", "lost consumer", "timeout"],
+)
+def test_cancelled_message_is_never_redelivered(queue, end):
+    """The message counts once, as purged. An ack still counts as an ack, because the consumer has done the work."""
     queue(Enqueue("q", b"1"))
+    queue(Dequeue("q"))
+    queue(Cancel((1,)))
+    queue = queue.restored()
 
-    deliveries = [queue(Dequeue("q", visibility_ms=1_000), after_ms=1_000)["messages"][0] for _ in range(3)]
+    assert queue(Extend(1)) == {"ok": False, "reason": "message_cancelled"}
+    assert end is None or queue(end)["ok"]
+    queue.advance(0 if end else 30_000)
 
-    assert ["suspect" in each for each in deliveries] == [False, False, version == UNANSWERED_SINCE]
+    held, is_acked = queue.machine.store.queues["q"], end == Ack(1)
+    assert (len(held), held.bytes, len(queue.machine.store.messages)) == (0, 0, 0)
+    assert (held.counters.acknowledged, held.counters.purged, held.counters.expired) == (is_acked, not is_acked, 0)
 
 
 async def test_dead_letter_records_deliveries_time_consumer_and_reason(served):

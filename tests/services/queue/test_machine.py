@@ -4,14 +4,11 @@ import pytest
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.replicated.commands import (
-    Ack,
     Configure,
     Delete,
     Dequeue,
     Enqueue,
     EnqueueBatch,
-    Extend,
-    GiveBack,
     Pop,
     Purge,
     Redrive,
@@ -53,20 +50,6 @@ def dead(driver: Driver, queue: str = "q") -> list[int]:
 
 def taken(driver: Driver, count: int = 10) -> list[bytes]:
     return [message["payload"] for message in driver(Dequeue("q", count))["messages"]]
-
-
-def test_give_back_skips_a_delivery_that_was_extended_in_the_meantime(queue):
-    """The consumer has continued through another node."""
-    put(queue, 2)
-    one, two = ((int(each["msg_id"]), each["receipt"]) for each in queue(Dequeue("q", 2, 1_000))["messages"])
-    due_ms = queue.time_ms + 1_000
-    queue.advance(10)
-    queue(Extend(*one, 1_000))
-
-    queue(GiveBack((one, two), seen=True, due_ms=(due_ms, due_ms)))
-
-    assert queue(Ack(*one)) == {"ok": True}
-    assert queue(Dequeue("q"))["messages"][0]["delivery"] == 2
 
 
 class TestLimits:

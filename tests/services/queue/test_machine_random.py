@@ -3,6 +3,7 @@
 import hashlib
 import random
 from collections import Counter
+from itertools import product
 from typing import Any
 
 from mufakat_server.services.queue.replicated import commands, message_groups, queries, restoring, sharded_table
@@ -176,7 +177,7 @@ def assert_groups_in_order(driver: Driver, twin: ReferenceQueues, queue: str) ->
 
 @seeds(12, nightly=12)
 def test_state_machine_matches_the_reference_model(seed, monkeypatch):
-    """All results and queue contents must be equal, also after time jumps and snapshot restores."""
+    """All results, queue contents and pages of `peek` must be equal, also after time jumps and snapshot restores."""
     if seed % 3 == 0:
         # Use the code paths for large message groups and for many message groups.
         monkeypatch.setattr(message_groups, "TUPLE_MAX", 1)
@@ -215,6 +216,8 @@ def test_state_machine_matches_the_reference_model(seed, monkeypatch):
                 told[topic] += count
         real.events.clear()
         assert told == twin.told, (seed, step, command)
+        for state, limit in product(queries.STATES, (1, 7)) if step % 50 == 0 else ():
+            assert real.all_pages(state, limit, queue=QUEUES[0]) == twin.shown(real.time_ms, QUEUES[0], state)
         if step % 10 == 0:
             before, used, real = real.state(), real.machine.used(), real.restored()
             assert (real.state(), real.machine.used()) == (before, used)

@@ -1,4 +1,4 @@
-"""Tests the limits, cost and routes of message groups. `test_machine_random` covers their delivery order."""
+"""Tests the limits and cost of message groups. `test_machine_random` covers their delivery order."""
 
 from typing import Any
 
@@ -67,22 +67,6 @@ def test_expired_messages_of_a_message_group_are_dropped_together(queue):
 
     assert payloads(take(queue)) == [0]
     assert queue.machine.store.queues["q"].counters.expired == 100
-
-
-async def test_several_per_group_delivers_messages_in_order(served):
-    messages = [{"payload": number, "group": "customer-7"} for number in range(3)]
-    await served.ok("enq_batch", {"messages": messages})
-
-    one = await served.ok("deq", {})
-    nothing = await served.ok("deq", {"wait": 0.01})
-    stats = (await served.get("stats"))[1]
-    _, page = await served.get("peek", state="ready")
-    await served.ok("nack", {"msg_id": one["msg_id"]})
-    several = await served.ok("deq", {"max": 5, "several_per_group": True})
-
-    assert (one["payload"], nothing["reason"], stats["ready"], stats["held_up"]) == (0, "empty", 2, 2)
-    assert [(each["payload"], each["group"]) for each in page["messages"]] == [(1, "customer-7"), (2, "customer-7")]
-    assert [each["payload"] for each in several["messages"]] == [0, 1, 2]
 
 
 @pytest.mark.parametrize(

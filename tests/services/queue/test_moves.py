@@ -1,11 +1,164 @@
-"""Tests the rate limit and the routes of moves, which transfer messages from one queue to another."""
-
+"""Tests moves, which transfer messages from one queue to another in steps. `tests/released` covers their routes."""
 
 import pytest
 
-from mufakat_server.services.queue.moves.commands import Move, MoveOn, Step
+from mufakat_server.services.queue.moves import state as moves
+from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
 from mufakat_server.services.queue.moves.runner import COUNT_MAX, RateLimiter
 from mufakat_server.services.queue.moves.state import MoveRecord
+from mufakat_server.services.queue.replicated import commands
+from tests.services.queue.driver import Driver
+
+
+def begin(queues: Driver, queue: str = "dead", to: str = "", per_second: int = 0) -> int:
+    """Starts a move and returns its id."""
+    return int(queues(Move(queue, to, per_second, 5))["move_id"])
+
+
+def found(queues: Driver, move_id: int) -> MoveRecord:
+    move = queues.machine.store.moves.get(move_id)
+    assert move is not None
+    return move
+
+
+def go_on(queues: Driver, move_id: int, count_max: int = 100) -> tuple[str, int, str | None]:
+    """Applies one step and returns the move's state, number of moved messages and failure reason."""
+    queues(MoveOn((Step(move_id, found(queues, move_id).moved, count_max),)))
+    move = found(queues, move_id)
+    return move.state, move.moved, move.trouble
+
+
+def ready(queues: Driver, queue: str) -> list[bytes]:
+    """Empties the queue and returns the payloads in delivery order."""
+    payloads = []
+    while "item" in (answer := queues(commands.Pop(queue))):
+        payloads.append(answer["item"])
+    return payloads
+
+
+def put(queues: Driver, queue: str, *payloads: bytes, group: str = "") -> None:
+    for payload in payloads:
+        queues(commands.Enqueue(queue, payload, group=group))
+
+
+def fail_first(queues: Driver, queue: str) -> None:
+    for delivery in queues(commands.Dequeue(queue))["messages"]:
+        queues(commands.Reject(int(delivery["msg_id"]), delivery["receipt"], "no such address"))
+
+
+def fail(queues: Driver, queue: str, *payloads: bytes) -> None:
+    """Enqueues and rejects messages in `queue`, so that they end up in the dead letter queue `dead`."""
+    queues(commands.Configure("dead"))
+    queues(commands.Configure(queue, dead_letter_queue="dead"))
+    put(queues, queue, *payloads)
+    for _ in payloads:
+        fail_first(queues, queue)
+
+
+def test_dead_letters_return_to_their_source_queues(queue):
+    """The move clears their delivery count and failure details. It ignores a repeated step and newer messages."""
+    fail(queue, "a", b"1", b"2")
+    fail(queue, "b", b"3")
+
+    move_id = begin(queue)
+    assert go_on(queue, move_id, 2) == ("running", 2, None)
+    fail(queue, "b", b"newer")
+    queue = queue.restored()
+    queue(MoveOn((Step(move_id, 0, 2),)))
+    assert found(queue, move_id).moved == 2
+    assert go_on(queue, move_id) == ("completed", 3, None)
+
+    (first, second) = queue(commands.Dequeue("a", 9))["messages"]
+    assert [(each["payload"], each["delivery"]) for each in (first, second)] == [(b"1", 1), (b"2", 1)]
+    assert ready(queue, "b") == [b"3"]
+    assert queue.machine.store.messages.get(int(first["msg_id"])).details is None
+
+
+def test_message_that_cannot_be_moved_keeps_its_position(queue):
+    """The move fails with a reason. A later move continues with that message."""
+    fail(queue, "a", b"1", b"2", b"3")
+    queue(commands.Configure("a", max_messages=1))
+    assert go_on(queue, begin(queue)) == ("failed", 1, "queue_full")
+    queue(commands.Delete("a"))
+    assert go_on(queue, begin(queue)) == ("failed", 0, "queue_gone")
+    put(queue, "dead", b"4")
+
+    assert go_on(queue, begin(queue, to="b")) == ("completed", 3, None)
+    assert ready(queue, "b") == [b"2", b"3", b"4"]
+    put(queue, "dead", b"5", b"6")
+    assert go_on(queue, begin(queue)) == ("failed", 0, "no_source")
+    assert ready(queue, "dead") == [b"5", b"6"]
+
+
+def test_move_keeps_the_order_of_message_groups(queue):
+    """One step can move whole message groups, alternating between them. Messages behind an in-flight message stay."""
+    put(queue, "dead", b"1", b"2", b"3", group="g")
+    put(queue, "dead", b"4", b"5", group="h")
+    (delivery,) = queue(commands.Dequeue("dead"))["messages"]
+
+    assert go_on(queue, begin(queue, to="a")) == ("completed", 2, None)
+    queue(commands.Nack(int(delivery["msg_id"])))
+    assert go_on(queue, begin(queue, to="a")) == ("completed", 3, None)
+
+    assert ready(queue.restored(), "a") == [b"4", b"1", b"5", b"2", b"3"]
+
+
+def test_expired_message_is_not_moved(queue):
+    """For a moved message, the TTL of the target queue counts from the time of the move."""
+    queue(commands.Configure("a", message_ttl_ms=1_000))
+    put(queue, "dead", b"1")
+    queue.apply(commands.Enqueue("dead", b"2"), 5_000)
+    move_id = begin(queue, to="a")
+    # Simulate an expired message that was not dropped yet because too many other messages were due.
+    queue.machine.store.queues["dead"].settings = queue.machine.store.queues["a"].settings
+
+    assert go_on(queue, move_id) == ("running", 1, None)
+    queue.advance(999)
+    assert ready(queue, "a") == [b"2"]
+
+
+def test_a_message_keeps_its_own_time_to_live(queue):
+    queue(commands.Enqueue("dead", b"1", ttl_ms=3_000))
+    queue.advance(2_000)
+    assert go_on(queue, begin(queue, to="a")) == ("completed", 1, None)
+
+    queue.advance(999)
+    assert queue.machine.store.queues["a"].ready == 1
+    queue.advance(1)
+    assert ready(queue, "a") == []
+
+
+def test_queue_has_at_most_one_running_move(queue):
+    put(queue, "dead", b"1")
+    move_id = begin(queue, to="a")
+
+    assert queue(Move("dead", "b", 0, 5)) == {"ok": False, "reason": "under_way", "move_id": str(move_id)}
+    assert queue(CancelMove(move_id)) == {"ok": True, "moved": 0}
+    assert queue(CancelMove(move_id)) == {"ok": False, "reason": "ended"}
+    assert list(queue.machine.store.moves.running()) == []
+    assert queue(CancelMove(99)) == {"ok": False, "reason": "not_found"}
+    queue(MoveOn((Step(move_id, 0, 1), Step(99, 0, 1))))
+    assert ready(queue, "dead") == [b"1"]
+    assert found(queue, begin(queue, to="b")).state == "completed"
+
+
+def test_history_of_moves_is_bounded(queue, monkeypatch):
+    """There is a limit per queue and a total limit. Running moves are never evicted."""
+    of = queue.machine.store.moves.of
+    assert [begin(queue) for _ in range(12)] == [*range(1, 13)]
+    assert [each.id for each in of("dead")] == [*range(12, 2, -1)]
+    monkeypatch.setattr(moves, "MOVES_MAX", 11)
+    put(queue, "a", b"1")
+    begin(queue, "a", "z")
+    begin(queue, "b")
+    assert [each.id for each in of("dead")] == [*range(12, 3, -1)]
+    assert [each.id for each in of("a")] == [13]
+
+    monkeypatch.setattr(moves, "MOVES_MAX", 1)
+    assert queue(Move("b", "", 0, 5))["reason"] == "quota"
+
+
+# The leader's rate limit
 
 
 def moving(move_id: int, per_second: int, moved: int = 0) -> MoveRecord:
@@ -31,27 +184,3 @@ def test_moves_share_an_entry():
     assert pace.steps([moving(1, 0), moving(2, 10, 8)], 5.05) == (Step(1, 0, COUNT_MAX),)
     many = [moving(number, 0) for number in range(2 * COUNT_MAX)]
     assert sum(step.count_max for step in pace.steps(many, 6)) == COUNT_MAX
-
-
-async def test_move_can_be_started_cancelled_and_listed(served):
-    for number in range(3):
-        await served.ok("push", {"queue": "dead", "payload": number})
-    asked = {"queue": "dead", "to": "jobs", "per_second": 5}
-    key = {"headers": {"Idempotency-Key": "k"}}
-
-    begun = await served.ok("move", asked, **key)
-    assert begun == {"ok": True, "move_id": "1", "count": 3}
-    assert await served.ok("move", asked, **key) == {**begun, "replayed": True}
-    assert await served.ok("move", asked) == {"ok": False, "reason": "under_way", "move_id": "1"}
-    served.node.log.apply(MoveOn((Step(1, 0, 2),)))
-    assert await served.ok("cancel_move", {"move_id": "1"}) == {"ok": True, "moved": 2}
-    assert await served.ok("cancel_move", {"move_id": "1"}) == {"ok": False, "reason": "ended"}
-    assert await served.ok("cancel_move", {"move_id": "one"}) == {"ok": False, "reason": "not_found"}
-    await served.ok("move", {"queue": "dead"})
-    served.node.log.apply(MoveOn((Step(2, 0, 2),)))
-
-    status, answer = await served.get("moves", queue="dead")
-    failed, cancelled = answer["moves"]
-    assert (status, cancelled.pop("began")[-1]) == (200, "Z")
-    assert cancelled == {"move_id": "1", **asked, "count": 3, "moved": 2, "state": "cancelled"}
-    assert (failed["to"], failed["state"], failed["trouble"]) == (None, "failed", "no_source")

@@ -1,52 +1,13 @@
-"""Tests the pagination and cost of `peek`. The cost must depend on the page size and not on the queue size."""
+"""Tests the cursor, search and cost of `peek`. `test_machine_random` covers the content and order of its pages."""
 
-import random
 
 import pytest
 
 from mufakat_server.common.sorted_set import SortedSet
 from mufakat_server.services.queue.replicated import queries
 from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, Nack
-from tests.services.queue.driver import Driver
-from tests.services.queue.reference_model import ReferenceQueues
-from tests.services.queue.test_machine_random import QUEUES, note_deliveries, random_command
-from tests.services.tiers import seeds
 
 COUNT = 3_000
-
-
-def all_pages(driver: Driver, state: str, limit: int, contains: str = "", queue: str = "q") -> list[int]:
-    """Follows the cursor through all pages and returns the message ids."""
-    ids: list[int] = []
-    after = None
-    while True:
-        page = queries.peek(driver.machine.store, queue, state, limit, driver.time_ms, after, contains, wall_ms=0)
-        ids += [int(message["msg_id"]) for message in page["messages"]]
-        assert len(ids) <= len(driver.machine.store.messages), "the pagination does not end"
-        if page["next"] is None:
-            return ids
-        after = queries.parse_cursor(page["next"], state)
-        assert after is not None
-
-
-@seeds(2, nightly=4)
-def test_pages_show_every_message_once_and_in_order(seed):
-    """Compares with the reference model, covering priorities, redeliveries, ended delays and expired messages."""
-    rng = random.Random(seed)
-    real, twin = Driver(), ReferenceQueues()
-    delivered: list[tuple[int, str]] = []
-    for number in range(600):
-        real.advance(rng.choice((0, 1, 200)))
-        twin.advance(real.time_ms)
-        command = random_command(rng, delivered, twin.next_id)
-        answer = real(command)
-        note_deliveries(answer, delivered)
-        twin.apply(real.time_ms, command)
-
-        for state in queries.STATES if number % 20 == 0 else ():
-            for limit in (1, 7):
-                shown = all_pages(real, state, limit, queue=QUEUES[0])
-                assert shown == twin.shown(real.time_ms, QUEUES[0], state)
 
 
 def test_cursor_stays_valid_after_its_message_is_delivered(queue):
@@ -75,7 +36,7 @@ def test_cursor_stays_valid_after_its_message_is_delivered(queue):
 def test_search_finds_text_regardless_of_json_escapes(queue, payload, text, found):
     queue(Enqueue("q", payload))
 
-    assert all_pages(queue, "ready", 10, text) == [1] * found
+    assert queue.all_pages("ready", 10, text) == [1] * found
 
 
 class CountedId(int):
@@ -126,4 +87,4 @@ def test_peek_scans_a_bounded_number_of_ids_and_bytes(queue, monkeypatch):
 
     assert (of_ids["messages"], of_ids["next"]) == ([], "0.1.1004")
     assert (of_bytes["messages"], of_bytes["next"]) == ([], "0.0.2")
-    assert all_pages(queue, "ready", 10, "9.") == [10]
+    assert queue.all_pages("ready", 10, "9.") == [10]

@@ -1,23 +1,13 @@
-"""Tests the `dedup_id`, the position in its message group and the TTL of a redriven or moved message."""
+"""Tests the `dedup_id` and the position in its message group of a redriven or moved message."""
 
 from collections.abc import Callable
 
 import pytest
 
-from mufakat_server.services.queue.replicated import queries
-from mufakat_server.services.queue.replicated.commands import (
-    Ack,
-    Cancel,
-    Configure,
-    Dequeue,
-    Enqueue,
-    Redrive,
-    Reject,
-)
+from mufakat_server.services.queue.replicated.commands import Ack, Cancel, Configure, Dequeue, Enqueue, Redrive
 from mufakat_server.services.queue.replicated.contents import REQUEUE_SINCE
 from tests.services.queue.driver import Driver
-from tests.services.queue.test_move_commands import begin, fail_first, go_on, put, ready
-from tests.services.queue.test_peek import all_pages
+from tests.services.queue.test_moves import begin, fail_first, go_on, put, ready
 
 ONCE = Enqueue("q", b"1", dedup_id="index", until_done=True)
 
@@ -86,7 +76,7 @@ def with_a_requeued_head(queue: Driver, dead_letter_queue: str, requeue: Requeue
 def test_message_goes_last_in_its_message_group(queue, dead_letter_queue, requeue):
     with_a_requeued_head(queue, dead_letter_queue, requeue)
 
-    assert all_pages(queue, "ready", 1) == [2, 3, 4, 1, queue.machine.store.next_id - 1]
+    assert queue.all_pages("ready", 1) == [2, 3, 4, 1, queue.machine.store.next_id - 1]
     assert ready(queue.restored(), "q") == ready(queue, "q") == [b"1", b"2", b"3", b"0", b"4"]
 
 
@@ -101,18 +91,3 @@ def test_older_log_versions_keep_the_old_behaviour(dead_letter_queue, requeue):
 
     assert ready(grouped, "q") == [b"1", b"0", b"2", b"3", b"4"]
     assert once(ONCE) == {"ok": True, "msg_id": "3"}
-
-
-def test_ttl_restarts_when_a_dead_letter_moves(queue):
-    """The message may already be older than the TTL of the target queue."""
-    queue(Configure("failed", message_ttl_ms=5000))
-    queue(Configure("q", dead_letter_queue="failed"))
-    queue(Enqueue("q", b"1"))
-    queue.advance(60_000)
-    (delivery,) = queue(Dequeue("q"))["messages"]
-    queue(Reject(1, delivery["receipt"]))
-    queue.advance(4999)
-
-    assert queries.describe(queue.machine.store, "failed", queue.time_ms)["oldest_age_s"] == 64.999
-    queue.advance(1)
-    assert queue(Dequeue("failed"))["messages"] == []

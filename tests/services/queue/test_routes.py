@@ -1,13 +1,11 @@
-"""Tests the requests and responses of the queue routes, for both `enq`/`deq` and `push`/`pop`."""
+"""Tests the requests and responses of the queue routes, beyond what the programs in `tests/released` use."""
 
 from typing import Any
 
 import pytest
 
 from mufakat_server.raft.errors import OutcomeUnknown
-from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, Redrive
-from mufakat_server.services.replicated.envelope import encode_command
-from mufakat_server.services.replicated.versions import RaiseVersion
+from mufakat_server.services.queue.replicated.commands import Configure, Enqueue
 from tests.services.tiers import STREAM_AT_NIGHT
 
 NOTHING = {"ok": False, "reason": "empty", "msg_id": None, "payload": None}
@@ -114,6 +112,17 @@ async def test_unknown_id_returns_not_in_flight(served, msg_id):
     assert await served.ok("ack", {"msg_id": msg_id}) == {"ok": False, "reason": "not_in_flight"}
 
 
+async def test_malformed_id_matches_no_message_and_no_move(served):
+    await served.upgrade().ok("enq_batch", {"messages": [{"value": n} for n in range(3)]})
+    for message in (await served.ok("deq", {"max": 3}))["messages"]:
+        await served.ok("reject", {"msg_id": message["msg_id"]})
+
+    assert await served.ok("redrive", {"msg_ids": ["2", "none of ours"]}) == {"ok": True, "moved": 1, "dead": 2}
+    assert (await served.ok("deq"))["payload"] == {"key": None, "value": 1}
+    assert (await served.ok("cancel", {"msg_ids": ["one"]}))["results"] == [{"msg_id": "one", "state": "not_found"}]
+    assert await served.ok("cancel_move", {"move_id": "one"}) == {"ok": False, "reason": "not_found"}
+
+
 @pytest.mark.parametrize(
     ("path", "body", "place"),
     [("push", {"queue": "q", "payload": 1}, ""), ("enq", {"value": 1}, ""),
@@ -163,23 +172,6 @@ async def test_retried_deq_omits_deliveries_that_have_ended(served):
     assert again == {"ok": True, "messages": first["messages"][3:], "replayed": True}
 
 
-async def test_stats_report_counts_totals_and_settings(served):
-    """An unknown queue is reported as empty, without an error."""
-    await served.ok("enq", {"value": 1, "delay": 5})
-    await served.ok("enq_batch", {"messages": [{"value": 1}, {"value": 2}]})
-    await served.ok("deq")
-
-    _, stats = await served.get("stats")
-    _, unknown = await served.get("stats", queue="never")
-
-    assert {field: stats[field] for field in ("queue", "exists", "ready", "in_flight", "delayed", "dead")} == {
-        "queue": "default", "exists": True, "ready": 1, "in_flight": 1, "delayed": 1, "dead": 0,
-    }  # fmt: skip
-    assert (stats["enqueued_total"], stats["delivered_total"]) == (3, 1)
-    assert stats["settings"]["visibility"] == 30
-    assert (unknown["ok"], unknown["exists"], unknown["ready"]) == (True, False, 0)
-
-
 async def test_peek_shows_each_state_and_delivers_nothing(served):
     """Ready messages are listed in delivery order. Deadlines are in seconds."""
     for value, fields in ((1, {}), (2, {}), (3, {"priority": 1}), (4, {"delay": 9}), (5, {"priority": 9})):
@@ -224,16 +216,6 @@ async def test_search_is_paginated(served):
     assert (status, refused["detail"]) == (
         400, "The parameter `after` must be the `next` of a page of the same `state`."
     )  # fmt: skip
-
-
-async def test_redrive_can_select_messages_by_id(served):
-    served.node.apply(encode_command(RaiseVersion(Redrive.FIELDS_SINCE["ids"])))
-    ids = (await served.ok("enq_batch", {"messages": [{"value": n} for n in range(3)]}))["msg_ids"]
-    for message in (await served.ok("deq", {"max": 3}))["messages"]:
-        await served.ok("reject", {"msg_id": message["msg_id"]})
-
-    assert await served.ok("redrive", {"msg_ids": [ids[1], "none of ours"]}) == {"ok": True, "moved": 1, "dead": 2}
-    assert (await served.ok("deq"))["payload"] == {"key": None, "value": 1}
 
 
 async def test_retried_redrive_reports_the_total_count(served, monkeypatch):

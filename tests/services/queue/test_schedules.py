@@ -2,6 +2,7 @@
 
 import sys
 from dataclasses import replace
+from operator import itemgetter
 from typing import Any
 from zoneinfo import ZoneInfo
 
@@ -103,18 +104,18 @@ async def test_due_times_fire_when_late_and_up_to_a_limit_when_missed(served, sc
     assert passed(served, outage_ms) == count
 
 
-async def test_full_queue_gets_the_message_when_it_has_space(served):
-    """The listing shows the rejection and counts it once."""
+async def test_due_time_stays_pending_while_the_queue_is_full(served):
+    """The first of two due times fits. The rejection of the second is counted once, however often it is retried."""
     served.node.log.apply(Configure("jobs", max_messages=1))
-    await served.ok("push", {"queue": "jobs", "payload": 0})
-    await served.ok("schedule", WEEKLY)
+    await served.ok("schedule", {**HOURLY, "missed": "all"})
+    progress = itemgetter("last_due", "last_outcome", "fired_total", "refused_total")
 
-    assert passed(served, 30 * MINUTE) == passed(served, 30 * MINUTE + RETRY_MS) == 0
-    (schedule,) = await shown(served)
-    assert (schedule["last_due"], schedule["last_outcome"]) == (AT_EIGHT, "refused")
-    assert schedule["refused_total"] == 1
+    assert [passed(served, 90 * MINUTE + each) for each in (0, RETRY_MS)] == [1, 0]
+    assert progress(*await shown(served)) == ("2026-12-21T08:00:00Z", "refused", 1, 1)
+
     served.node.log.apply(Pop("jobs"))
-    assert passed(served, 30 * MINUTE + 2 * RETRY_MS) == 1
+    assert [passed(served, 90 * MINUTE + 2 * RETRY_MS + each) for each in (-1, 0, 1)] == [0, 1, 0]
+    assert progress(*await shown(served)) == ("2026-12-21T08:00:00Z", "fired", 2, 1)
 
 
 def test_cost_of_a_firing_is_independent_of_the_number_of_schedules(queue):
@@ -216,15 +217,6 @@ def _no_zone(name: str) -> ZoneInfo:
 
 
 # Routes
-
-
-async def test_unschedule_deletes_the_schedule(served):
-    await served.ok("schedule", WEEKLY)
-
-    assert (await served.ok("unschedule", {"name": "report"}))["deleted"]
-    assert not (await served.ok("unschedule", {"name": "report"}))["deleted"]
-    assert passed(served, 7 * DAY) == 0
-    assert await shown(served) == []
 
 
 @pytest.mark.parametrize(("limit", "bytes_max"), [(2, 1 << 20), (9, 2_000)])

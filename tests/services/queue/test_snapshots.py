@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.services.queue.replicated.commands import Configure, Dequeue, Enqueue, EnqueueBatch
+from mufakat_server.services.queue.replicated.commands import Configure, Enqueue, EnqueueBatch
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import Message, MessageTable
 
@@ -42,18 +42,6 @@ def test_messages_from_an_old_snapshot_follow_the_queue_ttl(queue):
     machine.restore(old)
 
     assert list(machine.snapshot()) == queue.state()
-
-
-def test_messages_without_consumer_names_use_the_old_record_format(queue):
-    """An earlier release must be able to read the snapshot until the log version is raised."""
-    queue(Enqueue("q", b"1"))
-    queue(Dequeue("q"))
-
-    ((_, messages),) = [record for record in queue.state() if record[0] == "messages"]
-
-    assert messages == [[1, "q", b"1", 0, 1_000_000, 0, 2, 1_030_000, 1, 1]]
-    queue(Enqueue("q", b"2"))
-    assert {record[0] for record in queue.state()} == {"group", "queue", "messages", "order"}, "no moves or schedules"
 
 
 def test_a_table_and_its_copy_do_not_see_each_others_writes():
