@@ -1,4 +1,4 @@
-"""A real Redis server, for the tests that compare the `mufakat://` transport with kombu's Redis transport."""
+"""Helpers for the tests of the `mufakat://` transport, and a real Redis server to compare it with."""
 
 import subprocess
 from collections.abc import Iterator
@@ -7,6 +7,7 @@ from pathlib import Path
 from socket import socket
 
 import pytest
+from kombu import Connection, Queue
 
 from tests.cluster.tools import free_port, wait_until
 from tests.services.tiers import needs_redis
@@ -18,6 +19,12 @@ BROKERS = ["mufakat", pytest.param("redis", marks=needs_redis)]
 def url_of(nodes: str) -> str:
     """Returns the broker URL for these comma-separated addresses."""
     return f"mufakat://{nodes.replace('http://', '')}//"
+
+
+def declared(connection: Connection, queue: Queue) -> Queue:
+    bound = queue(connection.default_channel)
+    bound.declare()
+    return bound
 
 
 @contextmanager

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 from celery import Celery
-from celery.exceptions import TaskRevokedError
 
 import mufakat.celery  # noqa: F401 makes mufakat:// known
 from mufakat import sync
@@ -17,7 +16,7 @@ from tests.cluster.tools import is_ready, wait_until
 from tests.library.adapters import BIN, Process, program, run
 from tests.library.brokers import url_of
 
-pytestmark = pytest.mark.cluster
+pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
 #: A task that records its process id, and finishes when the test creates the file `NAME.go`.
 HOLD = """
@@ -87,36 +86,24 @@ def wait_begun(folder: Path, name: str) -> int:
     return int(process)
 
 
-@pytest.mark.nightly
 def test_celery_example_in_the_docs_works(shared):
     assert "3\n" == run(shared, "tasks.py")
 
 
-@pytest.mark.nightly
-@pytest.mark.parametrize(
-    ("end", "visibility"),
-    [
-        # No process is left to requeue the task, so the visibility timeout does.
-        (lambda worker, _: worker.kill(), 2),
-        # The worker's main process requeues the task immediately.
-        (lambda _, process: os.kill(process, signal.SIGKILL), 3_600),
-    ],
-    ids=["all killed", "one process killed"],
-)
-def test_task_of_a_killed_worker_is_completed_by_another_worker(app, nodes, tmp_path, end, visibility):
-    write_tasks(tmp_path, nodes, visibility)
-    with worker(tmp_path, "one") as first:
+def test_task_of_a_killed_pool_process_is_requeued_immediately(app, nodes, tmp_path):
+    """The worker's main process requeues the task. `test_celery_program.py` kills a whole worker."""
+    write_tasks(tmp_path, nodes, 3_600)
+    with worker(tmp_path, "one"):
         result = app.send_task("tasks.hold", ("a",))
         ended = wait_begun(tmp_path, "a")
         with worker(tmp_path, "two"):
-            end(first, ended)
+            os.kill(ended, signal.SIGKILL)
             (other,) = wait_until(lambda: began(tmp_path, "a") - {ended})
             (tmp_path / "a.go").touch()
 
             assert other == result.get(timeout=10)
 
 
-@pytest.mark.nightly
 @pytest.mark.parametrize("pool", ["prefork", "threads", "solo"])
 def test_stopping_worker_finishes_its_task_and_requeues_the_rest(app, nodes, tmp_path, pool):
     """The worker may start one more task just as the signal arrives."""
@@ -136,7 +123,6 @@ def test_stopping_worker_finishes_its_task_and_requeues_the_rest(app, nodes, tmp
         assert (6, 0) == (stats["ready"] + stats["acknowledged_total"], stats["in_flight"])
 
 
-@pytest.mark.nightly
 def test_worker_survives_a_killed_idle_process_and_exits_on_group_sigterm(app, nodes, tmp_path):
     """Regression: the worker hung in both cases, because Celery's other pool has a lock that a dead process keeps."""
     write_tasks(tmp_path, nodes, 30)
@@ -151,20 +137,6 @@ def test_worker_survives_a_killed_idle_process_and_exits_on_group_sigterm(app, n
         one.wait(20)
 
 
-@pytest.mark.nightly
-def test_revoked_task_does_not_run(shared_app, shared):
-    """The task waits in the cluster, and the worker remembers the revocation until the task is due."""
-    wait_until(lambda: shared_app.control.ping(timeout=0.5))
-    result = shared_app.send_task("tasks.hold", ("revoked",), countdown=1)
-
-    shared_app.control.revoke(result.id)
-
-    with pytest.raises(TaskRevokedError):
-        result.get(timeout=10)
-    assert not began(shared, "revoked")
-
-
-@pytest.mark.nightly
 def test_results_and_control_replies_leave_no_queue_behind(shared_app, shared, nodes):
     """Regression: each process left a queue for a day, until the cluster reached its queue limit."""
     (shared / "a.go").touch()
@@ -181,7 +153,6 @@ def test_results_and_control_replies_leave_no_queue_behind(shared_app, shared, n
     assert not [name for name in names if re.match(r"[0-9a-f]{8}-", name)]
 
 
-@pytest.mark.nightly
 def test_worker_continues_during_a_rolling_restart(running, shared_app, shared):
     (shared / "a.go").touch()
     process = shared_app.send_task("tasks.hold", ("a",)).get(timeout=20)

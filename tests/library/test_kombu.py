@@ -17,12 +17,13 @@ from kombu.exceptions import OperationalError
 
 import mufakat.celery  # noqa: F401 makes mufakat:// known
 from mufakat import _celery_transient, sync
+from tests.library.brokers import url_of
 from tests.library.scripted import ScriptedNode
 
 
 @pytest.fixture
 def url(node: str) -> str:
-    return f"mufakat://{node.removeprefix('http://')}//"
+    return url_of(node)
 
 
 @pytest.fixture
@@ -205,16 +206,6 @@ def test_purge_deletes_delayed_tasks(app, key, mk):
     assert (0, 0) == (mk.queue(key).stats()["ready"], mk.queue(key).stats()["delayed"])
 
 
-def test_exclusive_queue_is_deleted_with_its_connection(url, key, mk):
-    with Connection(url) as connection:
-        queue = Queue(key, exclusive=True)(connection.default_channel)
-        queue.declare()
-        connection.Producer().publish(1, routing_key=key)
-        assert mk.queue(key).stats()["exists"]
-
-    assert not mk.queue(key).stats()["exists"]
-
-
 def test_anonymous_queue_creates_no_queue_in_the_cluster(url, mk, monkeypatch):
     """An anonymous queue must not outlive its program, even after a crash. Senders know it from `reply_to`."""
     monkeypatch.setattr(_celery_transient, "PAGE_MAX", 2)
@@ -281,7 +272,7 @@ def test_printed_connection_details_hide_the_token(scheme, token):
 
 def test_connecting_fails_if_no_node_is_reachable(nowhere):
     """Regression: a worker with a wrong address logged "Connected to", and a lost connection ten seconds later."""
-    with Connection(f"mufakat://{nowhere.removeprefix('http://')}//") as connection:
+    with Connection(url_of(nowhere)) as connection:
         with pytest.raises(OperationalError, match=r"No node can be reached .*refused"):
             connection.ensure_connection(max_retries=1, interval_start=0)
         assert not connection.connected

@@ -19,7 +19,7 @@ from mufakat._calls import Calls
 from mufakat.errors import Overloaded, Refused
 from tests.cluster.tools import ask, kill_process_of, running_cluster, wait_raised, wait_until
 from tests.library.adapters import addresses_of
-from tests.library.brokers import url_of
+from tests.library.brokers import declared, url_of
 from tests.library.scripted import ScriptedNode
 
 DAY_SECONDS = 86_400
@@ -55,12 +55,6 @@ def skip_time(monkeypatch: pytest.MonkeyPatch) -> Callable[[float], None]:
 @pytest.fixture
 def frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_celery_bindings, "CHECK_SECONDS", 0.01)
-
-
-def declare(connection: Connection, queue: Queue) -> Queue:
-    bound = queue(connection.default_channel)
-    bound.declare()
-    return bound
 
 
 def publish(url: str, exchange: str, key: str) -> None:
@@ -133,15 +127,15 @@ def test_task_waits_for_a_binding_unless_the_sender_has_just_warned(url, name, m
 @pytest.mark.parametrize("suffix", [" ", "\n", "ü" * 120], ids=["space", "control", "long"])
 def test_exchange_name_need_not_be_a_valid_queue_name(url, name, suffix):
     with Connection(url) as connection:
-        declare(connection, Queue(name, Exchange(name + suffix), "k\n" * 120))
+        declared(connection, Queue(name, Exchange(name + suffix), "k\n" * 120))
 
     assert ([name], []) == (bound_to(url, name + suffix), bound_to(url, name))
 
 
 def test_queue_can_be_bound_to_an_exchange_of_another_program(url, name):
     with Connection(url) as first, Connection(url) as second:
-        declare(first, Queue(f"{name}-1", Exchange(name, "topic"), "a"))
-        queue = declare(second, Queue(f"{name}-2"))
+        declared(first, Queue(f"{name}-1", Exchange(name, "topic"), "a"))
+        queue = declared(second, Queue(f"{name}-2"))
 
         queue.bind_to(name, "b.*")
         queue.bind_to("amq.topic", f"{name}.*")
@@ -156,14 +150,14 @@ def test_queue_can_be_bound_to_an_exchange_of_another_program(url, name):
 def test_delete_if_empty_keeps_a_queue_with_a_task_that_is_not_due(url, name, mk):
     mk.queue(name).send("later", delay=3_600)
     with Connection(url) as connection:
-        declare(connection, Queue(name)).delete(if_empty=True)
+        declared(connection, Queue(name)).delete(if_empty=True)
 
     assert 1 == mk.queue(name).stats()["delayed"]
 
 
 def test_delete_if_unused_keeps_an_exchange_with_a_binding(url, name):
     with Connection(url) as connection:
-        declare(connection, Queue(name, Exchange(name), "k")).exchange.delete(if_unused=True)
+        declared(connection, Queue(name, Exchange(name), "k")).exchange.delete(if_unused=True)
 
     assert [name] == bound_to(url, name)
 
@@ -171,8 +165,8 @@ def test_delete_if_unused_keeps_an_exchange_with_a_binding(url, name):
 def test_control_commands_and_events_store_no_bindings(url, name, mk):
     with Celery(broker=url, set_as_current=False) as app, app.connection() as connection:
         app.control.ping(timeout=0.01)
-        declare(connection, app.control.mailbox.get_queue(name))
-        declare(connection, app.events.Receiver(connection).queue)
+        declared(connection, app.control.mailbox.get_queue(name))
+        declared(connection, app.events.Receiver(connection).queue)
 
     assert [{}, {}, {}] == [labels_of(mk, each) for each in ("celery.pidbox", "reply.celery.pidbox", "celeryev")]
 
@@ -183,10 +177,10 @@ def test_control_commands_and_events_store_no_bindings(url, name, mk):
 def test_closing_a_connection_removes_only_its_exclusive_bindings(url, name):
     exchange = Exchange(name)
     with Connection(url) as connection:
-        declare(connection, Queue("", exchange, "k", exclusive=True))
-        declare(connection, Queue(f"{name}-exclusive", exchange, "k", exclusive=True))
-        declare(connection, Queue(f"{name}-auto", exchange, "k", auto_delete=True))
-        declare(connection, Queue(f"{name}-durable", exchange, "k"))
+        declared(connection, Queue("", exchange, "k", exclusive=True))
+        declared(connection, Queue(f"{name}-exclusive", exchange, "k", exclusive=True))
+        declared(connection, Queue(f"{name}-auto", exchange, "k", auto_delete=True))
+        declared(connection, Queue(f"{name}-durable", exchange, "k"))
         assert 4 == len(bound_to(url, name))
 
     assert [f"{name}-auto", f"{name}-durable"] == bound_to(url, name)
@@ -218,7 +212,7 @@ def test_temporary_bindings_of_a_crashed_program_expire(url, name, mk, skip_time
     assert [f"{name}-durable"] == bound_to(url, name)
 
     with Connection(url) as connection:
-        declare(connection, Queue(f"{name}-new", Exchange(name), "k"))
+        declared(connection, Queue(f"{name}-new", Exchange(name), "k"))
     assert 2 == len(labels_of(mk, name)), "a new binding removes the expired ones"
 
 
@@ -226,7 +220,7 @@ def test_temporary_bindings_of_a_crashed_program_expire(url, name, mk, skip_time
 @pytest.mark.parametrize("seconds", [300, DAY_SECONDS], ids=["in time", "after an outage"])
 def test_open_connection_renews_its_temporary_binding(url, name, mk, skip_time, seconds):
     with Connection(url) as connection:
-        declare(connection, Queue(name, Exchange(name), "k", auto_delete=True))
+        declared(connection, Queue(name, Exchange(name), "k", auto_delete=True))
         before = labels_of(mk, name)
 
         skip_time(seconds)
@@ -239,8 +233,8 @@ def test_open_connection_renews_its_temporary_binding(url, name, mk, skip_time, 
 @pytest.mark.usefixtures("frequent_checks")
 def test_renewal_does_not_restore_a_binding_that_another_program_removed(url, name, mk, skip_time):
     with Connection(url) as connection, Connection(url) as other:
-        removed = declare(connection, Queue(f"{name}-removed", Exchange(name), "k", auto_delete=True))
-        declare(connection, Queue(f"{name}-kept", Exchange(name), "k", auto_delete=True))
+        removed = declared(connection, Queue(f"{name}-removed", Exchange(name), "k", auto_delete=True))
+        declared(connection, Queue(f"{name}-kept", Exchange(name), "k", auto_delete=True))
         removed(other.default_channel).queue_unbind()
         before = labels_of(mk, name)
 
@@ -258,7 +252,7 @@ def test_new_exchange_sweeps_the_unused_bindings_of_other_exchanges(url, name, m
         connection.SimpleQueue(names["unused"])
         connection.SimpleQueue(names["buffer"], queue_opts={"auto_delete": True})
         connection.SimpleQueue(names["filled"]).put(1)
-        declare(connection, Queue(name, connection.SimpleQueue(names["shared"]).queue.exchange, "k"))
+        declared(connection, Queue(name, connection.SimpleQueue(names["shared"]).queue.exchange, "k"))
         Consumer(worker.channel(), [worker.SimpleQueue(names["consumed"]).queue]).consume()
         before = labels_of(mk, names["consumed"])
         connection.close()
@@ -280,7 +274,7 @@ def test_large_exchange_continues_on_further_pages(url, name, mk):
     """The labels of these bindings exceed the node's limit for one queue."""
     keys = [f"{number}-{'k' * 5_000}" for number in range(45)]
     with Connection(url) as connection:
-        queues = [declare(connection, Queue(f"{name}-{key[:2]}", Exchange(name), key)) for key in keys]
+        queues = [declared(connection, Queue(f"{name}-{key[:2]}", Exchange(name), key)) for key in keys]
 
         publish(url, name, keys[-1])
         queues[-2].delete()
@@ -296,7 +290,7 @@ def test_large_exchange_continues_on_further_pages(url, name, mk):
 def test_binding_beyond_the_limit_is_refused(url, name, monkeypatch):
     monkeypatch.setattr(_celery_binding_store, "BINDINGS_PER_EXCHANGE_MAX", 2)
     with Connection(url) as connection:
-        queue = declare(connection, Queue(name, Exchange(name), "a"))
+        queue = declared(connection, Queue(name, Exchange(name), "a"))
         queue.bind_to(name, "b")
 
         with pytest.raises(ChannelError, match=f"exchange '{name}' has 2 bindings, which is the limit"):
@@ -319,7 +313,7 @@ async def test_bindings_stay_in_the_connection_if_the_cluster_has_no_labels(sett
 
     def send() -> None:
         with Connection(url_of(node.address)) as connection:
-            queue = declare(connection, Queue("q", Exchange("e", "topic"), "a.*"))
+            queue = declared(connection, Queue("q", Exchange("e", "topic"), "a.*"))
             connection.Producer().publish(1, exchange="e", routing_key="a.b")
             queue.queue_unbind()
             connection.Producer().publish(2, exchange="e", routing_key="a.b")
@@ -347,10 +341,10 @@ def test_bindings_need_only_a_client_token_and_survive_failures(tmp_path):
         wait_raised(cluster.ports()[0], as_admin)
         url = url_of(addresses_of(cluster)).replace("://", f"://:{client}@")
         with Connection(url) as connection:
-            videos = declare(connection, Queue("videos", Exchange("media", "topic"), "video.#"))
-            declare(connection, Queue("unbound", videos.exchange, "#")).queue_unbind()
-            declare(connection, Queue("deleted", videos.exchange, "#")).delete()
-            declare(connection, Queue("exclusive", videos.exchange, "#", exclusive=True))
+            videos = declared(connection, Queue("videos", Exchange("media", "topic"), "video.#"))
+            declared(connection, Queue("unbound", videos.exchange, "#")).queue_unbind()
+            declared(connection, Queue("deleted", videos.exchange, "#")).delete()
+            declared(connection, Queue("exclusive", videos.exchange, "#", exclusive=True))
 
         leader = cluster.leader("queue")
         kill_process_of(cluster, leader)
@@ -383,4 +377,4 @@ def test_only_a_plain_queue_can_be_bound_at_the_limit_of_queues(tmp_path):
 
         assert 2 == plain.qsize()
         with pytest.raises(Overloaded, match="queues_max"):
-            declare(connection, Queue("videos", Exchange("other"), "k"))
+            declared(connection, Queue("videos", Exchange("other"), "k"))

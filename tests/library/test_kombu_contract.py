@@ -17,7 +17,7 @@ from kombu.transport.virtual.base import UndeliverableWarning
 
 import mufakat.celery  # noqa: F401 makes mufakat:// known
 from tests.cluster.tools import wait_until
-from tests.library.brokers import BROKERS, redis_server, url_of
+from tests.library.brokers import BROKERS, declared, redis_server, url_of
 
 pytestmark = pytest.mark.parametrize("broker", BROKERS, scope="module")
 
@@ -63,12 +63,6 @@ def name() -> str:
 def queue(one: Connection, name: str) -> Queue:
     """A queue that `one` has bound to a direct exchange with the key `k`."""
     return declared(one, Queue(name, Exchange(f"{name}-exchange"), "k"))
-
-
-def declared(connection: Connection, queue: Queue) -> Queue:
-    bound = queue(connection.default_channel)
-    bound.declare()
-    return bound
 
 
 def send(connection: Connection, queue: Queue, *bodies: Any, key: str = "k", **options: Any) -> None:
@@ -381,7 +375,7 @@ def test_body_survives_each_serializer(one, queue, body, options):
     assert body == queue.get(accept=["json", "pickle", "msgpack", "yaml", "application/data", "text/plain"]).payload
 
 
-def test_acknowledged_and_rejected_messages_do_not_return(url, one, queue):
+def test_closing_a_connection_returns_only_its_open_messages(url, one, queue, either):
     send(one, queue, "acknowledged", "rejected", "automatic", "open")
     with connect(url) as other:
         same = queue(other.default_channel)
@@ -390,7 +384,8 @@ def test_acknowledged_and_rejected_messages_do_not_return(url, one, queue):
         same.get(no_ack=True)
         same.get()
 
-    assert ["open"] == emptied(queue)
+    (message,) = iter(queue.get, None)
+    assert ("open", either(mufakat=False, redis=True)) == (message.payload, is_redelivered(message))
 
 
 def test_requeued_message_is_marked_as_redelivered(one, queue, either):
@@ -410,16 +405,6 @@ def test_requeued_message_returns_only_to_its_own_queue(one, queue, either):
     queue.get().requeue()
 
     assert ([1], either(mufakat=[1], redis=[1, 1])) == (emptied(queue), emptied(second))
-
-
-def test_closing_a_connection_returns_its_messages(url, one, queue, either):
-    send(one, queue, 1)
-    with connect(url) as other:
-        queue(other.default_channel).get()
-
-    message = queue.get()
-
-    assert (1, either(mufakat=False, redis=True)) == (message.payload, is_redelivered(message))
 
 
 def test_recover_redelivers_the_unacknowledged_messages(one, queue):

@@ -84,10 +84,7 @@ PROGRAMS = {"asyncio": ASYNCIO, "sync": SYNC, "loop": LOOP, "taskiq": TASKIQ, "c
 
 
 @pytest.mark.nightly
-@pytest.mark.parametrize(
-    "kind",
-    [pytest.param(kind, marks=pytest.mark.long if kind == "asyncio" else pytest.mark.nightly) for kind in PROGRAMS],
-)
+@pytest.mark.parametrize("kind", PROGRAMS)
 def test_only_the_message_that_crashes_its_worker_becomes_a_dead_letter(kind: str, node: str, tmp_path: Path):
     name = f"poison-{kind}"
     program = COMMON.format(node=node, queue=name) + PROGRAMS[kind]

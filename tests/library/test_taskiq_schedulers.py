@@ -59,9 +59,6 @@ class Application:
         #: The error of the schedulers' clock, in seconds.
         self.skew = 0.0
 
-    def seconds(self) -> float:
-        return (self.nodes.datetime.now(UTC) - MIDNIGHT).total_seconds()
-
     async def advance_to(self, seconds: float) -> None:
         await self.nodes.sleep_until(MIDNIGHT + timedelta(seconds=seconds))
 
@@ -90,6 +87,17 @@ class Application:
             await source.startup()
             for task in await source.get_schedules():
                 await scheduler.on_ready(source, task)
+
+    def sent_after(self, *schedules: dict[str, Any], source: Any = None, at: float | None = None) -> int:
+        """Runs `send`, now or `at` seconds after midnight, and returns the total number of sent tasks."""
+
+        async def story() -> int:
+            if at is not None:
+                await self.advance_to(at)
+            await self.send(*schedules, source=source)
+            return await self.sent()
+
+        return self.nodes.run(story(), within=7 * 86_400)
 
     async def sent(self, queue: str = "taskiq") -> int:
         async with mufakat.connect(self.nodes.addresses) as mk:
@@ -142,15 +150,6 @@ def test_scheduler_with_a_slow_clock_repeats_no_minute(app):
     assert 8 == app.nodes.run(story())
 
 
-def test_late_cron_task_is_a_duplicate_for_three_minutes_and_is_then_sent(app):
-    async def sent_at(second: float) -> int:
-        await app.advance_to(second)
-        await app.send({"cron": "0 * * * *"})
-        return await app.sent()
-
-    assert [1, 1, 1, 2] == [app.nodes.run(sent_at(second)) for second in (10, 70, 230, 400)]
-
-
 @NEEDS_INTERVALS
 def test_late_run_of_an_interval_does_not_replace_the_next_run(app):
     async def story() -> int:
@@ -165,23 +164,14 @@ def test_late_run_of_an_interval_does_not_replace_the_next_run(app):
 
 
 def test_schedules_that_differ_only_in_labels_are_each_sent_once(app):
-    async def story() -> int:
-        for tenants in ("ab", "cb"):
-            await app.send(source=Listed(*({**EACH_MINUTE, "labels": {"tenant": each}} for each in tenants)))
-        return await app.sent()
+    a, b, c = ({**EACH_MINUTE, "labels": {"tenant": each}} for each in "abc")
 
-    assert 3 == app.nodes.run(story())
+    assert [2, 3] == [app.sent_after(source=Listed(a, b)), app.sent_after(source=Listed(c, b))]
 
 
 def test_cron_schedule_may_have_another_id_in_each_scheduler(app):
     """A source that filters the schedules of `LabelScheduleSource` has such ids."""
-
-    async def story() -> int:
-        for name in "ab":
-            await app.send(source=Listed({**EACH_MINUTE, "schedule_id": name}))
-        return await app.sent()
-
-    assert 1 == app.nodes.run(story())
+    assert [1, 1] == [app.sent_after(source=Listed({**EACH_MINUTE, "schedule_id": name})) for name in "ab"]
 
 
 def test_scheduler_rejects_a_broker_that_does_not_deduplicate():
@@ -192,47 +182,32 @@ def test_scheduler_rejects_a_broker_that_does_not_deduplicate():
 @pytest.mark.parametrize(
     ("schedule", "seconds", "expected"),
     [
+        # A late cron task is a duplicate for three minutes.
+        pytest.param({"cron": "0 * * * *"}, [10, 70, 230, 400], [1, 1, 1, 2], id="cron"),
         pytest.param({"time": datetime(2026, 3, 1)}, [10, 6 * 86_400], [1, 1], id="time"),
         pytest.param({"interval": 1_800}, [10, 1_790, 1_810], [1, 1, 2], id="half an hour", marks=NEEDS_INTERVALS),
         pytest.param({"interval": 86_400}, [10, 86_000, 86_410], [1, 1, 2], id="day", marks=NEEDS_INTERVALS),
     ],
 )
-def test_scheduler_that_starts_much_later_does_not_repeat_an_occurrence(app, schedule, seconds, expected):
-    async def sent_at(second: float) -> int:
-        await app.advance_to(second)
-        await app.send(schedule)
-        return await app.sent()
-
-    assert expected == [app.nodes.run(sent_at(second), within=7 * 86_400) for second in seconds]
+def test_scheduler_that_starts_later_does_not_repeat_an_occurrence(app, schedule, seconds, expected):
+    assert expected == [app.sent_after(schedule, at=second) for second in seconds]
 
 
 @pytest.mark.parametrize("trigger", [EACH_MINUTE, {"time": MIDNIGHT}], ids=["cron", "time"])
 def test_each_schedule_of_a_task_is_sent_even_if_two_are_equal(app, trigger):
-    async def story() -> int:
-        await app.send(*({**trigger, "args": [each]} for each in (1, 1, "1", {"a": 1, "b": 2})))
-        await app.send(*({**trigger, "args": [each]} for each in ({"b": 2, "a": 1}, "1", 1, 1)))
-        return await app.sent()
-
-    assert 4 == app.nodes.run(story())
+    assert 4 == app.sent_after(*({**trigger, "args": [each]} for each in (1, 1, "1", {"a": 1, "b": 2})))
+    assert 4 == app.sent_after(*({**trigger, "args": [each]} for each in ({"b": 2, "a": 1}, "1", 1, 1)))
 
 
 def test_schedules_of_other_sources_are_told_apart_by_their_own_id_or_by_their_content(app):
-    async def story() -> int:
-        stored = [{"time": MIDNIGHT, "schedule_id": name} for name in "ab"]
-        await app.send(source=Listed(stored[0], EACH_MINUTE))
-        await app.send(source=Listed(stored[1], stored[0], EACH_MINUTE))
-        return await app.sent()
+    a, b = ({"time": MIDNIGHT, "schedule_id": name} for name in "ab")
 
-    assert 3 == app.nodes.run(story())
+    assert 2 == app.sent_after(source=Listed(a, EACH_MINUTE))
+    assert 3 == app.sent_after(source=Listed(b, a, EACH_MINUTE))
 
 
 def test_schedule_with_two_triggers_is_never_dropped(app, caplog):
-    async def story() -> int:
-        for _ in range(2):
-            await app.send({**EACH_MINUTE, "time": MIDNIGHT})
-        return await app.sent()
-
-    assert 2 == app.nodes.run(story())
+    assert [1, 2] == [app.sent_after({**EACH_MINUTE, "time": MIDNIGHT}) for _ in range(2)]
     assert "give each its own schedule" in caplog.text
 
 
