@@ -10,7 +10,7 @@ from tests.simulation.campaign import Outcome, report_campaign
 from tests.simulation.core import plan as core_plan
 from tests.simulation.core import run as core
 from tests.simulation.coverage import FAULTS, SITUATIONS
-from tests.simulation.plan import FAULT_WEIGHTS, SERVICES, draw_plan
+from tests.simulation.plan import FAULT_WEIGHTS, SERVICES, Plan
 from tests.simulation.planted import CORE, load_bugs
 from tests.simulation.run import Skipped, run_seed
 from tests.simulation.selftest import FIRST_SEED, SEEDS_MAX, run_selftest
@@ -62,7 +62,7 @@ def main() -> int:
         _print_failure(shrink(first))
         return 0
     if len(seeds) == 1:
-        print((core_plan.draw_plan if arguments.core else draw_plan)(first))
+        print((core_plan.Plan if arguments.core else Plan)(first))
     options = {"workers": arguments.workers, "coverage": arguments.coverage, "on_failure": _print_failure}
     report = partial(report_campaign, seeds=seeds, **options)
     if arguments.core:

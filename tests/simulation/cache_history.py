@@ -1,4 +1,4 @@
-"""History of the cache clients. `caches` and `watchers` record it, and `cache_checker` checks it.
+"""History of the cache clients. `cache_clients` and `watchers` record it, and `cache_checker` checks it.
 
 All times are microseconds of true simulated time, without clock drift.
 """

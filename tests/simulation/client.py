@@ -245,10 +245,8 @@ class Client:
 
     async def _exchange(self, node: str, head: bytes, data: bytes) -> Answer:
         wire = self._idle.pop(node, None)
-        if wire is not None and wire.is_over:
-            wire = None
-        is_fresh = wire is None
-        if wire is None:
+        is_fresh = wire is None or wire.is_over
+        if is_fresh:
             try:
                 wire = await Wire.connect(self.world.nodes[node].host.address, CLIENT_PORT)
             except OSError:
@@ -266,7 +264,6 @@ class Client:
         except ConnectionClosed:
             raise Unknown from None
         finally:
-            assert wire.transport is not None
             wire.transport.resume_reading()
             if kept and node not in self._idle:
                 self._idle[node] = wire
@@ -310,14 +307,12 @@ class Client:
         self.run.fail(f"{self.name}: {text}")
 
     async def _speak(self, wire: Wire, head: bytes, data: bytes) -> Answer:
-        transport = wire.transport
-        assert transport is not None
         if self.has("dawdles_reading"):
-            transport.pause_reading()
-            asyncio.get_running_loop().call_later(self.random.random(), transport.resume_reading)
+            wire.transport.pause_reading()
+            asyncio.get_running_loop().call_later(self.random.random(), wire.transport.resume_reading)
         if self.has("pipelines"):
             # Pipeline a harmless request in front of the real request.
-            wire.request("GET", "/healthz").add_done_callback(lambda answer: answer.exception())
+            wire.get("/healthz").add_done_callback(lambda answer: answer.exception())
         if not self.has("dawdles_writing"):
             return await wire.expect(head + data)
         cut = self.random.randint(1, len(head) + len(data) - 1)

@@ -7,6 +7,7 @@ possible now. A fault chooses its target nodes when it starts and records them i
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
@@ -55,21 +56,22 @@ class Faults:
     def _tell(self, text: str) -> None:
         self._world.tell(text)
 
+    def _undo_by(self, text: str, *calls: Callable[[], None]) -> Undo:
+        """Returns a function that adds `text` to the story of the run and makes the calls."""
+
+        def undo() -> None:
+            self._tell(text)
+            for call in calls:
+                call()
+
+        return undo
+
     def _change(self, text: str, things: Sequence[object], name: str, value: object, normal: object) -> Undo:
         """Sets the attribute `name` of all `things` to `value`, and returns a function that restores `normal`."""
         self._tell(text)
-
-        def give(value: object) -> None:
-            for each in things:
-                setattr(each, name, value)
-
-        give(value)
-
-        def undo() -> None:
-            self._tell(f"no more: {text}")
-            give(normal)
-
-        return undo
+        for each in things:
+            setattr(each, name, value)
+        return self._undo_by(f"no more: {text}", *(partial(setattr, each, name, normal) for each in things))
 
     # Choice of targets
 
@@ -118,13 +120,7 @@ class Faults:
         node = node or self._any()
         self._tell(f"{node.name} loses power")
         node.power_off()
-
-        def back() -> None:
-            self._tell(f"{node.name} has power again")
-            node.power_on()
-            node.start()
-
-        return back
+        return self._undo_by(f"{node.name} has power again", node.power_on, node.start)
 
     def _power_off_all(self) -> Undo:
         undos = [self._power_off(node) for node in self._world.nodes.values()]
@@ -134,12 +130,7 @@ class Faults:
         node = node or self._any()
         self._tell(f"{node.name} freezes")
         node.freeze()
-
-        def thaw() -> None:
-            self._tell(f"{node.name} goes on")
-            node.thaw()
-
-        return thaw
+        return self._undo_by(f"{node.name} goes on", node.thaw)
 
     def _freeze_leader(self) -> Undo:
         return self._freeze(self._leader())
@@ -168,13 +159,7 @@ class Faults:
         network = self._world.network
         for sender, to in pairs:
             network.cut(sender, to)
-
-        def undo() -> None:
-            self._tell(f"no more: {text}")
-            for sender, to in pairs:
-                network.mend(sender, to)
-
-        return undo
+        return self._undo_by(f"no more: {text}", *(partial(network.mend, *pair) for pair in pairs))
 
     def _others(self, node: Node) -> list[Host]:
         return [each.host for each in self._world.nodes.values() if each is not node]
@@ -250,12 +235,7 @@ class Faults:
         node = self._any()
         self._tell(f"the disk of {node.name} hangs")
         node.disk.hang()
-
-        def undo() -> None:
-            self._tell(f"the disk of {node.name} goes on")
-            node.disk.resume()
-
-        return undo
+        return self._undo_by(f"the disk of {node.name} goes on", node.disk.resume)
 
     def _full_disk(self) -> Undo:
         node = self._any()
@@ -342,7 +322,7 @@ class Faults:
         node.variables["MUFAKAT_CACHE_LEASE_MS"] = str(self._random.choice(LEASES_MS))
         self._run.set_links()
         node.start()
-        operator.begin(operator.join(node))
+        operator.begin(operator.add(node))
         return _nothing
 
     def _other_lease(self) -> Undo:

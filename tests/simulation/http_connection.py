@@ -28,17 +28,37 @@ class ConnectionClosed(Exception):
     """The connection closed before the response was complete."""
 
 
-class Wire(asyncio.Protocol):
+class Connection(asyncio.Protocol):
+    """Base class of the HTTP client and the stream client."""
+
+    transport: asyncio.Transport
+    is_over = False
+
+    def connection_made(self, transport: Any) -> None:
+        self.transport = transport
+
+    def abort(self) -> None:
+        self.transport.abort()
+
+    def _end(self, *waiting: asyncio.Future | None) -> None:
+        """Marks the connection as over, and fails those of the futures that are pending."""
+        self.is_over = True
+        for future in waiting:
+            if future is not None and not future.done():
+                future.set_exception(ConnectionClosed())
+                # Mark the exception as retrieved, because the caller may no longer be waiting.
+                future.exception()
+
+
+class Wire(Connection):
     """One HTTP connection. Create it with `connect`."""
 
     def __init__(self) -> None:
-        self.transport: asyncio.Transport | None = None
         self._buffer = bytearray()
         self._waiting: deque[asyncio.Future[Answer]] = deque()
         self._stream: asyncio.Future[bytes] | None = None
         self._streaming = False
         self._chunks: deque[bytes] = deque()
-        self.is_over = False
 
     @classmethod
     async def connect(cls, host: str, port: int) -> Wire:
@@ -46,18 +66,16 @@ class Wire(asyncio.Protocol):
         _, wire = await asyncio.get_running_loop().create_connection(cls, host, port)
         return wire
 
-    def request(
-        self, method: str, path: str, body: bytes = b"", headers: dict[str, str] | None = None
-    ) -> asyncio.Future[Answer]:
-        """Sends a request, and returns a future for its response."""
-        head, body = message(method, path, body, headers)
-        return self.expect(head + body)
+    def get(self, path: str, headers: dict[str, str] | None = None) -> asyncio.Future[Answer]:
+        """Sends a GET, and returns a future for its response."""
+        head, _ = message("GET", path, headers=headers)
+        return self.expect(head)
 
     def expect(self, data: bytes) -> asyncio.Future[Answer]:
         """Sends the bytes of a request, or its first bytes, and returns a future for the response."""
         answer: asyncio.Future[Answer] = asyncio.get_running_loop().create_future()
         self._waiting.append(answer)
-        if self.is_over or self.transport is None:
+        if self.is_over:
             self._fail()
         else:
             self.transport.write(data)
@@ -65,7 +83,7 @@ class Wire(asyncio.Protocol):
 
     def send(self, data: bytes) -> None:
         """Sends more bytes of a partly sent request."""
-        if self.transport is not None and not self.is_over:
+        if not self.is_over:
             self.transport.write(data)
 
     async def events(self) -> AsyncIterator[tuple[str, str, Any]]:
@@ -82,12 +100,7 @@ class Wire(asyncio.Protocol):
             buffer += chunk
 
     def close(self) -> None:
-        if self.transport is not None:
-            self.transport.close()
-
-    def abort(self) -> None:
-        if self.transport is not None:
-            self.transport.abort()
+        self.transport.close()
 
     async def _next_chunk(self) -> bytes:
         """Returns the next chunk, or b"" at the end of the response. Raises `ConnectionClosed` if the connection
@@ -100,10 +113,6 @@ class Wire(asyncio.Protocol):
         return self._chunks.popleft()
 
     # asyncio.Protocol
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self.transport = transport
 
     def data_received(self, data: bytes) -> None:
         self._buffer += data
@@ -118,16 +127,8 @@ class Wire(asyncio.Protocol):
         self._fail()
 
     def _fail(self) -> None:
-        self.is_over = True
-        while self._waiting:
-            answer = self._waiting.popleft()
-            if not answer.done():
-                answer.set_exception(ConnectionClosed())
-                # Mark the exception as retrieved, because the caller may no longer be waiting.
-                answer.exception()
-        if self._stream is not None and not self._stream.done():
-            self._stream.set_exception(ConnectionClosed())
-            self._stream.exception()
+        self._end(*self._waiting, self._stream)
+        self._waiting.clear()
 
     def _read_one(self) -> bool:
         """Parses one response or one chunk from the buffer. Returns False if more data is needed."""

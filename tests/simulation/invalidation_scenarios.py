@@ -1,16 +1,15 @@
 """Scenarios that change a cache line while a node that caches it is isolated. `cache_checker` checks the responses.
 
-    Replacing    A node is partitioned in one of several ways, or frozen, and the line is changed.
-    Outliving    A partitioned node keeps serving under its read lease. In that time a write is retried, or another
-                 node becomes leader. The new leader may use another lease duration, or the holder may have been
-                 removed from the group.
+In `InvalidationScenario`, a node is partitioned in one of several ways, or frozen, and the line is changed.
+
+In `OldLeaseScenario`, a partitioned node keeps serving under its read lease. In that time a write is retried, or
+another node becomes leader. The new leader may use another lease duration, or the holder may have been removed.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, suppress
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from tests.simulation.cache_clients import CacheClient, tags_of
@@ -133,8 +132,9 @@ class InvalidationScenario:
 
     async def _look(self, client: CacheClient, node: str) -> None:
         client.node = node
-        async with _soon():
-            await client.read_key(self._key)
+        with suppress(NotDone, Unknown, TimeoutError):
+            async with asyncio.timeout(LOOK_S):
+                await client.read_key(self._key)
 
     async def _change_on(self, node: str) -> None:
         """Changes the line repeatedly through the connected nodes, unless the line is meant to expire. If `node` is
@@ -191,13 +191,3 @@ class OldLeaseScenario(InvalidationScenario):
                 break
         leader.kill()
         leader.start()
-
-
-@asynccontextmanager
-async def _soon() -> AsyncIterator[None]:
-    """Runs the body with a short timeout, and ignores failed requests."""
-    try:
-        async with asyncio.timeout(LOOK_S):
-            yield
-    except (NotDone, Unknown, TimeoutError):
-        pass

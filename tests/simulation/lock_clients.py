@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any
 
-from tests.simulation.client import Abandoned, Attempt, Client, NotDone, Unknown
+from tests.simulation.client import Attempt, Client, NotDone, Unknown
 from tests.simulation.plan import certain_us
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ class LockClient(Client):
         was_held = key in self.held
         try:
             await self._act_on(key)
-        except (Unknown, Abandoned):
+        except Unknown:
             # The owner may hold the lock now, and will never release it.
             self.run.locks.lost[key, self.owner] = None if was_held else self.tries
             self._forget()

@@ -9,8 +9,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass, field
+from graphlib import CycleError, TopologicalSorter
 from typing import TYPE_CHECKING, Any
 
 from mufakat_server.raft.node import RaftNode
@@ -92,22 +92,16 @@ class LockInvariants:
                 self._check_told(node, here.parts[LockWaits])
         self._look_at_the_dead()
 
-    # Cycles
-
     def _check_cycles(self, node: Node, machine: LockMachine) -> None:
         cycle = cycle_in(waits_in(machine))
         if cycle:
             self.run.fail(f"{node.name}: owners wait for each other: {' '.join(cycle)}")
-
-    # Parts
 
     def _check_parts(self, node: Node, machine: LockMachine) -> None:
         tables = machine._tables
         for place in tables.waiters.values():
             if place.also and any(tables.locks[key].hold_of(place.owner) for key in place.keys):
                 self.run.fail(f"{node.name}: {place.owner} waits for {place.keys}, and has a part of them")
-
-    # Responses
 
     def _check_told(self, node: Node, waits: LockWaits) -> None:
         now_us, machine = self.run.world.loop.now_us, waits.machine
@@ -213,21 +207,9 @@ def waits_in(machine: LockMachine) -> dict[str, set[str]]:
 
 def cycle_in(waits: dict[str, set[str]]) -> list[str]:
     """Returns the owners along a cycle, or an empty list if there is no cycle."""
-    for owner in waits:
-        path = next(_paths(waits, owner), None)
-        if path is not None:
-            return path
+    try:
+        TopologicalSorter(waits).prepare()
+    except CycleError as error:
+        # `graphlib` lists the cycle backwards, and repeats its first owner.
+        return error.args[1][:0:-1]
     return []
-
-
-def _paths(waits: dict[str, set[str]], owner: str) -> Iterator[list[str]]:
-    """Yields paths that lead from the owner back to itself."""
-    pending, seen = [[owner]], set()
-    while pending:
-        path = pending.pop()
-        for after in sorted(waits.get(path[-1], ())):
-            if after == owner:
-                yield path
-            elif after not in seen:
-                seen.add(after)
-                pending.append([*path, after])

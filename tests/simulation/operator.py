@@ -55,9 +55,6 @@ class Operator(Client):
         await asyncio.sleep(away_s)
         await self.add(node)
 
-    async def join(self, node: Node) -> None:
-        await self.add(node)
-
     async def remove(self, node: Node) -> None:
         await self._change(node, {"remove": {"id": node.name}})
         self.world.tell(f"{node.name} was removed")

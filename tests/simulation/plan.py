@@ -1,10 +1,8 @@
 """Derives the plan of a run from its seed. This is swarm testing: each seed enables a random subset of the faults
 and client behaviours, at random intensity."""
 
-from __future__ import annotations
-
-from dataclasses import dataclass, field
 from random import Random
+from types import SimpleNamespace
 
 from mufakat_server.raft.driver import TURN_WORK_MAX
 from mufakat_server.raft.flow_control import CONTENDED_QUOTA, QUOTA
@@ -85,8 +83,6 @@ GROUPS: tuple[tuple[str, ...], ...] = (("lock",), ("queue",), ("cache",), SERVIC
 #: after the leader considers the lease expired. Freezing or suspending a node is safe: the node serves nothing in
 #: that time, and CLOCK_BOOTTIME keeps running.
 OUTSIDE_OF_LEASES = ("clock_stops", "clock_jumps")
-
-
 #: Clients rely only on this fraction of a TTL or delay: cluster time may run fast, and a leader may stall.
 CERTAIN = 0.97
 
@@ -96,61 +92,20 @@ def certain_us(seconds: float) -> int:
     return round(seconds * CERTAIN * 1_000_000)
 
 
-@dataclass(slots=True)
-class Plan:
-    """All random choices of a seed that are made before the run starts."""
+class Plan(SimpleNamespace):
+    """All random choices of a seed that are made before the run starts. With `group`, nodes host only that group."""
 
-    seed: int
-    node_count: int
-    groups: tuple[str, ...]
-    #: Environment variables of the nodes.
-    settings: dict[str, str]
-    #: Read lease duration of each node. Often all nodes have the same value.
-    leases_ms: list[int]
-    #: Duration of the fault phase, in simulated seconds.
-    duration_s: float
-    client_count: int
-    key_count: int
-    #: After the fault phase, a leader is partitioned for this long. It may also be stopped in that time.
-    silence_s: float
-    #: Mean pause of a client between two requests.
-    think_s: float
-    delay_us: tuple[int, int]
-    split_permille: int
-    #: Maximum deviation of a clock's rate.
-    drift_permille: int
-    fault_gap_s: float
-    fault_length_s: float
-    #: Number of cache changes that a node keeps for reconnecting watchers, and that it buffers for one watcher.
-    history_max: int
-    buffer_max: int
-    #: Work budget for applying entries in one turn (`Replica.turn_work_max`).
-    turn_work_max: int = TURN_WORK_MAX
-    #: Quota of pending proposals for one stream: when it is alone, and when it competes with others
-    #: (`raft.flow_control`).
-    share: tuple[int, int] = (QUOTA, CONTENDED_QUOTA)
-    #: Number of further clients, which use Redis's collections and channels.
-    collection_clients: int = 0
-    #: Work of a Redis command between two pauses (`services.redis.long_runs`).
-    slice_steps: int = SLICE_STEPS
-    #: The last fault before healing (`Nemesis.end`), injected while clients are still waiting. Empty means none.
-    ending: str = ""
-    faults: dict[str, int] = field(default_factory=dict)
-    manners: dict[str, int] = field(default_factory=dict)
-
-
-def draw_plan(seed: int, group: str = "") -> Plan:
-    """Returns the plan for `seed`, deterministically. If `group` is given, the nodes host only that group."""
-    random, beside = Random(f"plan {seed}"), Random(f"plan beside {seed}")
-    heartbeat_ms = random.choice((40, 70, 100))
-    timeout_ms = heartbeat_ms * random.choice((4, 6, 8))
-    groups = random.choice(GROUPS)
-    request_ms = random.choice((600, 1_200, 1_800))
-    plan = Plan(
-        seed=seed,
-        node_count=random.choice((1, 2, 3, 3, 3, 3, 3, 3, 5)),
-        groups=(group,) if group else groups,
-        settings={
+    def __init__(self, seed: int, group: str = "") -> None:
+        random = Random(f"plan {seed}")
+        heartbeat_ms = random.choice((40, 70, 100))
+        timeout_ms = heartbeat_ms * random.choice((4, 6, 8))
+        groups = random.choice(GROUPS)
+        request_ms = random.choice((600, 1_200, 1_800))
+        self.seed = seed
+        self.node_count = random.choice((1, 2, 3, 3, 3, 3, 3, 3, 5))
+        self.groups = (group,) if group else groups
+        #: Environment variables of the nodes.
+        self.settings = {
             "MUFAKAT_HEARTBEAT_MS": str(heartbeat_ms),
             "MUFAKAT_ELECTION_TIMEOUT_MIN_MS": str(timeout_ms),
             "MUFAKAT_ELECTION_TIMEOUT_MAX_MS": str(timeout_ms * 2),
@@ -162,46 +117,60 @@ def draw_plan(seed: int, group: str = "") -> Plan:
             "MUFAKAT_WAITER_GONE_MS": str(random.choice((500, 2_000))),
             "MUFAKAT_PROPOSALS_MAX": str(random.choice((3, 10_000, 10_000))),
             "MUFAKAT_CACHE_LEASE_DRIFT_PERCENT": "5",
-        },
-        leases_ms=random.choice(([random.choice(LEASES_MS)] * 5, random.choices(LEASES_MS, k=5))),
-        duration_s=random.choice((3.0, 5.0, 7.0)),
-        silence_s=random.choice((0.0,) * 9 + (9.0,)),
-        client_count=random.choice((2, 3, 5, 8)),
-        key_count=random.choice((1, 2, 4)),
-        think_s=random.choice((0.01, 0.02, 0.1, 0.3)),
-        delay_us=random.choice(((50, 300), (200, 3_000), (1_000, 30_000))),
-        split_permille=random.choice((0, 0, 50, 300)),
-        drift_permille=random.choice((0, 0, 10, 20)),
-        fault_gap_s=random.choice((0.3, 0.8, 2.0)),
-        fault_length_s=random.choice((0.2, 0.8, 2.5)),
-        history_max=beside.choice((2, 20, 10_000)),
-        buffer_max=beside.choice((2, 10, 10_000)),
-        faults={
+        }
+        #: Read lease duration of each node. Often all nodes have the same value.
+        self.leases_ms = random.choice(([random.choice(LEASES_MS)] * 5, random.choices(LEASES_MS, k=5)))
+        #: Duration of the fault phase, in simulated seconds.
+        self.duration_s = random.choice((3.0, 5.0, 7.0))
+        #: After the fault phase, a leader is partitioned for this long. It may also be stopped in that time.
+        self.silence_s = random.choice((0.0,) * 9 + (9.0,))
+        self.client_count = random.choice((2, 3, 5, 8))
+        self.key_count = random.choice((1, 2, 4))
+        #: Mean pause of a client between two requests.
+        self.think_s = random.choice((0.01, 0.02, 0.1, 0.3))
+        self.delay_us = random.choice(((50, 300), (200, 3_000), (1_000, 30_000)))
+        self.split_permille = random.choice((0, 0, 50, 300))
+        #: Maximum deviation of a clock's rate.
+        self.drift_permille = random.choice((0, 0, 10, 20))
+        self.fault_gap_s = random.choice((0.3, 0.8, 2.0))
+        self.fault_length_s = random.choice((0.2, 0.8, 2.5))
+        self.faults = {
             kind: weight * random.choice((1, 1, 2, 5))
             for kind, weight in FAULT_WEIGHTS.items()
             if random.random() < 0.4
-        },
-        manners={
+        }
+        self.manners = {
             kind: permille * random.choice((1, 1, 3))
             for kind, permille in BEHAVIOURS.items()
             if random.random() < 0.6
-        },
-    )
-    random = Random(f"plan {seed}, the rest")
-    plan.turn_work_max = random.choice((TURN_WORK_MAX, TURN_WORK_FEW))
-    plan.share = beside.choice(((QUOTA, CONTENDED_QUOTA), (3, 1)))
-    if "lock" in plan.groups:
-        plan.ending = random.choice(("", "kills", "stop", "stop", "cut", "full_disk"))
-        if random.random() < 0.4:
-            plan.settings |= SMALL_SNAPSHOTS
-    speeds = Random(f"plan {seed}, speeds")
-    plan.faults |= {kind: 20 for kind, permille in SPEED_FAULTS.items() if speeds.random() * 1000 < permille}
-    if "thin_lines" in plan.faults:
-        # Send buffers then hold 1,000 bytes (`tests.simulation.reduced_limits`), so a 1 MB request would time out.
-        plan.manners.pop("sends_much", None)
-    if "cache" in plan.groups:
-        plan.settings["MUFAKAT_REDIS_PORT"] = str(REDIS_PORT)
-        plan.collection_clients, plan.slice_steps = beside.choice((0, 0, 2, 4)), beside.choice(SLICES_STEPS)
-        for kind in OUTSIDE_OF_LEASES:
-            plan.faults.pop(kind, None)
-    return plan
+        }
+
+        rest = Random(f"plan {seed}, the rest")
+        #: Work budget for applying entries in one turn (`Replica.turn_work_max`).
+        self.turn_work_max = rest.choice((TURN_WORK_MAX, TURN_WORK_FEW))
+        #: The last fault before healing (`Nemesis.end`), injected while clients are still waiting. Empty means none.
+        self.ending = rest.choice(("", "kills", "stop", "stop", "cut", "full_disk")) if "lock" in self.groups else ""
+        if "lock" in self.groups and rest.random() < 0.4:
+            self.settings |= SMALL_SNAPSHOTS
+
+        speeds = Random(f"plan {seed}, speeds")
+        self.faults |= {kind: 20 for kind, permille in SPEED_FAULTS.items() if speeds.random() * 1000 < permille}
+        if "thin_lines" in self.faults:
+            # Send buffers then hold 1,000 bytes (`reduced_limits.py`), so a 1 MB request would time out.
+            self.manners.pop("sends_much", None)
+
+        beside, has_cache = Random(f"plan beside {seed}"), "cache" in self.groups
+        #: Number of cache changes that a node keeps for reconnecting watchers, and that it buffers for one watcher.
+        self.history_max = beside.choice((2, 20, 10_000))
+        self.buffer_max = beside.choice((2, 10, 10_000))
+        #: Quota of pending proposals for one stream: when it is alone, and when it competes with others
+        #: (`raft.flow_control`).
+        self.share = beside.choice(((QUOTA, CONTENDED_QUOTA), (3, 1)))
+        #: Number of further clients, which use Redis's collections and channels.
+        self.collection_clients = beside.choice((0, 0, 2, 4)) if has_cache else 0
+        #: Work of a Redis command between two pauses (`services.redis.long_runs`).
+        self.slice_steps = beside.choice(SLICES_STEPS) if has_cache else SLICE_STEPS
+        if has_cache:
+            self.settings["MUFAKAT_REDIS_PORT"] = str(REDIS_PORT)
+            for kind in OUTSIDE_OF_LEASES:
+                self.faults.pop(kind, None)

@@ -17,7 +17,8 @@ from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from itertools import pairwise, permutations
+from functools import partial
+from itertools import accumulate, pairwise, permutations
 
 from tests.simulation.plan import certain_us
 from tests.simulation.queue_history import (
@@ -53,18 +54,23 @@ class MessageHistory:
     #: For each receipt, the time until which the delivery was certainly in flight.
     out_until_us: dict[int, int] = field(default_factory=dict)
     queue: str = ""
+    #: The request that enqueued the first of `names`, if any.
+    sent: Sent | None = None
+
+    @property
+    def taken(self) -> list[Delivery | Popped]:
+        return [*self.deliveries, *self.pops]
 
     @property
     def first(self) -> Delivery | Popped | None:
         """The first delivery or pop that a client received."""
-        return next(iter((*self.deliveries, *self.pops)), None)
+        return next(iter(self.taken), None)
 
     @property
     def is_gone(self) -> bool:
         """True if the message may have been acknowledged, popped or cancelled."""
         is_acknowledged = any(each.kind == "ack" and each.ok is not False for each in self.endings)
         return is_acknowledged or bool(self.pops) or self.may_be_cancelled
-
 
     @property
     def may_be_cancelled(self) -> bool:
@@ -131,7 +137,7 @@ class _Checker:
     def _life(self, msg_id: str, name: str) -> MessageHistory:
         life = self._lives.get(msg_id)
         if life is None:
-            life = self._lives[msg_id] = MessageHistory(msg_id)
+            life = self._lives[msg_id] = MessageHistory(msg_id, sent=self._record.sent.get(name))
         life.names[name] = None
         if name in self._record.sent:
             life.queue = self._record.sent[name].queue
@@ -215,11 +221,10 @@ class _Checker:
         """Checks that a cancelled message is not delivered again. Its current consumer may end the delivery, but
         cannot extend it. A message reported as `not_found` may be a dead letter, which can reappear after a
         redrive."""
-        taken = [*life.deliveries, *life.pops]
         for cancel in life.cancels:
-            later: list[Delivery | Popped | Peeked | Ending | ReplayedDelivery] = [*taken]
+            later: list[Delivery | Popped | Peeked | Ending | ReplayedDelivery] = life.taken
             if cancel.state == "not_found":
-                later = [each for each in taken if not self._redriven(life.queue, cancel.asked_us, each.told_us)]
+                later = [each for each in later if not self._redriven(life.queue, cancel.asked_us, each.told_us)]
             elif cancel.state == "in_flight":
                 later += [*life.told_again, *(each for each in life.endings if each.ok and each.kind == "extend")]
             else:
@@ -230,12 +235,11 @@ class _Checker:
 
     def _check_numbers(self, life: MessageHistory) -> Iterator[str]:
         """Checks that delivery counts increase up to `max_deliveries`, and that a rejected message stays dead."""
-        taken = [*life.deliveries, *life.pops]
+        sent, taken = life.sent, life.taken
         for one, other in pairwise(taken):
             if other.number <= one.number and not self._redriven(life.queue, one.asked_us, other.told_us):
                 yield f"the number of deliveries does not rise: {one} and then {other}"
         since_us, maximum = self._record.configured.get(life.queue, (0, 0))
-        sent = self._record.sent.get(next(iter(life.names)))
         if maximum and sent is not None and sent.asked_us > since_us:
             for each in taken:
                 if each.number > maximum:
@@ -249,8 +253,7 @@ class _Checker:
 
     def _check_delays(self, life: MessageHistory) -> Iterator[str]:
         """Checks that a message is not delivered before its initial delay or the delay of a nack has passed."""
-        taken = [*life.deliveries, *life.pops]
-        sent = self._record.sent.get(next(iter(life.names)))
+        sent, taken = life.sent, life.taken
         if sent is not None and sent.delay_s:
             for each in taken:
                 if each.told_us < sent.asked_us + certain_us(sent.delay_s):
@@ -288,7 +291,7 @@ class _Checker:
             return
         missing = defaultdict(list)
         for life in self._lives.values():
-            sent = self._record.sent.get(next(iter(life.names)))
+            sent = life.sent
             if sent is not None and sent.ttl_s is None and not life.is_gone:
                 missing[sent.queue].append(life)
         popped = Counter(each.queue for each in self._record.untold if each.kind == "pop")
@@ -300,12 +303,10 @@ class _Checker:
         """Checks FIFO order among the first deliveries of undelayed messages with equal priority."""
         lanes = defaultdict(list)
         for life in self._lives.values():
-            sent, first = self._record.sent.get(next(iter(life.names))), life.first
+            sent, first = life.sent, life.first
             if sent is None or sent.told_us is None or sent.delay_s or first is None or first.number != 1:
                 continue
-            if sent.group:
-                continue
-            if not self._redriven(sent.queue, sent.asked_us, first.told_us):
+            if not sent.group and not self._redriven(sent.queue, sent.asked_us, first.told_us):
                 lanes[sent.queue, sent.priority].append((sent, first))
         for (queue, _), lane in lanes.items():
             earlier = sorted(lane, key=lambda each: each[0].told_us or 0)
@@ -323,12 +324,12 @@ class _Checker:
         """Checks that the messages of a message group are delivered in order and one at a time."""
         groups = defaultdict(list)
         for life in self._lives.values():
-            sent = self._record.sent.get(next(iter(life.names)))
+            sent = life.sent
             if sent is not None and sent.group:
                 groups[sent.queue, sent.group].append((sent, life))
         for members in groups.values():
             for (sent, life), (other, later) in permutations(members, 2):
-                for taken in (*later.deliveries, *later.pops):
+                for taken in later.taken:
                     if self._is_under_way(life, taken):
                         yield f"{taken} of {other} came while another one of its group was under way: {life}"
                 first = life.first
@@ -347,7 +348,7 @@ class _Checker:
             one.told_us < taken.asked_us
             and taken.told_us < following.asked_us
             and not self._redriven(life.queue, one.asked_us, following.told_us)
-            for one, following in pairwise([*life.deliveries, *life.pops])
+            for one, following in pairwise(life.taken)
         )
 
     def _check_returned(self) -> Iterator[str]:
@@ -356,7 +357,7 @@ class _Checker:
         for taken in (*self._record.deliveries, *self._record.pops):
             taken_of[taken.queue].append(taken)
         for life in self._lives.values():
-            mine = self._record.sent.get(next(iter(life.names)))
+            mine = life.sent
             if mine is None or mine.told_us is None:
                 continue
             for since_us, until_us, priority in self._times_returned(life):
@@ -383,7 +384,8 @@ class _Checker:
                 ready[life.queue, priority].append((since_us, until_us, life))
         for (queue, priority), times in ready.items():
             times.sort(key=lambda each: each[0])
-            longest = list(_longest_so_far(times))
+            # For each prefix of `times`, the interval that ends last.
+            longest = list(accumulate(times, partial(max, key=lambda each: each[1])))
             begins = [each[0] for each in times]
             unsure_us = self._unsure_us.get(queue, NEVER_US)
             for asked_us, told_us, found, what in looks[queue]:
@@ -395,8 +397,7 @@ class _Checker:
     def _times_new(self, life: MessageHistory) -> Iterator[tuple[int, int, int]]:
         """Yields (start, end, priority) for the interval in which the message was ready before its first delivery.
         The interval is certain only if no deq had an unknown outcome."""
-        sent = self._record.sent.get(next(iter(life.names)))
-        taken = [*life.deliveries, *life.pops]
+        sent, taken = life.sent, life.taken
         if sent is None or sent.told_us is None or sent.delay_s or not taken or taken[0].number != 1 or sent.group:
             return
         if not self._redriven(sent.queue, sent.asked_us, taken[0].told_us):
@@ -404,10 +405,9 @@ class _Checker:
 
     def _times_returned(self, life: MessageHistory) -> Iterator[tuple[int, int, int]]:
         """Like `_times_new`, for each interval after a nack."""
-        sent = self._record.sent.get(next(iter(life.names)))
+        sent, taken = life.sent, life.taken
         if sent is None or sent.group:
             return
-        taken = [*life.deliveries, *life.pops]
         following = dict(pairwise(range(len(taken))))
         places = {each.receipt: place for place, each in enumerate(life.deliveries)}
         for ending in life.endings:
@@ -478,12 +478,3 @@ def _out_until(delivery: Delivery, endings: list[Ending]) -> tuple[int, str]:
         is_over = is_over or not ending.ok or ending.kind != "extend"
         until_us = new_us if ending.ok else min(until_us, ending.told_us)
     return min(until_us, at_most_us), complaint
-
-
-def _longest_so_far(times: list[tuple[int, int, MessageHistory]]) -> Iterator[tuple[int, int, MessageHistory]]:
-    """Yields, for each prefix of `times`, the interval that ends last."""
-    longest = times[0]
-    for each in times:
-        if each[1] > longest[1]:
-            longest = each
-        yield longest

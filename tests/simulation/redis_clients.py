@@ -173,14 +173,14 @@ class RedisCacheClient(CacheClient):
 
     # Requests
 
-    async def _ask(self, choose: Callable[[], list[RecordedCommand]], node: str = "") -> list[Any]:
+    async def _ask(self, choose: Callable[[], list[RecordedCommand]]) -> list[Any]:
         """Sends the commands from `choose` as one pipeline and returns their replies.
 
         Raises:
             NotDone: a command received an error reply, or the connection could not be opened.
             Unknown: the connection closed.
         """
-        node = node or self.any_node()
+        node = self.any_node()
         wire = await self._wire_to(node)
         asked = choose()
         told = await self._hear_all(

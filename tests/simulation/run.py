@@ -39,7 +39,7 @@ from tests.simulation.moves import MoveClient
 from tests.simulation.nemesis import RESTART_S, STOP_US_MAX, Nemesis
 from tests.simulation.node_invariants import NodeInvariants
 from tests.simulation.operator import Operator
-from tests.simulation.plan import Plan, draw_plan
+from tests.simulation.plan import Plan
 from tests.simulation.queue_clients import QueueClient, check_queues, queues_are_empty
 from tests.simulation.queue_history import Record as QueueRecord
 from tests.simulation.queue_scenarios import trials_of
@@ -90,9 +90,7 @@ class Run:
     def __init__(self, plan: Plan, left_out: Skipped) -> None:
         self.plan = plan
         self.left_out = left_out
-        self.world = World(
-            plan.seed, nodes=plan.node_count, groups=plan.groups, settings=plan.settings
-        )
+        self.world = World(plan.seed, nodes=plan.node_count, groups=plan.groups, settings=plan.settings)
         for node, lease_ms in zip(self.world.nodes.values(), plan.leases_ms, strict=False):
             node.variables["MUFAKAT_CACHE_LEASE_MS"] = str(lease_ms)
         self.phase = "start"
@@ -350,7 +348,7 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     # Garbage collection costs time and would run finalizers at unpredictable moments.
     gc.disable()
     outcome = Outcome(seed, left_out.options(), left_out=left_out)
-    run = Run(draw_plan(seed, group), left_out)
+    run = Run(Plan(seed, group), left_out)
     world = run.world
     try:
         with captured_logs(world), planned_bounds(run.plan), entries_counted(run), replicas_checked(run):

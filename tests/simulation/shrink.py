@@ -8,7 +8,7 @@ from functools import partial
 from textwrap import shorten
 
 from tests.simulation.forked import forked
-from tests.simulation.plan import draw_plan
+from tests.simulation.plan import Plan
 from tests.simulation.run import Outcome, Skipped, run_seed
 
 KIND_LENGTH_MAX = 60
@@ -25,7 +25,7 @@ def shrink(seed: int, tell: Callable[[str], None] = print) -> Outcome:
     least = forked(lambda: run_seed(seed))
     assert least.failure, f"seed {seed} does not fail"
     kind = kind_of(least)
-    plan = draw_plan(seed)
+    plan = Plan(seed)
     goes_on = True
     while goes_on:
         goes_on = False

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from mufakat_server.services.simulation.transports import Transport
-from tests.simulation.http_connection import Answer, ConnectionClosed, message
+from tests.simulation.http_connection import Answer, Connection, message
 
 _UPGRADE = {
     "Connection": "Upgrade", "Upgrade": "websocket", "Sec-WebSocket-Version": "13",
@@ -60,12 +60,10 @@ class Frames:
         return kind, data
 
 
-class StreamWire(asyncio.Protocol):
+class StreamWire(Connection):
     """One stream to a node. Create it with `connect`."""
 
     def __init__(self, on_trouble: Callable[[str], None]) -> None:
-        self.transport: asyncio.Transport | None = None
-        self.is_over = False
         self._on_trouble = on_trouble
         self._frames = Frames()
         #: A second parser sees the bytes when the node writes them. `_written` has the responses by request id,
@@ -139,15 +137,7 @@ class StreamWire(asyncio.Protocol):
         if not self.is_over:
             self._send(_CLOSE, struct.pack("!H", 1000))
 
-    def abort(self) -> None:
-        if self.transport is not None:
-            self.transport.abort()
-
     # asyncio.Protocol
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self.transport = transport
 
     def data_received(self, data: bytes) -> None:
         for kind, payload in self._frames.feed(data):
@@ -158,7 +148,6 @@ class StreamWire(asyncio.Protocol):
                 self._send(_PONG, payload)
             elif kind == _CLOSE:
                 self.is_over = True
-                assert self.transport is not None
                 self.transport.close()
         if self._frames.is_refused:
             self.abort()
@@ -167,14 +156,8 @@ class StreamWire(asyncio.Protocol):
         self._fail()
 
     def _fail(self) -> None:
-        self.is_over = True
-        waiting = [self._greeted, *(each for each in self._asked.values() if each is not None)]
+        self._end(self._greeted, *self._asked.values())
         self._asked.clear()
-        for answer in waiting:
-            if not answer.done():
-                answer.set_exception(ConnectionClosed())
-                # Mark the exception as retrieved, because the caller may no longer be waiting.
-                answer.exception()
 
     def _send(self, kind: int, data: bytes) -> None:
         size = len(data)
@@ -184,7 +167,6 @@ class StreamWire(asyncio.Protocol):
             head = struct.pack("!BBH", kind, 0x80 | 126, size)
         else:
             head = struct.pack("!BBQ", kind, 0x80 | 127, size)
-        assert self.transport is not None
         self.transport.write(head + bytes(4) + data)
 
     def _tell(self, number: int, answer: Answer) -> None:

@@ -61,7 +61,7 @@ class Watcher(Client):
         try:
             headers = {"Last-Event-ID": self._last_id} if self._last_id else {}
             async with asyncio.timeout(PATIENCE_S):
-                answer = await wire.request("GET", f"/cache/watch?prefix={self.watch.prefix}", headers=headers)
+                answer = await wire.get(f"/cache/watch?prefix={self.watch.prefix}", headers)
             self.world.count(f"cache: watch {answer.status}")
             if answer.status == 200:
                 await self._follow(wire)
@@ -83,19 +83,14 @@ class Watcher(Client):
                     name = event[1]
                     self._on_event(*event)
                 if random.random() < SLOW and self.run.healed_us is None:
-                    await self._read_nothing(wire, random.random() * SLOW_S)
+                    self.world.count("cache: a watcher reads late")
+                    wire.transport.pause_reading()
+                    await asyncio.sleep(random.random() * SLOW_S)
+                    wire.transport.resume_reading()
             else:
                 return
         if name != "end":
             self.run.fail(f"{self.name}: a stream ended behind {name!r}, and its end was not told")
-
-    async def _read_nothing(self, wire: Wire, seconds: float) -> None:
-        transport = wire.transport
-        assert transport is not None
-        self.world.count("cache: a watcher reads late")
-        transport.pause_reading()
-        await asyncio.sleep(seconds)
-        transport.resume_reading()
 
     def _on_event(self, told_id: str, name: str, data: dict[str, Any]) -> None:
         watch, position = self.watch, (0, 0)

@@ -54,28 +54,25 @@ class Nemesis:
         getattr(self, "_" + kind)()
         self._schedule()
 
-    def _length_us(self) -> int:
-        return int(self.world.random.expovariate(1.0) * self.world.plan.fault_length_us) + 1
+    def _after(self, delay_us: int, call, *args) -> None:
+        """Schedules a call, which is dropped if the nemesis has stopped by then."""
+        self.world.after(delay_us, lambda: self.stopped or call(*args))
 
     def _later(self, call, *args) -> None:
-        self.world.after(self._length_us(), self._unless_stopped, call, args)
+        """Schedules the end of a fault."""
+        self._after(int(self.world.random.expovariate(1.0) * self.world.plan.fault_length_us) + 1, call, *args)
 
-    def _unless_stopped(self, call, args) -> None:
-        if not self.stopped:
-            call(*args)
-
-    def _some(self, *, up: bool = True) -> SimNode | None:
-        nodes = [node for node in self.world.nodes.values() if not node.dead and (node.up or not up)]
+    def _some(self) -> SimNode | None:
+        nodes = [node for node in self.world.nodes.values() if not node.dead and node.up]
         return self.world.random.choice(nodes) if nodes else None
 
-    def _leader(self) -> SimNode | None:
-        leaders = self.world.leaders()
-        return self.world.random.choice(leaders) if leaders else None
+    def _often_leader(self, share: float = 0.5) -> SimNode | None:
+        return self.world.any_leader() if self.world.random.random() < share else self._some()
 
     # Crashes
 
-    def _crash_node(self, node: SimNode | None) -> None:
-        if node is not None and node.up:
+    def _crash_node(self, node: SimNode) -> None:
+        if node.up:
             self.world.cover["fault: crash"] += 1
             node.crash()
 
@@ -83,27 +80,24 @@ class Nemesis:
         if node.core is None and not node.dead:
             node.start()
 
-    def _crash(self) -> None:
-        node = self._some()
-        self._crash_node(node)
+    def _crash_for_a_while(self, node: SimNode | None) -> None:
         if node is not None:
-            self._later(self.restart, node)
-
-    def _crash_leader(self) -> None:
-        node = self._leader()
-        self._crash_node(node)
-        if node is not None:
-            self._later(self.restart, node)
-
-    def _crash_all(self) -> None:
-        world = self.world
-        world.cover["fault: all nodes crashed at once"] += 1
-        for node in list(world.nodes.values()):
             self._crash_node(node)
             self._later(self.restart, node)
 
+    def _crash(self) -> None:
+        self._crash_for_a_while(self._some())
+
+    def _crash_leader(self) -> None:
+        self._crash_for_a_while(self.world.any_leader())
+
+    def _crash_all(self) -> None:
+        self.world.cover["fault: all nodes crashed at once"] += 1
+        for node in list(self.world.nodes.values()):
+            self._crash_for_a_while(node)
+
     def _crash_at_boundary(self) -> None:
-        node = self._leader() if self.world.random.random() < 0.5 else self._some()
+        node = self._often_leader()
         if node is not None:
             node.crash_armed = self.world.random.choice(BOUNDARIES)
             self._later(self.restart_if_down, node)
@@ -125,7 +119,7 @@ class Nemesis:
         self._pause_node(self._some())
 
     def _pause_leader(self) -> None:
-        self._pause_node(self._leader())
+        self._pause_node(self.world.any_leader())
 
     # The network
 
@@ -144,16 +138,14 @@ class Nemesis:
             self.world.after(1_000, node.on_peer_lost, sender)
 
     def _cut_node(self) -> None:
-        node = self._leader() if self.world.random.random() < 0.5 else self._some()
-        if node is None:
-            return
-        self.world.cover["fault: node cut off"] += 1
-        others = [id for id in self.world.nodes if id != node.id]
-        self._cut([(node.id, id) for id in others] + [(id, node.id) for id in others])
+        node = self._often_leader()
+        if node is not None:
+            self.world.cover["fault: node cut off"] += 1
+            self._cut(self.world.links_of(node.id))
 
     def _cut_one_way(self) -> None:
         random, ids = self.world.random, list(self.world.nodes)
-        node = self._leader() if random.random() < 0.5 else self._some()
+        node = self._often_leader()
         if node is None or len(ids) < 2:
             return
         self.world.cover["fault: one-way cut"] += 1
@@ -168,7 +160,7 @@ class Nemesis:
             return
         self.world.cover["fault: cluster cut in two"] += 1
         side = set(random.sample(ids, random.randint(1, len(ids) - 1)))
-        self._cut([(a, b) for a in ids for b in ids if (a in side) != (b in side)])
+        self._cut(self.world.links_across(side))
 
     def _swizzle(self) -> None:
         """Partitions nodes one after another, and reconnects them in a different order."""
@@ -177,9 +169,7 @@ class Nemesis:
         chosen = world.random.sample(ids, world.random.randint(1, len(ids)))
         world.cover["fault: swizzle"] += 1
         for position, id in enumerate(chosen):
-            links = [(id, other) for other in ids if other != id] + [(o, id) for o in ids if o != id]
-            delay_us = position * world.plan.fault_length_us // 4
-            world.after(delay_us, self._unless_stopped, self._cut, (links,))
+            self._after(position * world.plan.fault_length_us // 4, self._cut, world.links_of(id))
 
     def _rivals(self) -> None:
         """Isolates successive leaders, each together with the same follower. That follower may have a hung disk,
@@ -191,7 +181,7 @@ class Nemesis:
             if self.world.random.random() < 0.6:
                 victim.disk.hung = True
                 hung_us = rounds * self.world.plan.election_timeout_max_ms * 1_500
-                self.world.after(hung_us, self._unless_stopped, self._free_disk, (victim,))
+                self._after(hung_us, self._free_disk, victim)
             self._rivals_round(victim, rounds, [])
 
     def _rivals_round(self, victim: SimNode, rounds: int, cut: list[tuple[str, str]]) -> None:
@@ -201,32 +191,28 @@ class Nemesis:
         if rounds == 0 or not leaders:
             return
         leader = max(leaders, key=lambda node: node.core.state.term)
-        pair, ids = {leader.id, victim.id}, list(world.nodes)
-        cut = [(a, b) for a in ids for b in ids if (a in pair) != (b in pair)]
-        cut = [link for link in cut if link not in world.network.cuts]
+        cut = [link for link in world.links_across({leader.id, victim.id}) if link not in world.network.cuts]
         world.network.cuts.update(cut)
         world.clients.burst(leader, world.random.randint(1, 4))
         for permille in (700, 900, 1_150):
             # The victim still follows this leader, which must not confirm reads once the others have a new leader.
             world.after(world.plan.election_timeout_max_ms * permille, world.clients.read_at, victim)
         delay_us = world.plan.election_timeout_max_ms * world.random.choice((1_200, 1_800, 2_500))
-        world.after(delay_us, self._unless_stopped, self._rivals_round, (victim, rounds - 1, cut))
+        self._after(delay_us, self._rivals_round, victim, rounds - 1, cut)
 
     def _left_behind(self) -> None:
         """Partitions a follower during many writes, so that it needs a snapshot when it returns."""
-        leader = self._leader()
+        leader = self.world.any_leader()
         others = [node for node in self.world.nodes.values() if node.up and not node.leads]
         if leader is None or not others:
             return
         self.world.cover["fault: follower left behind"] += 1
-        node, ids = self.world.random.choice(others), list(self.world.nodes)
-        self._cut([(a, b) for a in ids for b in ids if (a == node.id) != (b == node.id)])
+        self._cut(self.world.links_across({self.world.random.choice(others).id}))
         for wave in range(4):
-            delay_us = wave * self.world.plan.fault_length_us // 5
-            self.world.after(delay_us, self._unless_stopped, self._wave, ())
+            self._after(wave * self.world.plan.fault_length_us // 5, self._wave)
 
     def _wave(self) -> None:
-        leader = self._leader()
+        leader = self.world.any_leader()
         if leader is not None:
             self.world.clients.burst(leader, self.world.random.randint(5, 20))
 
@@ -258,23 +244,22 @@ class Nemesis:
     def _old_stream(self) -> None:
         """Holds back a leader's messages to a follower, and restarts the leader. The follower later receives the
         old messages, mixed with those of the new connection."""
-        leader = self._leader()
+        leader = self.world.any_leader()
         others = [node.id for node in self.world.nodes.values() if node.up and node is not leader]
         if leader is None or not others:
             return
         link = leader.id, self.world.random.choice(others)
         self.world.network.unread.setdefault(link, [])
-        heartbeat_us = self.world.plan.heartbeat_ms * 1_000
-        self.world.after(2 * heartbeat_us, self._unless_stopped, self._break_stream, (leader, link))
+        self._after(2_000 * self.world.plan.heartbeat_ms, self._break_stream, leader, link)
 
     def _break_stream(self, leader: SimNode, link: tuple[str, str]) -> None:
         world = self.world
         self._crash_node(leader)
-        world.after(1_000, self._unless_stopped, self.restart, (leader,))
+        self._after(1_000, self.restart, leader)
         for message in world.network.unread.pop(link, []):
             world.cover["fault: message of an earlier connection read late"] += 1
             delay_us = int(world.random.random() * 4_000 * world.plan.election_timeout_max_ms)
-            world.after(delay_us, self._unless_stopped, world.deliver, (message,))
+            self._after(delay_us, world.deliver, message)
 
     # Disks
 
@@ -293,8 +278,7 @@ class Nemesis:
             self.world.disk_bytes_per_ms.pop(worn.id, None)
             return
         self._wave()
-        wave_us = 500 * self.world.plan.election_timeout_max_ms
-        self.world.after(wave_us, self._unless_stopped, self._write_on, (worn, waves - 1))
+        self._after(500 * self.world.plan.election_timeout_max_ms, self._write_on, worn, waves - 1)
 
     def _fsync_error(self) -> None:
         node = self._some()
@@ -303,7 +287,7 @@ class Nemesis:
             self._later(self.restart, node)
 
     def _slow_disk(self) -> None:
-        node = self._leader() if self.world.random.random() < 0.5 else self._some()
+        node = self._often_leader()
         if node is not None:
             self.world.cover["fault: slow disk"] += 1
             slow = self.world.slow_disks
@@ -311,7 +295,7 @@ class Nemesis:
             self._later(slow.pop, node.id, None)
 
     def _disk_hang(self) -> None:
-        node = self._leader() if self.world.random.random() < 0.6 else self._some()
+        node = self._often_leader(0.6)
         if node is not None:
             self.world.cover["fault: disk hangs"] += 1
             node.disk.hung = True
@@ -346,18 +330,18 @@ class Nemesis:
     def _lonely_change(self) -> None:
         """Drops all messages of a leader, which then changes the configuration (usually removing itself) and
         crashes. The change exists only in the log of that leader (known bug 82)."""
-        leader = self._leader()
+        leader = self.world.any_leader()
         if leader is None or len(self.world.nodes) < 2:
             return
         self.world.cover["fault: configuration changed by a leader that nobody hears"] += 1
         self._cut([(leader.id, id) for id in self.world.nodes if id != leader.id])
         self.replacements.change_by(leader, itself=self.world.random.random() < 0.7)
         delay_us = self.world.plan.disk_max_us + self.world.plan.heartbeat_ms * 500
-        self.world.after(delay_us, self._unless_stopped, self._crash_node, (leader,))
+        self._after(delay_us, self._crash_node, leader)
         self._later(self.restart, leader)
 
     def _transfer(self) -> None:
-        node = self._leader()
+        node = self.world.any_leader()
         if node is None:
             return
         others = [id for id in node.core.configuration.members if id != node.id]
@@ -367,6 +351,6 @@ class Nemesis:
 
     def _burst(self) -> None:
         """Proposes many commands at once, to exercise batching, flow control and the limit on uncommitted bytes."""
-        node = self._leader()
+        node = self.world.any_leader()
         if node is not None:
             self.world.clients.burst(node, self.world.random.randint(5, BURST_MAX))

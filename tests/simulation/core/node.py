@@ -129,20 +129,13 @@ class SimNode(Replica):
             fast_election_delay_max_ms=max(1, plan.heartbeat_ms),
             pre_vote=self._has_pre_vote(),
             check_quorum=plan.check_quorum,
-            append_entries_max=plan.append_entries_max,
-            append_bytes_max=plan.append_bytes_max,
-            inflight_messages_max=plan.inflight_messages_max,
-            inflight_bytes_max=plan.inflight_bytes_max,
-            uncommitted_bytes_max=plan.uncommitted_bytes_max,
-            committed_entries_max=plan.committed_entries_max,
             reads_waiting_max=8,
-            learner_lag_max=plan.learner_lag_max,
-            catch_up_bytes_max=plan.catch_up_bytes_max,
             catch_up_patience_ms=4 * plan.election_timeout_max_ms,
             catch_up_slowing_ms=plan.election_timeout_max_ms,
             lease_ms=self._lease_ms(),
             # Two clocks may differ by twice the spread, and the drift allowance must cover that.
             lease_drift_percent=5 + plan.clock_spread_permille // 4,
+            **plan.limits,
         )
 
     def _lease_ms(self) -> int:

@@ -4,8 +4,8 @@ This is swarm testing: each seed enables a random subset of the faults, at rando
 at once would hide the bugs that need a specific combination.
 """
 
-from dataclasses import dataclass, field
 from random import Random
+from types import SimpleNamespace
 
 #: The kinds of faults, each with its relative weight if it is enabled.
 FAULT_WEIGHTS = {
@@ -75,126 +75,71 @@ FAULTS: tuple[str, ...] = (
 )
 
 
-@dataclass(slots=True)
-class Plan:
+class Plan(SimpleNamespace):
     """All random choices of a seed that are made before the run starts."""
 
-    seed: int
-    node_count: int
-    heartbeat_ms: int
-    election_timeout_min_ms: int
-    election_timeout_max_ms: int
-    pre_vote: bool
-    check_quorum: bool
-    delay_min_us: int
-    delay_max_us: int
-    slow_max_us: int
-    loss_permille: int
-    duplicate_permille: int
-    slow_permille: int
-    reorder: bool
-    disk_min_us: int
-    disk_max_us: int
-    clock_spread_permille: int
-    #: A node takes a snapshot after this many entries. 0 means never.
-    snapshot_every: int
-    #: Number of entries that stay in the log although a snapshot covers them.
-    retain: int
-    snapshot_write_us: int
-    #: Longest time for which a node collects messages before it runs a turn.
-    batching_us: int
-    #: If True, only the last of the writes that one fsync made durable is reported to the core.
-    group_completions: bool
-    append_entries_max: int
-    append_bytes_max: int
-    inflight_messages_max: int
-    inflight_bytes_max: int
-    uncommitted_bytes_max: int
-    committed_entries_max: int
-    learner_lag_max: int
-    client_count: int
-    think_us: int
-    key_count: int
-    read_permille: int
-    value_bytes: int
-    #: Duration of read leases. 0 disables them.
-    lease_ms: int
-    fault_gap_us: int
-    fault_length_us: int
-    faults: dict[str, int] = field(default_factory=dict)
-    #: If True, each start of a node enables PreVote at random, as during a rolling change of the setting.
-    pre_vote_mixed: bool = False
-    #: Throughput of a slow link or disk, and the amount of log that a leader keeps for a lagging follower.
-    slow_bytes_per_ms: int = 0
-    catch_up_bytes_max: int = 128 << 20
-    #: The number of entries that one turn applies at most.
-    turn_work_max: int = 1_000
+    def __init__(self, seed: int) -> None:
+        random = Random(f"plan {seed}")
+        self.seed = seed
+        self.heartbeat_ms = heartbeat_ms = random.choice((10, 20, 50))
+        self.election_timeout_min_ms = timeout_ms = heartbeat_ms * random.choice((3, 3, 4))
+        self.election_timeout_max_ms = timeout_ms * 2
+        self.fault_gap_us = timeout_ms * (1_000 if random.random() < 0.6 else 4_000)
+        self.faults = {
+            kind: weight * random.choice((1, 1, 2, 5))
+            for kind, weight in FAULT_WEIGHTS.items()
+            if random.random() < 0.45
+        }
+        if random.random() < 0.06:
+            self.faults = {}
+        self.disk_max_us = random.choice((0, 200, 2_000, 10_000, 40_000, 150_000))
+        self.node_count = random.choice((1, 2, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7))
+        self.pre_vote = random.random() < 0.85
+        self.check_quorum = random.random() < 0.8
+        self.delay_min_us = random.choice((50, 500))
+        self.delay_max_us = random.choice((600, 3_000, heartbeat_ms * 700))
+        self.slow_max_us = timeout_ms * random.choice((1_000, 4_000))
+        self.loss_permille = random.choice((0, 0, 10, 50, 200))
+        self.duplicate_permille = random.choice((0, 0, 20, 100, 300))
+        self.slow_permille = random.choice((0, 0, 10, 50, 200))
+        self.reorder = random.random() < 0.6
+        self.disk_min_us = random.choice((0, 50, self.disk_max_us // 2))
+        self.clock_spread_permille = random.choice((0, 0, 10, 100))
+        #: A node takes a snapshot after this many entries. 0 means never.
+        self.snapshot_every = random.choice((0, 4, 4, 7, 7, 15, 40))
+        #: Number of entries that stay in the log although a snapshot covers them.
+        self.retain = random.choice((0, 0, 0, 3, 20, 1_000))
+        self.snapshot_write_us = random.choice((100, 5_000, 60_000))
+        #: Longest time for which a node collects messages before it runs a turn.
+        self.batching_us = random.choice((0, 0, 0, 300, 2_000))
+        #: If True, only the last of the writes that one fsync made durable is reported to the core.
+        self.group_completions = random.random() < 0.5
+        #: Options for `CoreConfig`.
+        self.limits = {
+            "append_entries_max": random.choice((1, 2, 8, 1024)),
+            "append_bytes_max": random.choice((50, 400, 1 << 20)),
+            "inflight_messages_max": random.choice((1, 2, 8, 64)),
+            "inflight_bytes_max": random.choice((100, 1_000, 8 << 20)),
+            "uncommitted_bytes_max": random.choice((300, 3_000, 32 << 20)),
+            "committed_entries_max": random.choice((1, 3, 2048)),
+            "learner_lag_max": random.choice((0, 2, 64)),
+        }
+        self.client_count = random.choice((1, 2, 4, 8))
+        self.think_us = heartbeat_ms * random.choice((300, 2_000, 8_000))
+        self.key_count = random.choice((1, 2, 5))
+        self.read_permille = random.choice((100, 300, 600))
+        self.value_bytes = random.choice((1, 20, 400))
+        #: Duration of read leases. 0 disables them.
+        self.lease_ms = random.choice((0, timeout_ms, timeout_ms * 2))
+        self.fault_length_us = timeout_ms * random.choice((1_000, 3_000, 8_000))
+        #: If True, each start of a node enables PreVote at random, as during a rolling change of the setting.
+        self.pre_vote_mixed = random.random() < 0.2
+        #: The number of entries that one turn applies at most.
+        self.turn_work_max = random.choice((2, 1_000))
 
-
-def draw_plan(seed: int) -> Plan:
-    random = Random(f"plan {seed}")
-    heartbeat_ms = random.choice((10, 20, 50))
-    timeout_min_ms = heartbeat_ms * random.choice((3, 3, 4))
-    quick = random.random() < 0.6
-    faults = {
-        kind: weight * random.choice((1, 1, 2, 5))
-        for kind, weight in FAULT_WEIGHTS.items()
-        if random.random() < 0.45
-    }
-    if random.random() < 0.06:
-        faults = {}
-    disk_max_us = random.choice((0, 200, 2_000, 10_000, 40_000, 150_000))
-    slow_bytes_per_ms, catch_up_bytes_max = _draw_speeds(seed, heartbeat_ms, faults)
-    return Plan(
-        seed=seed,
-        node_count=random.choice((1, 2, 3, 3, 3, 3, 3, 4, 4, 5, 5, 5, 6, 7)),
-        heartbeat_ms=heartbeat_ms,
-        election_timeout_min_ms=timeout_min_ms,
-        election_timeout_max_ms=timeout_min_ms * 2,
-        pre_vote=random.random() < 0.85,
-        check_quorum=random.random() < 0.8,
-        delay_min_us=random.choice((50, 500)),
-        delay_max_us=random.choice((600, 3_000, heartbeat_ms * 700)),
-        slow_max_us=timeout_min_ms * random.choice((1_000, 4_000)),
-        loss_permille=random.choice((0, 0, 10, 50, 200)),
-        duplicate_permille=random.choice((0, 0, 20, 100, 300)),
-        slow_permille=random.choice((0, 0, 10, 50, 200)),
-        reorder=random.random() < 0.6,
-        disk_min_us=random.choice((0, 50, disk_max_us // 2)),
-        disk_max_us=disk_max_us,
-        clock_spread_permille=random.choice((0, 0, 10, 100)),
-        snapshot_every=random.choice((0, 4, 4, 7, 7, 15, 40)),
-        retain=random.choice((0, 0, 0, 3, 20, 1_000)),
-        snapshot_write_us=random.choice((100, 5_000, 60_000)),
-        batching_us=random.choice((0, 0, 0, 300, 2_000)),
-        group_completions=random.random() < 0.5,
-        append_entries_max=random.choice((1, 2, 8, 1024)),
-        append_bytes_max=random.choice((50, 400, 1 << 20)),
-        inflight_messages_max=random.choice((1, 2, 8, 64)),
-        inflight_bytes_max=random.choice((100, 1_000, 8 << 20)),
-        uncommitted_bytes_max=random.choice((300, 3_000, 32 << 20)),
-        committed_entries_max=random.choice((1, 3, 2048)),
-        learner_lag_max=random.choice((0, 2, 64)),
-        client_count=random.choice((1, 2, 4, 8)),
-        think_us=heartbeat_ms * random.choice((300, 2_000, 8_000)),
-        key_count=random.choice((1, 2, 5)),
-        read_permille=random.choice((100, 300, 600)),
-        value_bytes=random.choice((1, 20, 400)),
-        lease_ms=random.choice((0, timeout_min_ms, timeout_min_ms * 2)),
-        fault_gap_us=timeout_min_ms * (1_000 if quick else 4_000),
-        fault_length_us=timeout_min_ms * random.choice((1_000, 3_000, 8_000)),
-        faults=faults,
-        pre_vote_mixed=random.random() < 0.2,
-        slow_bytes_per_ms=slow_bytes_per_ms,
-        catch_up_bytes_max=catch_up_bytes_max,
-        turn_work_max=random.choice((2, 1_000)),
-    )
-
-
-def _draw_speeds(seed: int, heartbeat_ms: int, faults: dict[str, int]) -> tuple[int, int]:
-    """Adds some of `SPEED_FAULT_WEIGHTS` to `faults`, and returns `slow_bytes_per_ms` and `catch_up_bytes_max`."""
-    random = Random(f"speeds {seed}")
-    if faults:
-        faults.update((kind, weight) for kind, weight in SPEED_FAULT_WEIGHTS.items() if random.random() < 0.3)
-    bytes_per_heartbeat = random.choice((300, 1_000, 10_000))
-    return max(1, bytes_per_heartbeat // heartbeat_ms), random.choice((128 << 20, 128 << 20, 2_000, 8_000))
+        speeds = Random(f"speeds {seed}")
+        if self.faults:
+            self.faults |= {kind: weight for kind, weight in SPEED_FAULT_WEIGHTS.items() if speeds.random() < 0.3}
+        #: Throughput of a slow link or disk.
+        self.slow_bytes_per_ms = max(1, speeds.choice((300, 1_000, 10_000)) // heartbeat_ms)
+        self.limits["catch_up_bytes_max"] = speeds.choice((128 << 20, 128 << 20, 2_000, 8_000))

@@ -56,7 +56,7 @@ class Reconfiguration:
 
     def random_change(self) -> None:
         random = self.world.random
-        leader = self._leader()
+        leader = self.world.any_leader()
         if leader is None:
             return
         current = leader.core.configuration
@@ -81,7 +81,7 @@ class Reconfiguration:
     def add_server(self) -> None:
         """Adds a node with a new id, usually as a learner and sometimes directly as a voter."""
         world = self.world
-        leader = self._leader()
+        leader = self.world.any_leader()
         if leader is None or len(world.nodes) >= IDENTITIES_MAX:
             return
         current = leader.core.configuration
@@ -99,7 +99,7 @@ class Reconfiguration:
         world = self.world
         if world.clients.stopped or attempts > 60:
             return
-        leader = self._leader()
+        leader = self.world.any_leader()
         if leader is not None:
             current = leader.core.configuration
             if lost.id not in current.members:
@@ -107,10 +107,6 @@ class Reconfiguration:
                 return
             self._remove(leader, lost.id)
         world.after(world.plan.election_timeout_max_ms * 2_000, self.replace, lost, attempts + 1)
-
-    def _leader(self) -> SimNode | None:
-        leaders = self.world.leaders()
-        return self.world.random.choice(leaders) if leaders else None
 
     def _remove(self, leader: SimNode, id: NodeId) -> None:
         world = self.world

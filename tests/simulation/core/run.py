@@ -17,7 +17,7 @@ from tests.simulation.campaign import Outcome
 from tests.simulation.core.clients import Clients, Operation
 from tests.simulation.core.nemesis import Nemesis
 from tests.simulation.core.node import SimNode
-from tests.simulation.core.plan import Plan, draw_plan
+from tests.simulation.core.plan import Plan
 from tests.simulation.core.reconfiguration import configurations_in_force, has_living_quorum
 from tests.simulation.core.world import World
 from tests.simulation.invariants.observer import Violation
@@ -58,15 +58,13 @@ class Run:
         if chosen is None:
             return
         world.log("majority", sorted(chosen))
-        ids = list(world.nodes)
         for node in world.nodes.values():
             if node.id in chosen:
                 node.resume()
                 self.nemesis.restart(node)
             else:
-                self._freeze(node, ids)
+                self._freeze(node)
         limit_us = self._serve_limit_us(chosen)
-        self._probes = []
         if not world.run_until(self._has_served, limit_us):
             world.fail(f"liveness: {sorted(chosen)} did not elect, commit and serve in {limit_us} us")
 
@@ -82,12 +80,10 @@ class Run:
         plan = self.plan
         return (SERVE_TIMEOUTS_MAX * plan.election_timeout_max_ms + waiting * plan.heartbeat_ms) * 1000
 
-    def _freeze(self, node: SimNode, ids: list[str]) -> None:
-        world = self.world
+    def _freeze(self, node: SimNode) -> None:
         if node.runs:
             node.pause()
-        world.network.cuts.update((node.id, id) for id in ids)
-        world.network.cuts.update((id, node.id) for id in ids)
+        self.world.network.cuts.update(self.world.links_of(node.id))
 
     def _choose_majority(self) -> set[str] | None:
         """Returns a random set of live nodes that has a quorum in every configuration in force, or None."""
@@ -120,6 +116,7 @@ class Run:
         return False
 
     # Phase "all"
+
     def _heal_all(self) -> None:
         self.phase = "all"
         world = self.world
@@ -150,11 +147,7 @@ class Run:
 
     def _standing(self) -> list[str]:
         return [
-            f"{node.id} dead"
-            if node.dead
-            else f"{node.id} {node.core.status()}"
-            if node.core
-            else f"{node.id} down"
+            f"{node.id} {'dead' if node.dead else node.core.status() if node.up else 'down'}"
             for node in self.world.nodes.values()
         ]
 
@@ -172,11 +165,10 @@ class Run:
 
 def run_seed(seed: int, trace: Callable[[str], None] | None = None) -> Outcome:
     """Runs one seed, and returns failures in the outcome instead of raising them."""
-    plan = draw_plan(seed)
     outcome = Outcome(seed, " --core")
     run: Run | None = None
     try:
-        run = Run(plan, trace)
+        run = Run(Plan(seed), trace)
         run.run()
     except Violation as violation:
         outcome.failure = str(violation)

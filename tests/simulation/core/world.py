@@ -125,6 +125,19 @@ class World(Group):
     def leaders(self) -> list[SimNode]:
         return [node for node in self.nodes.values() if node.runs and node.leads]
 
+    def any_leader(self) -> SimNode | None:
+        leaders = self.leaders()
+        return self.random.choice(leaders) if leaders else None
+
+    def links_of(self, id: NodeId) -> list[tuple[NodeId, NodeId]]:
+        """Returns the links from the node, and then the links to it."""
+        others = [other for other in self.nodes if other != id]
+        return [(id, other) for other in others] + [(other, id) for other in others]
+
+    def links_across(self, side: set[NodeId]) -> list[tuple[NodeId, NodeId]]:
+        """Returns the links between these nodes and the rest, in both directions."""
+        return [(a, b) for a in self.nodes for b in self.nodes if (a in side) != (b in side)]
+
     def check_state(self, node: SimNode) -> None:
         """Checks that replicas with the same applied index have byte-identical state."""
         (state,) = node.driver.machine.snapshot()
