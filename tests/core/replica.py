@@ -10,6 +10,7 @@ from typing import Any
 
 from mufakat_server.raft.core import snapshotting
 from mufakat_server.raft.core.config import CoreConfig
+from mufakat_server.raft.core.membership import encode_configuration
 from mufakat_server.raft.core.messages import (
     AppendEntries,
     AppendEntriesReply,
@@ -32,6 +33,7 @@ from mufakat_server.raft.core.types import (
 )
 
 THREE = Configuration(("a", "b", "c"))
+FOUR = Configuration(("a", "b", "c", "d"))
 FIVE = Configuration(("a", "b", "c", "d", "e"))
 
 
@@ -42,6 +44,10 @@ def entry(index: Index, term: Term, data: bytes = b"x", kind: EntryKind = EntryK
 def entries(*terms: Term, first: Index = 1) -> tuple[Entry, ...]:
     """Returns one entry for each term, starting at index `first`. The data of an entry is `index/term`."""
     return tuple(entry(first + i, term, b"%d/%d" % (first + i, term)) for i, term in enumerate(terms))
+
+
+def configuration_entry(index: Index, configuration: Configuration, term: Term = 1) -> Entry:
+    return entry(index, term, encode_configuration(configuration), EntryKind.CONFIGURATION)
 
 
 class Disk:
@@ -278,6 +284,16 @@ def settled_leader(configuration: Configuration = THREE, **options: Any) -> Repl
     return leader
 
 
+def compacted_leader(behind: NodeId = "b", **options: Any) -> Replica:
+    """Returns a leader with a log that starts at index 3, while the follower `behind` has only index 1."""
+    leader = settled_leader(**options)
+    leader.propose(b"lost on its way to one follower")
+    acknowledge_all(leader, *{"b", "c"} - {behind})
+    leader.take_snapshot()
+    leader.sent()
+    return leader
+
+
 def follower_of(
     leader: NodeId = "b", term: Term = 1, *, disk: Disk | None = None, id: NodeId = "a", **options: Any
 ) -> Replica:
@@ -287,6 +303,12 @@ def follower_of(
     assert replica.core.state.leader == leader
     replica.sent()
     return replica
+
+
+def holding(*terms: Term, term: Term = 5, snapshot: SnapshotMeta | None = None) -> Replica:
+    """Returns a follower of b in `term`, with one log entry for each of the `terms`."""
+    first = 1 if snapshot is None else snapshot.index + 1
+    return follower_of("b", term, disk=Disk(HardState(term), entries(*terms, first=first), snapshot))
 
 
 def vote_reply(request: RequestVote, *, granted: bool = True, term: Term | None = None) -> RequestVoteReply:

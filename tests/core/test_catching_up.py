@@ -6,7 +6,7 @@ from mufakat_server.raft.core import catching_up, snapshotting
 from mufakat_server.raft.core.errors import FollowerBehind
 from mufakat_server.raft.core.log import ENTRY_OVERHEAD_BYTES
 from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, InstallSnapshotReply
-from tests.core.replica import Replica, acknowledge, acknowledge_all, settled_leader
+from tests.core.replica import Replica, acknowledge, acknowledge_all, compacted_leader, settled_leader
 
 #: `CATCH_UP_BYTES` fits eight entries of `DATA`, including their overhead.
 DATA = b"x" * 1_000
@@ -17,10 +17,7 @@ def leader_that_sends_b_a_snapshot(*, newer: int = 0) -> tuple[Replica, InstallS
     """Returns a leader that has compacted the entries that b lacks, and the snapshot message for b.
     The leader appends `newer` entries after taking the snapshot. Follower b has replied recently.
     """
-    leader = settled_leader(catch_up_bytes_max=CATCH_UP_BYTES)
-    leader.propose(b"lost on its way to b")
-    acknowledge_all(leader, "c")
-    leader.take_snapshot()
+    leader = compacted_leader(catch_up_bytes_max=CATCH_UP_BYTES)
     write(leader, newer)
     return leader, leader.lose("b").one_sent(InstallSnapshot, "b")
 

@@ -2,9 +2,9 @@
 
 from msgspec.structs import replace
 
-from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, RequestVote
+from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot
 from mufakat_server.raft.core.types import Entry, EntryKind, Role, SnapshotMeta
-from tests.core.replica import THREE, Replica, append, entry, follower_of, settled_leader, vote_reply
+from tests.core.replica import THREE, Replica, append, entry, follower_of, settled_leader, win
 
 
 def told(follower: Replica, time_ms: int, *, leader: str = "b", term: int = 1, sequence: int = 3, **options) -> None:
@@ -21,12 +21,9 @@ def holding_a_no_op(**options) -> Replica:
 
 
 def elect(replica: Replica) -> Entry:
-    """Elects the replica with the vote of `c` and returns its no-op."""
+    """Elects the replica and returns its no-op."""
     replica.sent()
-    replica.time_out()
-    while not replica.leads:
-        for request in replica.sent(RequestVote, "c"):
-            replica.receive(vote_reply(request))
+    win(replica)
     return replica.core.log.entry(replica.core.term_start_index)
 
 

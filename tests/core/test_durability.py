@@ -26,11 +26,12 @@ from tests.core.replica import (
     Disk,
     Replica,
     acknowledge,
-    acknowledge_all,
     append,
+    compacted_leader,
     entries,
     entry,
     follower_of,
+    holding,
     settled_leader,
     vote_reply,
     vote_request,
@@ -45,7 +46,7 @@ def slow(replica: Replica) -> Replica:
 
 def slow_follower(*terms: int) -> Replica:
     """Returns a follower of b in term 1 with a slow disk and one entry for each of the terms."""
-    return slow(follower_of("b", 1, disk=Disk(HardState(1), entries(*terms))))
+    return slow(holding(*terms, term=1))
 
 
 def install(index: int) -> InstallSnapshot:
@@ -181,10 +182,7 @@ LEADER_SENDS: dict[str, tuple[Callable[[Replica], object], type]] = {
 @pytest.mark.parametrize(("action", "kind"), LEADER_SENDS.values(), ids=LEADER_SENDS.keys())
 def test_a_leader_sends_without_waiting_for_its_own_disk(action, kind) -> None:
     """Thesis 10.2.1: the leader's term is durable, so it can replicate and write entries in parallel."""
-    leader = settled_leader()
-    leader.propose(b"lost on its way to c")
-    acknowledge_all(leader, "b")
-    leader.take_snapshot()
+    leader = compacted_leader("c")
     slow(leader).core.propose((b"busy",), leader.now_ms)
     leader.drain()
     leader.receive(*(acknowledge(request) for request in leader.sent(AppendEntries, "b")))

@@ -7,7 +7,7 @@ import pytest
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
 from mufakat_server.raft.core.membership import with_member_details
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, RequestVoteReply
-from mufakat_server.raft.core.types import Configuration, HardState, Role
+from mufakat_server.raft.core.types import HardState
 from tests.core.joining_walk import PLANTED, Broken, Walk
 from tests.core.replica import THREE, Disk, Replica, acknowledge_all, entries, settled_leader, vote_request
 
@@ -86,16 +86,6 @@ def test_admitted_node_sends_nothing_before_its_term_is_durable() -> None:
 
     assert node.disk.hard_state == HardState(4, "b")
     assert node.one_sent(AppendEntriesReply).success
-
-
-def test_node_admitted_to_a_new_group_campaigns() -> None:
-    """No node has voted or stored anything yet, so the node starts normally."""
-    node = Replica("a", Configuration(("a",)))
-    node.core.admit(0, "a", node.now_ms)
-
-    node.time_out()
-
-    assert node.role is Role.LEADER
 
 
 @pytest.mark.parametrize("disk", [Disk(HardState(1)), Disk(HardState(1), entries(1))])

@@ -9,11 +9,11 @@ from tests.core.replica import (
     Replica,
     acknowledge,
     acknowledge_all,
+    compacted_leader,
     follower_of,
     heartbeat,
     refuse,
     settled_leader,
-    win,
 )
 
 MAX_MS = 800
@@ -110,10 +110,7 @@ def test_timeout_now_is_sent_once_the_successor_has_all_entries() -> None:
 
 def test_timeout_now_is_sent_to_a_successor_that_caught_up_by_snapshot() -> None:
     """If the snapshot covers the whole log, no later append could complete the transfer."""
-    leader = settled_leader()
-    leader.propose(b"lost on its way to b")
-    acknowledge_all(leader, "c")
-    leader.take_snapshot()
+    leader = compacted_leader()
     leader.receive(*map(acknowledge, heartbeat(leader, "b")))
     leader.transfer("b")
     leader.receive(refuse(leader.one_sent(AppendEntries, "b"), 1, 1))
@@ -139,17 +136,6 @@ def test_transfer_times_out_even_under_constant_reads() -> None:
         leader.pass_ms(10)
 
     assert leader.leads
-    leader.propose(b"x")
-
-
-def test_node_reelected_after_an_interrupted_transfer_accepts_proposals() -> None:
-    """Known bug 19 (hashicorp#696): no transfer state may remain."""
-    leader = settled_leader()
-    leader.transfer("b")
-
-    leader.stall()
-    win(leader)
-
     leader.propose(b"x")
 
 

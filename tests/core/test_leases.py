@@ -12,14 +12,21 @@ from msgspec.structs import replace
 
 from mufakat_server.raft.core import leases
 from mufakat_server.raft.core.lease_records import HELD_MAX
-from mufakat_server.raft.core.membership import changed, encode_configuration
+from mufakat_server.raft.core.membership import changed
 from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply, Applied
-from mufakat_server.raft.core.types import Configuration, EntryKind
-from tests.core.replica import Replica, acknowledge, append, entries, entry, follower_of, leader_of, vote_request
+from mufakat_server.raft.core.types import Configuration
+from tests.core.replica import (
+    Replica,
+    acknowledge,
+    append,
+    configuration_entry,
+    entries,
+    follower_of,
+    leader_of,
+    vote_request,
+)
 
 LEASE = {"lease_ms": 600, "lease_drift_percent": 5}
-
-
 #: A configuration in which the group has agreed on that lease length.
 AGREED = Configuration(("a", "b", "c"), lease_ms=600)
 #: L * (1 + drift), plus the clock resolution.
@@ -355,12 +362,9 @@ def test_removing_a_server_is_recorded_as_a_membership_change() -> None:
     follower = follower_of("b", 1, configuration=AGREED, **LEASE)
     follower.pass_ms(5)
     without = changed(AGREED, remove="c")
-    changes = [without, changed(without, add="c")]
+    changes = [configuration_entry(1, without), configuration_entry(2, changed(without, add="c"))]
 
-    configurations = [
-        entry(index, 1, encode_configuration(each), EntryKind.CONFIGURATION) for index, each in enumerate(changes, 1)
-    ]
-    follower.receive(append("b", 1, new=configurations, sequence=2))
+    follower.receive(append("b", 1, new=changes, sequence=2))
 
     assert follower.core.leases.members_changed_ms == follower.now_ms
 

@@ -14,15 +14,17 @@ from mufakat_server.raft.core.membership import (
     with_member_details,
 )
 from mufakat_server.raft.core.messages import AppendEntries, RequestVote
-from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, HardState
+from mufakat_server.raft.core.types import Configuration, HardState
 from tests.core.cluster import elected
 from tests.core.replica import (
+    FOUR,
     THREE,
     Disk,
     Replica,
     acknowledge,
     acknowledge_all,
     append,
+    configuration_entry,
     entry,
     follower_of,
     heartbeat,
@@ -30,16 +32,11 @@ from tests.core.replica import (
     settled_leader,
 )
 
-FOUR = Configuration(("a", "b", "c", "d"))
 LEARNING = Configuration(("a", "b", "c"), ("d",))
 #: A configuration with every field set.
 WHOLE = Configuration(
     ("a", "b"), ("c",), (("a", "[::1]:8000"), ("b", "host:8001")), (("b", "b1"),), life="life", lease_ms=600
 )
-
-
-def configuration_entry(index: int, configuration: Configuration, term: int = 1) -> Entry:
-    return entry(index, term, encode_configuration(configuration), EntryKind.CONFIGURATION)
 
 
 # Encoding

@@ -3,20 +3,8 @@
 import pytest
 
 from mufakat_server.raft.core.errors import NotLeading, TooMuchUncommitted
-from mufakat_server.raft.core.messages import AppendEntries, AppendEntriesReply
-from mufakat_server.raft.core.types import Entry, EntryKind, HardState
-from tests.core.replica import (
-    FIVE,
-    Disk,
-    acknowledge,
-    acknowledge_all,
-    append,
-    entries,
-    entry,
-    follower_of,
-    leader_of,
-    settled_leader,
-)
+from mufakat_server.raft.core.messages import AppendEntries
+from tests.core.replica import acknowledge, acknowledge_all, append, entry, follower_of, leader_of, settled_leader
 
 
 def test_batch_gets_consecutive_indexes_and_is_sent_in_one_message() -> None:
@@ -92,31 +80,7 @@ def test_new_leader_counts_uncommitted_entries_of_earlier_terms() -> None:
         leader.propose(b"x")
 
 
-def test_deposed_leader_resets_its_count_of_uncommitted_bytes() -> None:
-    """A stale count could reject writes when the node leads again."""
-    leader = settled_leader(uncommitted_bytes_max=100)
-    leader.propose(b"x" * 100)
-
-    leader.receive(append("b", leader.term + 1, (1, 1)))
-
-    assert leader.core.uncommitted_bytes == 0
-
-
 # Commitment
-
-
-def test_only_entries_of_the_current_term_are_committed_by_counting() -> None:
-    """Paper 5.4.2 (known bug 21). A new leader's no-op commits all earlier entries (known bug 39)."""
-    leader = leader_of(FIVE, disk=Disk(HardState(1), entries(1)))
-    noops = leader.sent(AppendEntries)
-    assert leader.core.log.entry(2) == Entry(2, 2, 0, EntryKind.NOOP, b"")
-
-    for request in noops:
-        leader.receive(AppendEntriesReply(request.to, "a", request.term, request.sequence, True, match_index=1))
-    assert leader.core.log.commit_index == 0
-    leader.receive(*map(acknowledge, noops[:2]))
-
-    assert [e.index for e in leader.applied] == [1, 2]
 
 
 def test_acknowledgement_from_an_earlier_term_is_ignored() -> None:

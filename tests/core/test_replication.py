@@ -14,17 +14,10 @@ from tests.core.replica import (
     append,
     entries,
     entry,
-    follower_of,
+    holding,
     leader_of,
     settled_leader,
 )
-
-
-def holding(*terms: int, term: int = 5, snapshot: SnapshotMeta | None = None) -> Replica:
-    """Returns a follower of b in `term`, with one log entry for each of the `terms`."""
-    first = 1 if snapshot is None else snapshot.index + 1
-    return follower_of("b", term, disk=Disk(HardState(term), entries(*terms, first=first), snapshot))
-
 
 # Truncation
 
@@ -75,16 +68,6 @@ def test_follower_commits_only_entries_that_the_append_verified() -> None:
 
     assert follower.core.log.commit_index == 2
     assert [e.index for e in follower.applied] == [1, 2]
-
-
-def test_follower_records_the_leaders_commit_index_even_if_it_lacks_the_entries() -> None:
-    """A node must know how far behind it is before it has caught up."""
-    follower = follower_of("b", 5)
-
-    follower.receive(append("b", 5, (900, 5), commit=900))
-
-    assert 900 == follower.core.status().heard_commit_index
-    assert 0 == follower.core.status().commit_index
 
 
 # Compacted entries

@@ -3,50 +3,39 @@
 import pytest
 
 from mufakat_server.raft.core import snapshotting
-from mufakat_server.raft.core.membership import encode_configuration
 from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, InstallSnapshotReply
 from mufakat_server.raft.core.progress import ProgressState
-from mufakat_server.raft.core.types import Configuration, EntryKind, HardState, SnapshotMeta
+from mufakat_server.raft.core.types import Configuration, HardState, SnapshotMeta
 from tests.core.replica import (
     FIVE,
+    FOUR,
     THREE,
     Disk,
     Replica,
     acknowledge,
     acknowledge_all,
     append,
+    compacted_leader,
+    configuration_entry,
     entries,
     entry,
     follower_of,
+    holding,
     leader_of,
     refuse,
     settled_leader,
 )
 
-FOUR = Configuration(("a", "b", "c", "d"))
 
-
-def install(index: int, term: int, *, sender: str = "b", in_term: int = 5, **options) -> InstallSnapshot:
-    configuration = options.get("configuration", THREE)
+def install(index: int, term: int, *, sender: str = "b", in_term: int = 5, configuration=THREE) -> InstallSnapshot:
     return InstallSnapshot(sender, "a", in_term, 9, SnapshotMeta(index, term, 0, configuration))
 
 
-def holding(*terms: int, commit: int = 0) -> Replica:
-    follower = follower_of("b", 5, disk=Disk(HardState(5), entries(*terms)))
-    if commit:
-        follower.receive(append("b", 5, (commit, terms[commit - 1]), commit=commit))
-        follower.sent()
+def committed(last: int, commit: int) -> Replica:
+    """Returns a follower with `last` entries of term 1, of which `commit` are committed."""
+    follower = holding(*[1] * last).receive(append("b", 5, (commit, 1), commit=commit))
+    follower.sent()
     return follower
-
-
-def compacted_leader(**options) -> Replica:
-    """Returns a leader with a log that starts at index 3, while follower b has only index 1."""
-    leader = settled_leader(**options)
-    leader.propose(b"lost on its way to b")
-    acknowledge_all(leader, "c")
-    leader.take_snapshot()
-    leader.sent()
-    return leader
 
 
 def offer(leader: Replica) -> InstallSnapshot:
@@ -61,7 +50,7 @@ def offer(leader: Replica) -> InstallSnapshot:
 @pytest.mark.parametrize("term", [1, 4])
 def test_a_snapshot_at_a_committed_index_is_acknowledged_and_not_installed(term) -> None:
     """Known bugs 41 and 51 (hashicorp#248, openraft ac3e5a89): late or repeated messages must not roll back state."""
-    follower = holding(1, 1, 1, commit=3)
+    follower = committed(3, commit=3)
 
     follower.receive(install(2, term), install(3, term))
 
@@ -83,8 +72,7 @@ def test_snapshot_of_a_log_prefix_keeps_the_later_entries() -> None:
 def test_installing_a_snapshot_installs_its_configuration() -> None:
     """Known bug 46: the configuration entries are not in the log. An uncommitted change in the replaced log is
     undone (known bug 82)."""
-    change = entry(2, 1, encode_configuration(FIVE), EntryKind.CONFIGURATION)
-    follower = follower_of("b", 5, disk=Disk(HardState(5), [entry(1, 1), change]))
+    follower = follower_of("b", 5, disk=Disk(HardState(5), [entry(1, 1), configuration_entry(2, FIVE)]))
     assert follower.core.configuration == FIVE
 
     follower.receive(install(9, 4, configuration=FOUR))
@@ -110,7 +98,7 @@ def test_snapshot_from_an_older_term_is_rejected_and_from_a_later_term_accepted(
 
 def test_would_install_reports_whether_a_snapshot_is_worth_fetching() -> None:
     """Known bug 41."""
-    follower = holding(1, 1, 1, commit=2)
+    follower = committed(3, commit=2)
 
     assert snapshotting.would_install(follower.core, install(3, 4))
     assert not snapshotting.would_install(follower.core, install(2, 1))
@@ -194,7 +182,7 @@ def test_every_newer_snapshot_compacts_the_log() -> None:
 
 def test_local_snapshot_is_ignored_if_a_newer_snapshot_was_installed() -> None:
     """Known bug 41: the leader's snapshot arrived while the local snapshot was being written."""
-    follower = holding(1, 1, commit=2)
+    follower = committed(2, commit=2)
     own = snapshotting.meta_at(follower.core, 2, 0)
     follower.receive(install(9, 4))
 
@@ -206,8 +194,7 @@ def test_local_snapshot_is_ignored_if_a_newer_snapshot_was_installed() -> None:
 
 def test_a_snapshot_is_labelled_with_term_and_configuration_of_its_index() -> None:
     """Paper 7, known bug 46: the snapshot must not include a later, uncommitted change."""
-    change = entry(3, 2, encode_configuration(FOUR), EntryKind.CONFIGURATION)
-    follower = follower_of("b", 5, disk=Disk(HardState(5), [*entries(1, 1), change]))
+    follower = follower_of("b", 5, disk=Disk(HardState(5), [*entries(1, 1), configuration_entry(3, FOUR, term=2)]))
     follower.receive(append("b", 5, (2, 1), commit=2))
 
     assert snapshotting.meta_at(follower.core, 2, 70) == SnapshotMeta(2, 1, 70, THREE)
@@ -215,7 +202,7 @@ def test_a_snapshot_is_labelled_with_term_and_configuration_of_its_index() -> No
 
 def test_a_server_that_knows_no_configuration_takes_no_snapshot() -> None:
     """Known bug 46: a snapshot from before the entry that added this server would have no voters."""
-    added = entry(2, 1, encode_configuration(Configuration(("b",), ("a",))), EntryKind.CONFIGURATION)
+    added = configuration_entry(2, Configuration(("b",), ("a",)))
     node = Replica(configuration=Configuration(), disk=Disk(HardState(1), [entry(1, 1), added]))
 
     assert [snapshotting.may_take(node.core, index) for index in (1, 2)] == [False, True]

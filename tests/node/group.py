@@ -22,7 +22,7 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.state_machine import ApplyContext
 from tests.helpers import eventually
 from tests.node.faulty_files import FaultyFiles
-from tests.node.network import MemoryNetwork
+from tests.node.network import MemoryNetwork, MemoryTransport
 from tests.storage.memory import MemoryFiles, open_memory_storage
 
 #: The most real time that the clock counts at once. Nodes tolerate several such steps before they detect a stall.
@@ -147,16 +147,15 @@ class Group:
             storage=storage,
             disk=disk,
             recovered=recovered,
-            transport=self.network.transport(id),
+            transport=MemoryTransport(self.network, id),
             clock_ms=lambda: self.clock_ms() + self.ahead_ms[id],
             on_fatal=self.fatal.append,
             admitted=not (must_be_admitted and is_empty(recovered)),
             incarnation=incarnation,
             life=life,
         )
-        self.nodes[id] = node
+        self.nodes[id] = self.network.receivers[id] = node
         self._disks.append(disk)
-        self.network.attach(id, node)
         self.prepare(node)
         node.start()
         return node

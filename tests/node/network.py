@@ -21,16 +21,13 @@ class MemoryNetwork:
     """Connects nodes of one group. The core's messages pass through the codec, as they would on the wire."""
 
     def __init__(self) -> None:
-        self._receivers: dict[NodeId, RaftNode] = {}
+        self.receivers: dict[NodeId, RaftNode] = {}
         self._cut: set[tuple[NodeId, NodeId]] = set()
-
-    def attach(self, node: NodeId, receiver: RaftNode) -> None:
-        self._receivers[node] = receiver
 
     def detach(self, node: NodeId) -> None:
         """Simulates the exit of the node's process. All other nodes see a broken connection."""
-        del self._receivers[node]
-        for receiver in self._receivers.values():
+        del self.receivers[node]
+        for receiver in self.receivers.values():
             receiver.peer_lost(node)
 
     def cut(self, a: NodeId, b: NodeId) -> None:
@@ -38,18 +35,15 @@ class MemoryNetwork:
         self._cut |= {(a, b), (b, a)}
 
     def isolate(self, node: NodeId) -> None:
-        for other in self._receivers:
+        for other in self.receivers:
             if other != node:
                 self.cut(node, other)
 
     def heal(self) -> None:
         self._cut.clear()
 
-    def transport(self, node: NodeId) -> "MemoryTransport":
-        return MemoryTransport(self, node)
-
     def deliver(self, message: PeerMessage) -> bool:
-        receiver = self._receivers.get(message.to)
+        receiver = self.receivers.get(message.to)
         if receiver is None:
             return False
         if (message.sender, message.to) not in self._cut and self._may_mix(message.sender, receiver):
@@ -57,44 +51,35 @@ class MemoryNetwork:
         return True
 
     async def deliver_chunk(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
-        receiver = self._reached(chunk.message.sender, chunk.message.to)
+        receiver = self.reached(chunk.message.sender, chunk.message.to)
         if not self._may_mix(chunk.message.sender, receiver):
             raise ConnectionError("the peer's data is of another life")
         return await receiver.snapshotter.receive(chunk)
 
-    async def change_members(self, sender: NodeId, to: NodeId, change: MemberChange) -> MemberChangeReply:
-        return await self._reached(sender, to).membership.change_here(change)
-
-    async def inquire(self, sender: NodeId, to: NodeId, question: bytes) -> bytes:
-        return self._reached(sender, to).queries.answer_here(question)
-
     async def ask(self, sender: NodeId, to: NodeId, request: JoinRequest) -> JoinReply | None:
         """Sends an admission request. Returns None if the node is unreachable."""
-        receiver = self._receivers.get(to)
+        receiver = self.receivers.get(to)
         if receiver is None or (sender, to) in self._cut:
             return None
-        known = self._receivers[sender].versions.known
+        known = self.receivers[sender].versions.known
         return await joining.answer(receiver, request, self._life_of(sender), known=known)
 
-    def _reached(self, sender: NodeId, to: NodeId) -> RaftNode:
-        if to not in self._receivers or (sender, to) in self._cut:
+    def reached(self, sender: NodeId, to: NodeId) -> RaftNode:
+        if to not in self.receivers or (sender, to) in self._cut:
             raise ConnectionError("the peer cannot be reached")
-        return self._receivers[to]
+        return self.receivers[to]
 
     def _life_of(self, node: NodeId) -> str:
-        return self._receivers[node].life if node in self._receivers else ANY_LIFE
+        return self.receivers[node].life if node in self.receivers else ANY_LIFE
 
     def _may_mix(self, sender: NodeId, receiver: RaftNode) -> bool:
         return may_be_the_same(self._life_of(sender), receiver.life)
 
     def known_by(self, asker: NodeId, peer: NodeId) -> int | None:
         """Returns the highest log version that `peer` supports, or None if `peer` cannot reach `asker`."""
-        if peer not in self._receivers or (peer, asker) in self._cut:
+        if peer not in self.receivers or (peer, asker) in self._cut:
             return None
-        return self._receivers[peer].versions.known
-
-    def is_attached(self, node: NodeId) -> bool:
-        return node in self._receivers
+        return self.receivers[peer].versions.known
 
 
 class MemoryTransport:
@@ -114,10 +99,10 @@ class MemoryTransport:
         return await self._network.deliver_chunk(chunk)
 
     async def change_members(self, to: NodeId, change: MemberChange) -> MemberChangeReply:
-        return await self._network.change_members(self._node, to, change)
+        return await self._network.reached(self._node, to).membership.change_here(change)
 
     async def inquire(self, to: NodeId, question: bytes) -> bytes:
-        return await self._network.inquire(self._node, to, question)
+        return self._network.reached(self._node, to).queries.answer_here(question)
 
     def is_connected(self, peer: NodeId) -> bool:
-        return self._network.is_attached(peer)
+        return peer in self._network.receivers

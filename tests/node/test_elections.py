@@ -5,7 +5,7 @@ import pytest
 
 from mufakat_server.raft.core.messages import RequestVote, TimeoutNow
 from mufakat_server.raft.election_history import ELECTIONS_MAX, STEPS_MAX, ElectionRecord, ElectionRecords
-from tests.core.replica import Replica, acknowledge_all, append, entries, vote_reply, vote_request
+from tests.core.replica import Replica, acknowledge_all, append, entries, vote_reply, vote_request, win
 
 
 class RecordingReplica(Replica):
@@ -50,9 +50,7 @@ def led_by(replica: Replica, leader: str, term: int) -> None:
 def leader(id: str) -> RecordingReplica:
     """Returns the leader of term 1. All peers have its no-op."""
     replica = RecordingReplica(id)
-    replica.time_out()
-    for _ in range(2):
-        replica.receive(vote_reply(replica.sent(RequestVote)[0]))
+    win(replica)
     acknowledge_all(replica)
     return replica
 

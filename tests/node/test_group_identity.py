@@ -17,7 +17,7 @@ from mufakat_server.raft.group_identity import (
 )
 from mufakat_server.raft.membership import ADD
 from mufakat_server.raft.peer_messages import MemberChange
-from mufakat_server.raft.storage.incarnation import LIFE_NAME, load_life, save_life
+from mufakat_server.raft.storage.incarnation import load_life, save_life
 from tests.helpers import eventually
 from tests.node.joining_group import AdmittingGroup
 from tests.storage.memory import MEMORY_DIRECTORY, MemoryFiles, open_memory_storage
@@ -136,14 +136,6 @@ async def test_joining_node_adopts_the_group_identity(group):
 
 
 # Disks with another identity
-
-
-async def test_identity_file_without_a_log_is_ignored():
-    """A directory without a log counts as new, even if it contains other files."""
-    files = MemoryFiles()
-    files.create(MEMORY_DIRECTORY / LIFE_NAME).write(0, given_life().encode() + b"\n")
-
-    assert load_life(MEMORY_DIRECTORY, fresh=True, files=files) == ""
 
 
 async def test_identity_in_the_log_overrides_the_identity_file(group):

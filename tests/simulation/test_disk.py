@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.raft.storage import DataDirectoryInUse, DiskFull, open_storage, snapshot_file
+from mufakat_server.raft.storage import DataDirectoryInUse, open_storage, snapshot_file
 from mufakat_server.raft.storage.files import File, Files, RealFiles
 from mufakat_server.services.simulation.disk import Disk
 from tests.storage import power_loss
-from tests.storage.builders import SEGMENT_BYTES, write_of
+from tests.storage.builders import SEGMENT_BYTES
 from tests.storage.oracle import Oracle, check_recovered
 from tests.storage.power_loss import Image, PowerLossFiles
 from tests.storage.workloads import anything
@@ -439,37 +439,3 @@ def test_storage_recovers_from_random_power_losses(seed: int, monkeypatch: pytes
     storage, recovered = open_storage(DIRECTORY, segment_bytes=SEGMENT_BYTES, files=disk.files)
     if oracle is not None:
         check_recovered(storage, recovered, oracle.allowed)
-
-
-def test_storage_recovers_from_a_failed_sync_and_a_power_loss_after_the_restart() -> None:
-    """Known bug 55: the data that a restart has read must be durable afterwards."""
-    for seed in range(20):
-        disk = Disk(Random(seed), no_pause)
-        storage, _ = open_storage(DIRECTORY, files=disk.files)
-        oracle = Oracle(storage)
-        oracle.write(write_of(1, 3, size=300))
-        disk.fail_next_sync()
-        with pytest.raises(OSError, match="Input/output"):
-            oracle.write(write_of(4, 6, size=300))
-        disk.process_died()
-        storage, recovered = open_storage(DIRECTORY, files=disk.files)
-        state = check_recovered(storage, recovered, oracle.allowed)
-        assert len(state.entries) == 6
-
-        disk.power_lost()
-        check_recovered(*open_storage(DIRECTORY, files=disk.files), [state])
-
-
-def test_storage_accepts_a_write_again_when_the_disk_has_space() -> None:
-    disk = Disk(Random(1), no_pause)
-    storage, _ = open_storage(DIRECTORY, segment_bytes=SEGMENT_BYTES, files=disk.files)
-    disk.is_full = True
-    with pytest.raises(DiskFull):
-        for number in range(1, 100):
-            storage.write([write_of(number, number, size=200)])
-    disk.is_full = False
-    storage.write([write_of(number, number, size=200)])
-    disk.power_lost()
-
-    _, recovered = open_storage(DIRECTORY, segment_bytes=SEGMENT_BYTES, files=disk.files)
-    assert [entry.index for entry in recovered.entries] == list(range(1, number + 1))

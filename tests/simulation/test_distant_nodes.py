@@ -18,10 +18,8 @@ ONE_WAY_US = 25_000
 def world() -> Iterator[World]:
     """Three nodes with a one-way delay of 25 ms between them. The delay to the clients is small."""
     with mufakat_world(seed=1, groups=("lock",)) as world:
-        for one in world.hosts("nodes"):
-            for other in world.hosts("nodes"):
-                if one is not other:
-                    world.network.link(one, other).delay_us = (ONE_WAY_US, ONE_WAY_US)
+        for one, other in permutations(world.hosts("nodes"), 2):
+            world.network.link(one, other).delay_us = (ONE_WAY_US, ONE_WAY_US)
         world.sleep(5)
         yield world
 

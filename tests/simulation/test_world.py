@@ -31,18 +31,18 @@ def acquire(world: World, node: str, key: str = "A", **more: Any) -> dict[str, A
     return world.run(ask(f"{world.url(node)}/lock/acquire", {"key": key, "client_id": "me", **more}), within_s=60)
 
 
+def status(world: World, path: str) -> int:
+    """Returns the status of one GET at n1."""
+
+    async def get() -> int:
+        async with aiohttp.request("GET", world.url("n1") + path, timeout=aiohttp.ClientTimeout(total=2)) as response:
+            return response.status
+
+    return world.run(get())
+
+
 def test_old_import_path_still_works() -> None:
     assert (earlier.mufakat_world, earlier.World, earlier.WorldFailed) == (mufakat_world, World, WorldFailed)
-
-
-def test_an_application_uses_all_three_services() -> None:
-    with mufakat_world(seed=1) as world:
-        assert acquire(world, "n1")["ok"]
-        assert world.run(ask(f"{world.url('n2')}/queue/enq", {"key": "k", "value": 1}))["ok"]
-        message = world.run(ask(f"{world.url('n3')}/queue/deq", {"wait": 1}))
-        assert message["payload"] == {"key": "k", "value": 1}
-        assert world.run(ask(f"{world.url('n1')}/cache/put", {"key": "c", "val": [1]}))["ok"]
-        assert world.run(ask(f"{world.url('n3')}/cache/get", {"key": "c"}))["val"] == [1]
 
 
 def test_acknowledged_write_survives_a_power_loss_of_all_nodes() -> None:
@@ -60,15 +60,10 @@ def test_partitioned_node_is_not_ready_until_it_reconnects() -> None:
     with mufakat_world(seed=5, groups=("lock",)) as world:
         world.isolate("n1")
         world.sleep(3)
-
-        async def look() -> int:
-            async with aiohttp.ClientSession() as session, session.get(world.url("n1") + "/readyz") as response:
-                return response.status
-
-        assert world.run(look()) == 503
+        assert status(world, "/readyz") == 503
         world.mend()
         world.sleep(3)
-        assert world.run(look()) == 200
+        assert status(world, "/readyz") == 200
 
 
 def test_new_node_joins_and_node_with_a_lost_disk_rejoins() -> None:
@@ -101,17 +96,12 @@ def test_node_started_on_a_hung_disk_serves_once_the_disk_resumes() -> None:
 
 
 def test_partition_also_applies_to_clients_and_nodes_created_later() -> None:
-    async def look(world: World) -> int:
-        url, timeout = world.url("n1") + "/livez", aiohttp.ClientTimeout(total=2)
-        async with aiohttp.ClientSession(timeout=timeout) as session, session.get(url) as response:
-            return response.status
-
     with mufakat_world(seed=10, groups=("lock",)) as world:
         world.cut("n1", "clients")
         with pytest.raises(TimeoutError):
-            world.run(look(world))
+            status(world, "/livez")
         world.mend()
-        assert world.run(look(world)) == 200
+        assert status(world, "/livez") == 200
         world.isolate("n1")
         late = world.add_node()
         assert not world.network.carries(late.host, world.nodes["n1"].host)

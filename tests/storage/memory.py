@@ -5,6 +5,7 @@
 
 import errno
 from pathlib import Path
+from types import SimpleNamespace
 
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
 from mufakat_server.raft.storage.storage import SEGMENT_BYTES_DEFAULT, Recovered, Storage, open_storage
@@ -39,15 +40,6 @@ class MemoryFile:
 
     def close(self) -> None:
         pass
-
-
-class MemoryLock:
-    def __init__(self, held: set[Path], path: Path) -> None:
-        self._held = held
-        self._path = path
-
-    def close(self) -> None:
-        self._held.discard(self._path)
 
 
 class MemoryFiles:
@@ -93,13 +85,13 @@ class MemoryFiles:
     def sync_directory(self, directory: Path) -> None:
         pass
 
-    def lock(self, path: Path) -> MemoryLock:
+    def lock(self, path: Path) -> SimpleNamespace:
         if path in self._held:
             raise DataDirectoryInUse(f"data directory {path.parent} is in use")
         self._held.add(path)
-        return MemoryLock(self._held, path)
+        return SimpleNamespace(close=lambda: self._held.discard(path))
 
-    def lock_shared(self, path: Path) -> MemoryLock:
+    def lock_shared(self, path: Path) -> SimpleNamespace:
         # No test shares a lock here, so an exclusive lock is enough.
         return self.lock(path)
 

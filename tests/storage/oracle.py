@@ -105,11 +105,9 @@ class Oracle:
 
 def check_recovered(storage: Storage, recovered: Recovered, allowed: list[State]) -> State:
     """Returns the allowed state that matches the recovered state. Fails if no state matches."""
-    found = (recovered.hard_state, recovered.snapshot, tuple(recovered.entries))
-    matching = [
-        state for state in allowed if (state.hard_state, state.snapshot, state.after_snapshot) == found
-    ]
-    assert matching, f"{_short(found)} is none of {[_short(_parts(state)) for state in allowed]}"
+    found = State(recovered.hard_state, recovered.snapshot, tuple(recovered.entries))
+    matching = [state for state in allowed if replace(state, entries=state.after_snapshot) == found]
+    assert matching, f"{_short(found)} is none of {[*map(_short, allowed)]}"
     loaded = storage.load_snapshot()
     assert (loaded is None) == (recovered.snapshot is None)
     if loaded is not None:
@@ -119,11 +117,6 @@ def check_recovered(storage: Storage, recovered: Recovered, allowed: list[State]
     return matching[-1]
 
 
-def _parts(state: State) -> tuple[HardState, SnapshotMeta | None, tuple[Entry, ...]]:
-    return state.hard_state, state.snapshot, state.after_snapshot
-
-
-def _short(parts: tuple[HardState, SnapshotMeta | None, tuple[Entry, ...]]) -> str:
-    hard_state, snapshot, entries = parts
-    places = " ".join(f"{entry.index}@{entry.term}" for entry in entries)
-    return f"[{hard_state.term}{hard_state.vote} {snapshot.index if snapshot else '-'}: {places}]"
+def _short(state: State) -> str:
+    places = " ".join(f"{entry.index}@{entry.term}" for entry in state.after_snapshot)
+    return f"[{state.hard_state.term}{state.hard_state.vote} {state.snapshot and state.snapshot.index}: {places}]"

@@ -13,8 +13,9 @@ import errno
 import itertools
 import random
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
+from types import SimpleNamespace
 
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
 
@@ -64,10 +65,10 @@ class DirectoryChange:
     """One unsynced directory change: `name` points to `inode` (None removes it). `gone` is a rename's old name."""
 
     name: str
-    inode: Inode | None
+    inode: "Inode | FrozenInode | None"
     gone: str = ""
 
-    def apply(self, names: dict[str, Inode]) -> None:
+    def apply(self, names: dict) -> None:
         if self.inode is None:
             names.pop(self.name, None)
         else:
@@ -87,7 +88,6 @@ class PowerLossFiles:
     names_cached: dict[str, Inode] = field(default_factory=dict)
     names_durable: dict[str, Inode] = field(default_factory=dict)
     namings: list[DirectoryChange] = field(default_factory=list)
-    operations: list[str] = field(default_factory=list)
     locked: bool = False
 
     @classmethod
@@ -97,10 +97,6 @@ class PowerLossFiles:
             files.names_durable[name] = Inode(bytearray(content), content)
         files.names_cached = dict(files.names_durable)
         return files
-
-    def do(self, operation: str) -> None:
-        self.before(operation)
-        self.operations.append(operation)
 
     def restart(self) -> None:
         """Simulates a process crash without a power loss. Unsynced data stays readable."""
@@ -115,7 +111,7 @@ class PowerLossFiles:
         return sorted(self.names_cached)
 
     def create(self, path: Path) -> "PowerLossFile":
-        self.do(f"create {path.name}")
+        self.before(f"create {path.name}")
         inode = self.names_cached.get(path.name)
         if inode is None:
             inode = Inode()
@@ -126,30 +122,29 @@ class PowerLossFiles:
     def open(self, path: Path) -> "PowerLossFile":
         return PowerLossFile(self, self._inode(path), path.name)
 
-    def open_readonly(self, path: Path) -> "PowerLossFile":
-        return PowerLossFile(self, self._inode(path), path.name)
+    open_readonly = open
 
     def rename(self, old: Path, new: Path) -> None:
-        self.do(f"rename {new.name}")
+        self.before(f"rename {new.name}")
         self._name(DirectoryChange(new.name, self._inode(old), gone=old.name))
 
     def remove(self, path: Path) -> None:
         self._inode(path)
-        self.do(f"remove {path.name}")
+        self.before(f"remove {path.name}")
         self._name(DirectoryChange(path.name, None))
 
     def sync_directory(self, directory: Path) -> None:
-        self.do("sync_directory")
+        self.before("sync_directory")
         if self.pretends("sync_directory"):
             return
         self.names_durable = dict(self.names_cached)
         self.namings = []
 
-    def lock(self, path: Path) -> "PowerLossLock":
+    def lock(self, path: Path) -> SimpleNamespace:
         if self.locked:
             raise DataDirectoryInUse(str(path))
         self.locked = True
-        return PowerLossLock(self)
+        return SimpleNamespace(close=self.restart)
 
     def _name(self, naming: DirectoryChange) -> None:
         naming.apply(self.names_cached)
@@ -167,7 +162,7 @@ class PowerLossFiles:
         """Captures the current state, so that its disk images can be enumerated later."""
         return Moment(
             {name: _frozen(inode) for name, inode in self.names_durable.items()},
-            [(naming, None if naming.inode is None else _frozen(naming.inode)) for naming in self.namings],
+            [replace(naming, inode=naming.inode and _frozen(naming.inode)) for naming in self.namings],
         )
 
 
@@ -182,7 +177,7 @@ class PowerLossFile:
 
     def write(self, offset: int, data: bytes) -> None:
         try:
-            self._files.do(f"write {self._name}")
+            self._files.before(f"write {self._name}")
         except OSError as error:
             if error.errno == errno.ENOSPC:  # A partial write.
                 self._inode.change(Change(offset, bytes(data[: len(data) * 3 // 4])))
@@ -191,7 +186,7 @@ class PowerLossFile:
 
     def sync(self) -> None:
         try:
-            self._files.do(f"sync {self._name}")
+            self._files.before(f"sync {self._name}")
         except OSError:
             self._inode.changes = []  # The data is marked clean, but is not on the disk.
             raise
@@ -201,12 +196,12 @@ class PowerLossFile:
         self._inode.changes = []
 
     def truncate(self, size: int) -> None:
-        self._files.do(f"truncate {self._name}")
+        self._files.before(f"truncate {self._name}")
         self._inode.change(Change(size, None))
 
     def preallocate(self, size: int) -> None:
         if size > self.size():
-            self._files.do(f"preallocate {self._name}")
+            self._files.before(f"preallocate {self._name}")
             self._inode.change(Change(size, None))
 
     def size(self) -> int:
@@ -214,14 +209,6 @@ class PowerLossFile:
 
     def close(self) -> None:
         pass
-
-
-class PowerLossLock:
-    def __init__(self, files: PowerLossFiles) -> None:
-        self._files = files
-
-    def close(self) -> None:
-        self._files.locked = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,7 +243,7 @@ class Moment:
     """The durable state and the unsynced changes at one moment."""
 
     durable: dict[str, FrozenInode]
-    namings: list[tuple[DirectoryChange, FrozenInode | None]]
+    namings: list[DirectoryChange]
 
     def images(self) -> Iterator[Image]:
         """Yields every disk image that a power loss at this moment may leave."""
@@ -264,12 +251,7 @@ class Moment:
         for kept in _combinations(len(self.namings)):
             names = dict(self.durable)
             for number in kept:
-                naming, inode = self.namings[number]
-                if inode is None:
-                    names.pop(naming.name, None)
-                else:
-                    names[naming.name] = inode
-                names.pop(naming.gone, None)
+                self.namings[number].apply(names)
             for inode in names.values():
                 if inode.identity not in contents:
                     contents[inode.identity] = inode.contents()
