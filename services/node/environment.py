@@ -27,7 +27,7 @@ class Environment:
     clock_ms: clock.Clock = clock.now_ms
     #: The wall clock, in microseconds since 1970. Used in generated names, for display, and for clients' dates.
     wall_us: Callable[[], int] = clock.wall_us
-    #: Measures durations in seconds. Used only for metrics and logging.
+    #: Measures durations in seconds. Used for metrics and logging, and to time short Lua scripts.
     stopwatch_s: Callable[[], float] = perf_counter
     #: The node's only random number generator. Threads use it too.
     random: Random = SYSTEM_RANDOM

@@ -77,9 +77,9 @@ class Batches:
         self._large = 0
         self._waiting: dict[Request, None] = {}
         self._builder = BatchBuilder()
-        seed = context.environment.random.getrandbits(31)
+        seed, clock = context.environment.random.getrandbits(31), context.environment.stopwatch_s
         #: A paused Lua script occupies its interpreter, so long runs have a separate interpreter.
-        self._interpreter, self._long_interpreter = Interpreter(seed), Interpreter(seed + 1)
+        self._interpreter, self._long_interpreter = Interpreter(seed, clock), Interpreter(seed + 1, clock)
         #: The request whose long run is in progress. There is at most one.
         self._long_request: Request | None = None
         #: Lets only one long run of `read` proceed at a time.

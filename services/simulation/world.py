@@ -30,13 +30,16 @@ and use the loop's clock.
 
 from __future__ import annotations
 
+import asyncio
 import gc
+import time
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from random import Random
 from typing import Any, TypeVar
+from unittest.mock import patch
 
 import structlog
 
@@ -308,12 +311,22 @@ def captured_logs(world: World) -> Iterator[None]:
 
 
 @contextmanager
+def virtual_keepalive(world: World) -> Iterator[None]:
+    """Makes aiohttp's idle connections expire in virtual time. Otherwise a run would depend on the host's speed."""
+    def monotonic() -> float:
+        return world.loop.time() if asyncio._get_running_loop() is world.loop else time.monotonic()
+
+    with patch("aiohttp.connector.monotonic", monotonic):
+        yield
+
+
+@contextmanager
 def open_world(world: World) -> Iterator[World]:
     """Starts the world, yields it when all nodes serve and all groups have a leader, and closes it on exit."""
     enabled = gc.isenabled()
     gc.disable()
     try:
-        with captured_logs(world):
+        with captured_logs(world), virtual_keepalive(world):
             world.start()
             world.until_all_serve()
             yield world

@@ -24,7 +24,7 @@ from mufakat_server.raft.storage import DiskFull, StorageError
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.simulation.loop import Process
 from mufakat_server.services.simulation.node import Node
-from mufakat_server.services.simulation.world import World, WorldFailed, captured_logs
+from mufakat_server.services.simulation.world import World, WorldFailed, captured_logs, virtual_keepalive
 from tests.simulation import campaign
 from tests.simulation.cache_checker import check_caches
 from tests.simulation.cache_clients import CacheProbe
@@ -351,7 +351,10 @@ def run_seed(seed: int, left_out: Skipped = Skipped(), group: str = "") -> Outco
     run = Run(Plan(seed, group), left_out)
     world = run.world
     try:
-        with captured_logs(world), planned_bounds(run.plan), entries_counted(run), replicas_checked(run):
+        with (
+            captured_logs(world), virtual_keepalive(world), planned_bounds(run.plan), entries_counted(run),
+            replicas_checked(run),
+        ):  # fmt: skip
             run.run()
     except WorldFailed as error:
         outcome.failure = str(error)

@@ -15,10 +15,18 @@ from tests.simulation.shrink import kind_of, shrink
 
 long, nightly = pytest.mark.long, pytest.mark.nightly
 
+#: Runs the simulator with real clocks that run 300 times as fast, as if the host were very slow.
+ON_A_SLOW_HOST = """
+import runpy, time
+for name in ("monotonic", "perf_counter", "thread_time"):
+    setattr(time, name, lambda real=getattr(time, name): real() * 300)
+runpy.run_module("tests.simulation", run_name="__main__")
+"""
 
-def simulate(arguments: str, hash_seed: str = "0") -> str:
+
+def simulate(arguments: str, hash_seed: str = "0", program: tuple[str, str] = ("-m", "tests.simulation")) -> str:
     ended = subprocess.run(
-        [sys.executable, "-m", "tests.simulation", *arguments.split()], cwd=Path(__file__).parents[2],
+        [sys.executable, *program, *arguments.split()], cwd=Path(__file__).parents[2],
         env={**os.environ, "PYTHONHASHSEED": hash_seed}, capture_output=True, text=True, check=False,
     )  # fmt: skip
     assert ended.returncode == 0, ended.stdout + ended.stderr
@@ -41,7 +49,11 @@ def test_seeds_pass_all_checks(arguments):
 
 @nightly
 def test_whole_node_seed_is_deterministic():
-    first, again, other = (re.findall(r"digest \w+", simulate(f"--seeds 1 --seed {seed}")) for seed in (5, 5, 6))
+    """Seed 30 has Lua scripts and idle HTTP connections, which both depended on real clocks."""
+    runs = [simulate(f"--seeds 1 --seed {seed}") for seed in (30, 6)]
+    runs.append(simulate("--seeds 1 --seed 30", program=("-c", ON_A_SLOW_HOST)))
+
+    first, other, again = (re.findall(r"digest \w+", each) for each in runs)
     assert first == again != other
 
 

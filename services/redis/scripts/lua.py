@@ -6,6 +6,7 @@ Lua operation. The script then starts over as a *long run*, which pauses regular
 """
 
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -52,10 +53,11 @@ class Interpreter:
 
     Args:
         seed: the seed of `math.random`.
+        stopwatch_s: a cheap clock that times short scripts. A simulation stops this clock, to stay repeatable.
     """
 
-    def __init__(self, seed: int) -> None:
-        self._seed = seed
+    def __init__(self, seed: int, stopwatch_s: Callable[[], float] = time.perf_counter) -> None:
+        self._seed, self._stopwatch_s = seed, stopwatch_s
         #: Callbacks must not keep their own reference to this runtime, so that it can be freed after a fatal error.
         self._lua: LuaRuntime | None = None
         #: The functions of `sandbox.lua` that run a script and check a script.
@@ -97,7 +99,7 @@ class Interpreter:
         self._stage, self._read_bytes, self._stopped = staged, 0, None
         self._is_read_only = is_read_only or "no-writes" in (flags or ())
         self._given_s, self._end_s = left_s, None
-        began_s = time.perf_counter()
+        began_s = self._stopwatch_s()
         try:
             run = self._functions[0]
             is_done, reply = run(
@@ -107,7 +109,7 @@ class Interpreter:
             lua = run = None
             raise self._ended(error) from None
         finally:
-            spent_s = min(time.perf_counter() - began_s, QUICK_SCRIPT_S)
+            spent_s = min(self._stopwatch_s() - began_s, QUICK_SCRIPT_S)
             if self._end_s is not None:
                 spent_s += left_s - self._total_left_s()
             self._stage = None
@@ -209,7 +211,7 @@ class Interpreter:
         returned as `(None, its RESP2 encoding)`. A plain None tells the sandbox to stop the script."""
         self._unlimit_memory()
         assert self._stage is not None, "a script runs"
-        began_s = time.perf_counter()
+        began_s = self._stopwatch_s()
         try:
             reply = call(self._stage, *words, is_read_only=self._is_read_only)
         except RedisError as error:
@@ -217,7 +219,7 @@ class Interpreter:
         except Exception as error:
             self._stopped = error
             return None
-        if time.perf_counter() - began_s > QUICK_CALL_S and self._seconds_left() <= 0:
+        if self._stopwatch_s() - began_s > QUICK_CALL_S and self._seconds_left() <= 0:
             self._stopped = self._stopped or self._limit_error(_TOO_SLOW)
             return None
         if type(reply) is int:
