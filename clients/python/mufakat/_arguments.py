@@ -142,7 +142,7 @@ def ssl_context_for(ca: str | os.PathLike[str] | None) -> ssl.SSLContext | None:
     except OSError as error:
         named = "`ca`" if ca else CA_VARIABLE
         why = error.strerror if isinstance(error, FileNotFoundError | PermissionError) else "no certificate found"
-        raise ValueError(f"{named} names {os.fspath(path)}, which cannot be used: {why}.") from None
+        raise ValueError(f"{named} is set to {os.fspath(path)}, which cannot be used: {why}.") from None
     # The strict mode of Python 3.13+ rejects a CA made by `openssl req -x509`, which lacks the key usage extension.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     return context

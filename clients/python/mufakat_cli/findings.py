@@ -228,8 +228,8 @@ def _limits(responses: NodeResponses) -> Iterator[Finding]:
         for name in REJECTING_LIMITS.get(group, ()):
             limit = limits.get(name)
             if limit and limit["used"] is not None and limit["used"] >= LIMIT_SHARE * limit["value"]:
-                what = f"`{group}` is at {limit['used']} of {limit['value']}, its limit `{name}`."
-                yield Finding(what, "It rejects requests at the limit. Remove data, or raise it on the web page.")
+                what = f"`{group}` uses {limit['used']} of {limit['value']} (limit `{name}`)."
+                yield Finding(what, "At the limit, requests fail. Remove data, or raise the limit on the web page.")
 
 
 def _full_queues(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
@@ -241,7 +241,7 @@ def _full_queues(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
         for setting, amount in used.items():
             if (limit := queue.get("settings", {}).get(setting)) and amount >= LIMIT_SHARE * limit:
                 name = queue["queue"]
-                what = f"The queue `{name}` is at {amount} of {limit}, its limit `{setting}`."
+                what = f"The queue `{name}` uses {amount} of {limit} (limit `{setting}`)."
                 command = f"`mufakat queue set {name} {setting}=...`"
                 yield Finding(what, f"It rejects messages at the limit. Add consumers, or raise it: {command}.")
 
@@ -266,8 +266,8 @@ def _certificates(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Findin
         what = f"The certificates that {', '.join(nodes)} present to {listeners} must be renewed: the first {when}."
     yield Finding(
         what,
-        "If `mufakat certs` made the files, run it again with the same nodes and folder. Otherwise replace them with "
-        "new ones from your authority. Nodes load new files without a restart.",
+        "If `mufakat certs` made the files, run it again with the same nodes and folder. Otherwise replace them "
+        "with new ones from your CA. Nodes load new files without a restart.",
     )
 
 

@@ -38,7 +38,7 @@ _OWNER = "The owner of the hold. Makes TOKEN optional."
 _PERIOD_START = click.option(
     "--period-start",
     metavar="HH:MM",
-    help="When a day, week or month starts, such as 12:00 for a job that runs around midnight; :MM for an hour.",
+    help="Start time of a day, week or month, such as 12:00 for a job near midnight. For an hour, use :MM.",
 )
 
 

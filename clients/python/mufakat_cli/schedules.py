@@ -37,7 +37,7 @@ PAGE_MAX = 100
 @with_cluster_and_json
 def schedule_command(cluster: Cluster, name: str, queue: str, value: str, *, is_text: bool, **options: Any) -> None:
     if (options["cron"] is None) == (options["every"] is None):
-        raise click.UsageError("Give --cron or --every, and only one of them.")
+        raise click.UsageError("Give exactly one of --cron and --every.")
     payload = value_of(value, is_text=is_text)
     response = cluster.ask("queue.schedule", name=name, queue=queue, payload=payload, **options)
     cluster.print_response(response, lambda: click.echo(response["next_due"]))

@@ -16,7 +16,7 @@ def too_new_groups(too_new: Mapping[str, str], not_ready: Mapping[str, str]) -> 
         if why.endswith(_EARLIER_ADVICE):
             version = _EARLIER_VERSION.search(why)
             found[group] = (
-                f"a release that knows log version {version[1]}"
+                f"a release that supports log version {version[1]}"
                 if version
                 else "the release that wrote the data, or a newer one"
             )

@@ -148,7 +148,7 @@ def _read(given: str) -> str:
             return _text_of(file, given[1:])
     except OSError as error:
         raise click.BadParameter(
-            f'{given[1:]}: {error.strerror}. (A text that begins with @ is written as JSON: \'"{given}"\'.)'
+            f'{given[1:]}: {error.strerror}. (To pass a text that begins with @, write it as JSON: \'"{given}"\'.)'
         ) from None
 
 
