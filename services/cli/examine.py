@@ -26,8 +26,8 @@ def examine(directory: Path) -> list[Finding]:
             findings.append(Finding(f"{each.directory} was written by a newer release: {error}.", advice))
         elif each.problem is not None:
             advice = (
-                "While more than half of the nodes run, `mufakat repair NODE` copies the data from them. If the "
-                "other disks are lost: `mufakat recover`, or `mufakat restore` with a backup."
+                "If a majority of the nodes is running, `mufakat repair NODE` copies the data from them. If the "
+                "other disks are lost, use `mufakat recover`, or `mufakat restore` with a backup."
             )
             findings.append(Finding(f"{each.directory} is damaged: {each.problem}.", advice))
     if disk.free < min(DISK_FREE_FRACTION * disk.total, DISK_FREE_BYTES):

@@ -24,7 +24,7 @@ def find_here() -> ConnectionInfo | None:
     addresses = [calls.address(node) for node in backend.topology.nodes if isinstance(reports[node.id], NodeReport)]
     if not addresses:
         home = context.home.root
-        raise NoCluster(f"The cluster in {home} is up, but none of its nodes answers. `mufakat status` says why.")
+        raise NoCluster(f"The cluster in {home} is up, but none of its nodes responds. `mufakat status` shows why.")
     access = calls.access
     scheme = "https://" if access.is_encrypted else ""
     return ConnectionInfo(tuple(scheme + join_address(*each) for each in addresses), access.token, access.ca or None)

@@ -128,7 +128,7 @@ def up_command(topology: str | None, mode: str | None, port_offset: int | None) 
     echo(f"{status_text(backend, cluster_view_of(backend))}\n\n{next_steps(backend)}")
     if backend.mode == "local":
         script = shlex.quote(str(context.home.stop_script_path))
-        echo(f"\nThe nodes run until `mufakat down`. If the package is uninstalled first: sh {script}")
+        echo(f"\nThe nodes run until `mufakat down`. If you uninstall the package, stop them with: sh {script}")
 
 
 @main.command("down")

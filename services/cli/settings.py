@@ -84,7 +84,7 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
         from mufakat_server.services.launcher.certificates import make_certificates
     except ImportError as error:
         raise ClusterError(
-            "Certificates are made by the package `cryptography`, which is not installed: pip install cryptography"
+            "Creating certificates requires the package `cryptography`: pip install cryptography"
         ) from error
     context = LauncherContext.from_environ()
     cluster = context.home.cluster()
@@ -92,7 +92,7 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
     named = dict(map(_node, nodes)) or {node.id: () for each in known for node in each}
     target = (folder or context.home.root / "certs").absolute()
     make_certificates(target, named, days)
-    echo(f"Made in {target}, for {days} days: certificates for {', '.join(named)}.")
+    echo(f"Created certificates for {', '.join(named)} in {target}. They are valid for {days} days.")
     settings = [f"{name}={target / file}" for name, file in SETTINGS.items()]
     if is_used:
         set_settings(context, settings)

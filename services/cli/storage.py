@@ -56,7 +56,7 @@ def backup_command(
         echo(CAVEAT)
         return
     if not group or node:
-        raise UsageError("Say which group with `--group`." if not group else "--id goes with --data-dir.")
+        raise UsageError("Specify the group with `--group`." if not group else "--id requires --data-dir.")
     if env_file is not None:
         take_env_file(env_file)
         address = address or own_address(os.environ)
@@ -79,7 +79,7 @@ def backup_command(
 )
 @click.option("--cluster", default="", help="The nodes of the group: node1=host:port,...")
 @click.option("--life", default="", help="With --data-dir: the group identity that the first restore printed.")
-@click.option("--abandon", is_flag=True, help="Give up a restore that was interrupted, and remove what it wrote.")
+@click.option("--abandon", is_flag=True, help="Abandon an interrupted restore, and remove the data that it wrote.")
 def restore_command(
     file: Path | None, topology: str | None, data_dir: Path | None, cluster: str, life: str, *, abandon: bool
 ) -> None:
@@ -96,9 +96,9 @@ def restore_command(
         abandon_restore(Home.from_environ(os.environ))
         return
     if file is None:
-        raise UsageError("Name the FILE to restore from.")
+        raise UsageError("Specify the FILE to restore from.")
     if bool(data_dir) != bool(cluster) or (life and data_dir is None):
-        raise UsageError("--data-dir and --cluster go together, and --life with both.")
+        raise UsageError("--data-dir and --cluster must be used together, and --life requires both.")
     if data_dir is None:
         restore_cluster(Home.from_environ(os.environ), file, topology or "")
     else:

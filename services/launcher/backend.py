@@ -167,7 +167,7 @@ def check_ports(host: str, wanted: Sequence[tuple[int, Node]]) -> None:
         if kind in CONNECTIONS:
             cause = f"{CONNECTIONS[kind]}. No program listens there. Try again later"
         else:
-            cause = f"{_describe_listener(host, ports)}. End it"
+            cause = f"{_describe_listener(host, ports)}. Stop it"
         lines.append(
             f"{'Port' if len(ports) == 1 else 'Ports'} {named} on {host}: taken by {cause}, or move the whole "
             "cluster to other ports with `--port-offset 1000`."

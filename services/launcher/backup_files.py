@@ -33,15 +33,15 @@ def check_target(file: Path) -> None:
         mode = file.lstat().st_mode
     except FileNotFoundError:
         if not file.parent.is_dir():
-            raise UsageError(f"There is no folder {file.parent}. Make it first, or name another FILE.") from None
+            raise UsageError(f"There is no folder {file.parent}. Create it first, or choose another FILE.") from None
         return
     except NotADirectoryError:
-        raise UsageError(f"{file.parent} is not a folder. Name another FILE.") from None
+        raise UsageError(f"{file.parent} is not a folder. Choose another FILE.") from None
     except OSError as error:
         raise ClusterError(f"No backup was written: {_describe_error(error, file)}.") from error
     if not stat.S_ISREG(mode):
         kind = next((name for is_kind, name in _KINDS if is_kind(mode)), "not a regular file")
-        raise UsageError(f"{file} is {kind}, and a backup can only replace a regular file. Name another FILE.")
+        raise UsageError(f"{file} is {kind}, and a backup can only replace a regular file. Choose another FILE.")
 
 
 def write_backup(file: Path, pieces: Iterable[bytes]) -> Backup:
@@ -76,7 +76,7 @@ def _write_temporary(temporary: Path, pieces: Iterable[bytes]) -> None:
 def describe_backup(backup: Backup) -> str:
     """Returns a one-line description of a backup."""
     head, taken = backup.head, time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(backup.head.taken_ms / 1000))
-    life = f", of life {backup.meta.configuration.life}" if backup.meta.configuration.life else ""
+    life = f", with the group identity {backup.meta.configuration.life}" if backup.meta.configuration.life else ""
     of_cluster = f" of the cluster {head.cluster}" if head.cluster else ""
     return (
         f"{backup.path}: group {head.group} at index {backup.meta.index}, {backup.end.size} bytes, taken {taken} "

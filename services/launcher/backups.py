@@ -41,8 +41,8 @@ ANSWER_BYTES_MAX = 4_096
 OFFLINE_NODE = "offline"
 #: Printed after the backup of a data directory.
 CAVEAT = (
-    "It is the state of one disk, not of the group: a write that only other nodes acknowledged is missing, and the "
-    "last entries may never have been acknowledged."
+    "This backup contains the state of one disk. It may lack writes that only other nodes acknowledged. Its last "
+    "entries may never have been acknowledged."
 )
 
 
@@ -96,7 +96,7 @@ def _download(address: tuple[str, int], path: str, access: Access) -> Iterator[b
         connection.request("GET", path, headers=access.headers)
         response = connection.getresponse()
         if response.status != 200:
-            raise ClusterError(f"{named} answered {response.status}: {_detail(response.read(ANSWER_BYTES_MAX))}")
+            raise ClusterError(f"{named} returned {response.status}: {_detail(response.read(ANSWER_BYTES_MAX))}")
         while piece := response.read(PIECE_BYTES):
             yield piece
     except http.client.HTTPException as error:
@@ -134,13 +134,13 @@ def back_up_disk(root: Path, group: str, file: Path, *, node: str = "") -> Backu
         with reading(folder) as contents:
             disk = load_disk(contents, name)
     if disk.is_empty:
-        raise ClusterError(f"{folder} holds no entry of the group {name}.")
+        raise ClusterError(f"{folder} contains no log entries of the group {name}.")
     return write_backup(file, _pieces(disk, recorded_node(folder) or node or OFFLINE_NODE))
 
 
 def _check_apart(file: Path, root: Path) -> None:
     if file.absolute().parent.resolve().is_relative_to(root.resolve()):
-        raise UsageError(f"{file} is inside {root}, which must not be changed. Name a FILE elsewhere.")
+        raise UsageError(f"{file} is inside {root}, which must not be changed. Choose a FILE outside it.")
 
 
 def _pieces(disk: "Disk", node: str) -> Iterator[bytes]:

@@ -44,8 +44,8 @@ class Calls:
         self._check(node, report.id, report.cluster)
         if not self._backend.is_own(node, report.data_dir):
             raise Conflict(
-                f"{join_address(*self.address(node))} is a copy of {node.id} that runs on {report.data_dir}, and not "
-                "the node of this home. End it, or move one of the two with `--port-offset`."
+                f"{join_address(*self.address(node))} is a copy of {node.id} that uses {report.data_dir}. It does "
+                "not belong to this MUFAKAT_HOME. Stop it, or move one of the two clusters with `--port-offset`."
             )
         return report
 
@@ -65,7 +65,7 @@ class Calls:
         """Verifies the node's identity, sends the request and returns the response body."""
         report = self.fetch_status(node)
         if isinstance(report, str):
-            raise ClusterError(f"{node.id} {report}. `mufakat status` shows which nodes run.")
+            raise ClusterError(f"{node.id} {report}. `mufakat status` shows which nodes are running.")
         return first_response([self.address(node)], path, body, access=self.access)
 
     def _check(self, node: Node, id: str, cluster: str | None) -> None:
@@ -73,9 +73,9 @@ class Calls:
         is_ours = cluster == ours or (cluster is None and not self._backend.reports_cluster_id(node))
         if not is_ours or id != node.id:
             raise Conflict(
-                f"{join_address(*self.address(node))} is {id or 'a node'} of {of_cluster(cluster)}, and not "
-                f"{node.id} of this one ({ours or 'without an id'}). End it, or move this cluster: `mufakat down`, "
-                "then `mufakat up --port-offset 1000`."
+                f"{join_address(*self.address(node))} is {id or 'a node'} of {of_cluster(cluster)}, not {node.id} of "
+                f"this cluster ({ours or 'without an id'}). Stop it, or move this cluster: `mufakat down`, then "
+                "`mufakat up --port-offset 1000`."
             )
 
 
@@ -90,5 +90,5 @@ def first_response(addresses: Sequence[tuple[str, int]], path: str, body: Any, *
         return answer
     if status in (NO_RESPONSE, UNTRUSTED):
         named = ", ".join(join_address(*address) for address in addresses)
-        raise ClusterError(f"None of {named or 'its nodes'} answers. `mufakat status` shows which nodes run.")
-    raise ClusterError(str(answer.get("detail") or f"A node answered {status}."))
+        raise ClusterError(f"None of {named or 'its nodes'} responds. `mufakat status` shows the running nodes.")
+    raise ClusterError(str(answer.get("detail") or f"A node returned status {status}."))

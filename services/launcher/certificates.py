@@ -59,10 +59,10 @@ def _load_authority(folder: Path) -> KeyPair | None:
     except FileNotFoundError:
         return None
     except (ValueError, TypeError) as error:
-        problem = f"The authority in {folder} (ca.pem, ca.key) cannot be read; name another folder."
+        problem = f"The CA in {folder} (ca.pem, ca.key) cannot be read; choose another folder."
         raise ClusterError(problem) from error
     if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
-        raise ClusterError(f"The authority in {folder} was not made by this command; name another folder.")
+        raise ClusterError(f"The CA in {folder} was not created by this command; choose another folder.")
     return KeyPair(certificate, key)
 
 

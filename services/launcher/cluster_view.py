@@ -85,7 +85,7 @@ def cluster_view_of(backend: Backend, group: str = "") -> ClusterView:
     processes = backend.processes()
     nodes = backend.topology.members(group) if group else backend.topology.nodes
     asked = tuple(node for node in nodes if processes[node.id].is_running)
-    reports: dict[str, NodeReport | str] = {node.id: "does not run" for node in nodes}
+    reports: dict[str, NodeReport | str] = {node.id: "is not running" for node in nodes}
     reports.update(calls.fetch_statuses(asked))
     views = _views(reports)
     unmanaged = _unmanaged_members(views, reports, {node.id for node in backend.topology.nodes})

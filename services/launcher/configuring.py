@@ -32,8 +32,8 @@ def show_settings(context: LauncherContext, *, as_json: bool) -> str:
     cluster = home.cluster()
     secret = HIDDEN if home.stored_secret() else "-"
     ours = [
-        (ID_VARIABLE, cluster.id if cluster else "-", "made once"),
-        (SECRET_VARIABLE, secret, "made once, or given"),
+        (ID_VARIABLE, cluster.id if cluster else "-", "generated once"),
+        (SECRET_VARIABLE, secret, "generated once, or set by you"),
         *rows(cluster or new_cluster()),
     ]
     if as_json:

@@ -135,8 +135,8 @@ class DockerBackend(Backend):
         container = self._containers().get(node.id)
         if container is None:
             raise ClusterError(
-                f"The container of {node.id} is gone; it was removed by other means. "
-                "`mufakat down` and `mufakat up` recreate it and keep its data."
+                f"The container of {node.id} was removed outside of mufakat. `mufakat down` and `mufakat up` "
+                "recreate it and keep its data."
             )
         return str(container["Id"])
 
@@ -148,18 +148,17 @@ class DockerBackend(Backend):
         existing = self._containers()
         if existing:
             raise Conflict(
-                f"Containers of the compose project {self._project!r} exist already "
-                f"({', '.join(sorted(existing))}) and were not started by this command. Remove them "
-                f"with `{' '.join(self._engine.compose)} -p {self._project} down` in docker/ first."
+                f"Containers of the compose project {self._project!r} already exist ({', '.join(sorted(existing))}) "
+                f"and were not started by this command. Remove them with `{' '.join(self._engine.compose)} -p "
+                f"{self._project} down` in docker/ first."
             )
         check_ports(self.publish, [(node.client_port, node) for node in self.topology.nodes])
         if prebuilt := self._environ.get(IMAGE_VARIABLE):
             ensure_image(prebuilt)
         elif self._compose("build"):
             raise ImageNotBuilt(
-                "The image could not be built; the lines above say why. If the base image cannot be "
-                "fetched, use a local one: MUFAKAT_BASE_IMAGE=NAME (Debian or alike, with "
-                "Python 3.11 and venv)."
+                "The image could not be built; the lines above say why. If the base image cannot be fetched, use a "
+                "local one: MUFAKAT_BASE_IMAGE=NAME (Debian or similar, with Python 3.11 and venv)."
             )
         self._check_volumes()
 

@@ -24,7 +24,7 @@ def reading_under(root: Path) -> Iterator[None]:
     try:
         yield
     except DataDirectoryInUse as error:
-        raise Conflict(f"A node runs on it: {error}. Stop it first.") from error
+        raise Conflict(f"A node is using this data: {error}. Stop it first.") from error
     except StorageError as error:
         raise ClusterError(f"{error}.") from error
     except OSError as error:
@@ -42,7 +42,7 @@ def found_in(root: Path) -> Found:
     found = data_directories(root)
     if found.groups:
         return found
-    problem = f"There is no log in {root} nor in the folder of a group in it."
+    problem = f"There is no log in {root} or in its group folders."
     if found.unused:
         problem += f" To inspect a folder that was moved aside, give its path: {quoted(found.unused)}."
     raise UsageError(problem)

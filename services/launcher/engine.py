@@ -59,7 +59,7 @@ class Engine:
     compose: tuple[str, ...]
 
     def describe(self) -> str:
-        return f"a Docker engine answers (version {self.version}, with `{' '.join(self.compose)}`)"
+        return f"a Docker engine is running (version {self.version}, with `{' '.join(self.compose)}`)"
 
 
 def _output(command: Sequence[str], timeout_seconds: float) -> str | None:
@@ -80,18 +80,18 @@ def _run(command: Sequence[str], timeout_seconds: float) -> "subprocess.Complete
 def detect_engine() -> Engine | str:
     """Returns the Docker engine, or the reason why Docker mode is unavailable (a clause that follows "because")."""
     if not (COMPOSE_FOLDER / "docker-compose.yml").is_file():
-        return "the compose files are not here (they come with the repository, not with the package)"
+        return "the compose files are missing (they come with the repository, not with the package)"
     if shutil.which("docker") is None:
         return "there is no `docker` command"
     version = _output(("docker", "version", "--format", "{{.Server.Version}}"), DETECT_TIMEOUT_SECONDS)
     if not version:
-        return "no Docker engine answers"
+        return "no Docker engine responds"
     if _output(("docker", "compose", "version", "--short"), DETECT_TIMEOUT_SECONDS):
         return Engine(version, ("docker", "compose"))
     # Skip the version check: `docker-compose version` takes many seconds on a busy host.
     if shutil.which("docker-compose"):
         return Engine(version, ("docker-compose",))
-    return "a Docker engine answers but there is neither `docker compose` nor `docker-compose`"
+    return "a Docker engine is running, but neither `docker compose` nor `docker-compose` is installed"
 
 
 def call_docker(*arguments: str, with_errors: bool = False) -> str:
@@ -102,8 +102,8 @@ def call_docker(*arguments: str, with_errors: bool = False) -> str:
         raise ClusterError(f"`docker` cannot be run: {error}.") from error
     except subprocess.TimeoutExpired:
         raise ClusterError(
-            f"`docker {arguments[0]}` did not end within {CALL_TIMEOUT_SECONDS:.0f} s. Is the engine "
-            "healthy? Check with `docker info`."
+            f"`docker {arguments[0]}` did not finish within {CALL_TIMEOUT_SECONDS:.0f} s. Is the engine healthy? "
+            "Check with `docker info`."
         ) from None
     if done.returncode:
         last_line = (done.stderr.strip() or done.stdout.strip() or "no output").splitlines()[-1]
@@ -195,7 +195,7 @@ def _print_end(log_path: Path) -> None:
     shown = [line for line in lines if line.strip()][-FAILURE_LINES:]
     for line in shown or ("(no output)",):
         print(f"  {line}", file=sys.stderr)
-    print(f"These are its last lines; {log_path} has all of them.", file=sys.stderr, flush=True)
+    print(f"These are the last lines of the output; see {log_path} for all of it.", file=sys.stderr, flush=True)
 
 
 def ensure_image(name: str) -> None:
@@ -207,8 +207,8 @@ def ensure_image(name: str) -> None:
             call_docker("pull", "--quiet", name)
         except ClusterError as error:
             raise ClusterError(
-                f"The image {name} is not here ({IMAGE_VARIABLE}), and could not be fetched: {error} Load it with "
-                f"`docker load`, or unset {IMAGE_VARIABLE} to build one."
+                f"The image {name} ({IMAGE_VARIABLE}) is not on this host, and could not be pulled: {error} Load it "
+                f"with `docker load`, or unset {IMAGE_VARIABLE} to build one."
             ) from error
 
 

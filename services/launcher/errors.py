@@ -22,13 +22,13 @@ __all__ = ["ClusterError", "Conflict", "NoCluster", "UsageError", "format_os_err
 
 #: Advice for the user, by errno.
 _ADVICE = {
-    errno.EACCES: "Run the command as the user who owns it, or name another folder with MUFAKAT_HOME",
+    errno.EACCES: "Run the command as the user who owns it, or choose another folder with MUFAKAT_HOME",
     errno.EPERM: "It is protected or belongs to another user (see `ls -ld`, `lsattr`)",
-    errno.EROFS: "Make the file system writable, or name another folder with MUFAKAT_HOME",
+    errno.EROFS: "Make the file system writable, or choose another folder with MUFAKAT_HOME",
     errno.ENOSPC: "Free some space, then try again",
     errno.EDQUOT: "Free some space, then try again",
     errno.ENOTDIR: "A part of that path is a file; set MUFAKAT_HOME to a folder",
-    errno.EISDIR: "A folder is where a file should be",
+    errno.EISDIR: "A file is expected there, but it is a folder",
     errno.EEXIST: "It is not a folder, or it is a broken link; move it away",
     errno.ENOTEMPTY: "A file was created there in the meantime; try again",
     errno.EMFILE: "Raise the limit of open files (`ulimit -n`)",

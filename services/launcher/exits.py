@@ -65,8 +65,8 @@ def process_exit(data_dir: Path, seen: LockState, log: Sequence[str]) -> Exit | 
         return crash
     if seen.was_starting:
         # Such a process has not written a record, but it may have logged an error.
-        return Exit(f"it did not finish its start; {_last_words(log)}")
-    return Exit(run.likely_reason() if run else "it recorded no reason, as after SIGKILL or a restart of the host")
+        return Exit(f"it did not finish starting; {_last_words(log)}")
+    return Exit(run.likely_reason() if run else "it recorded no reason; possibly SIGKILL or a host restart")
 
 
 def container_exit(state: Mapping[str, Any], log: Sequence[str]) -> Exit:

@@ -263,11 +263,11 @@ class Home:
         if running:
             named = ", ".join(str(folder.relative_to(self.root)) for folder in running)
             return (
-                f"No cluster is recorded as up in {self.root}, but nodes run there ({named}). `mufakat down` ends "
-                "them, `mufakat up` starts them again."
+                f"No cluster is recorded as up in {self.root}, but nodes are running there ({named}). `mufakat down` "
+                "stops them, and `mufakat up` starts them again."
             )
         return (
-            f"No cluster is up in {self.root}. Start one with `mufakat up`; if yours lives elsewhere, set "
+            f"No cluster is up in {self.root}. Start one with `mufakat up`. If your cluster is in another place, set "
             "MUFAKAT_HOME to its folder."
         )
 
@@ -289,8 +289,8 @@ class Home:
             return kept or self.save_secret(secrets.token_urlsafe(32))
         if kept:
             raise Conflict(
-                f"MUFAKAT_CLUSTER_SECRET in this shell's environment is not the secret that this cluster uses (in "
-                f"{self._secret_path}). Unset it; or, while the cluster is down, change the cluster's with "
+                "MUFAKAT_CLUSTER_SECRET in this shell's environment is not the secret that this cluster uses (in "
+                f"{self._secret_path}). Unset it, or stop the cluster and change its secret with "
                 "`mufakat config set MUFAKAT_CLUSTER_SECRET`."
             )
         return self.save_secret(given)

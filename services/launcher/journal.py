@@ -43,9 +43,9 @@ class Restoring:
 
     def __str__(self) -> str:
         return (
-            f"A restore of the group {self.group} into the {self.topology} topology was interrupted. "
-            f"`mufakat restore {shlex.quote(self.file)} --topology {self.topology}` finishes it, with the file as it "
-            "was; `mufakat restore --abandon` gives it up."
+            f"A restore of the group {self.group} into the {self.topology} topology was interrupted. To finish it, "
+            f"run `mufakat restore {shlex.quote(self.file)} --topology {self.topology}` with the unchanged file. To "
+            "abandon it, run `mufakat restore --abandon`."
         )
 
 
@@ -76,8 +76,8 @@ def read_journal(home_root: Path) -> Restoring | None:
         return None
     except (OSError, ValueError, TypeError, AttributeError) as error:
         raise ClusterError(
-            f"{path} says that a restore was interrupted, and cannot be read. Move away the folders of the group "
-            "that it was restoring, on every node, then delete the file."
+            f"A restore was interrupted, and its journal {path} cannot be read. On every node, move away the folder "
+            "of the group that was being restored. Then delete the journal."
         ) from error
     return restoring
 

@@ -99,7 +99,7 @@ class LauncherContext:
             self.home.keep(settled)
         if cluster.state != DOWN and not self.home.stored_secret() and self.backend(cluster).is_running():
             raise ClusterError(
-                f"The secret of this cluster is gone from {self.home.root}, and nodes run that use it. "
+                f"The secret of this cluster is missing from {self.home.root}, but running nodes still use it. "
                 "Restore `cluster_secret`, or run `mufakat down` and `mufakat up` to create a new secret."
             )
         self.home.cluster_secret(self.environ)
@@ -188,7 +188,7 @@ def _prepared(context: LauncherContext, cluster: Cluster, request: Request, mode
     except ImageNotBuilt as error:
         if request.mode or cluster.record:
             raise
-        echo(f"{error}\nMode: local after all, because the image could not be built.")
+        echo(f"{error}\nMode: falling back to local, because the image could not be built.")
         return _prepared(context, cluster, replace(request, mode="local"), "local")
     backend.cluster = with_free_redis_ports(backend.cluster, backend.host)
     return backend
@@ -255,34 +255,34 @@ def _up_running(context: LauncherContext, cluster: Cluster, request: Request) ->
     wanted = request.record(record, request.mode or record.mode)
     if wanted != record:
         raise Conflict(
-            f"A cluster is up already: {record}; you asked for {wanted}. Take it "
-            "down first with `mufakat down` (`make down`)."
+            f"A cluster is already up: {record}; you asked for {wanted}. Stop it first with `mufakat down` "
+            "(`make down`)."
         )
     backend = context.backend(cluster)
     wait_for_shutdown(backend, backend.topology.nodes)
     processes = backend.processes()
     missing = [node_id for node_id, process in processes.items() if not process.is_running]
     if not missing:
-        echo(f"The cluster is up already ({record}).")
+        echo(f"The cluster is already up ({record}).")
         if cluster.state != UP:
             context.home.keep(replace(cluster, state=UP))
     elif cluster.state == STARTING or len(missing) == len(processes):
         if cluster.state == STARTING:
             echo(f"The last `up` did not finish ({record}). Resuming it.")
         else:
-            echo(f"The cluster was up before ({record}) and no node runs. Starting them all.")
+            echo(f"The cluster was up before ({record}) but no node is running. Starting all nodes.")
         if backend.mode == "local":
             backend.prepare()
         if len(missing) == len(processes):
             backend.cluster = with_free_redis_ports(backend.cluster, backend.host)
         _start(context.home, backend)
     elif set(missing) <= (removed := {each.node.id for each in cluster_view_of(backend).nodes if each.is_removed}):
-        echo(f"The cluster is up already ({record}). {', '.join(sorted(removed))} is no longer a member.")
+        echo(f"The cluster is already up ({record}). {', '.join(sorted(removed))} is no longer a member.")
     else:
         states = ", ".join(f"{node_id} ({processes[node_id].state})" for node_id in missing)
         raise Conflict(
-            f"The cluster is half up ({record}): {states}. `mufakat start "
-            f"{' '.join(missing)}` starts what is missing, `mufakat down` ends the rest."
+            f"Only some nodes are running ({record}): {states}. `mufakat start {' '.join(missing)}` starts the "
+            "missing nodes, and `mufakat down` stops the cluster."
         )
     return backend
 
@@ -298,7 +298,7 @@ def down(context: LauncherContext, *, wipe: bool) -> None:
         except ClusterError as error:
             end_unknown(home, context.environ)
             raise ClusterError(
-                f"No process of a node runs here now, but {home.cluster_path} cannot be read: it is damaged, or from "
+                f"No node is running here now, but {home.cluster_path} cannot be read: it is damaged, or from "
                 "another version of mufakat. Delete it: the cluster's settings are lost, but the data is kept."
             ) from error
         if cluster is None or cluster.record is None:
@@ -320,7 +320,7 @@ def down(context: LauncherContext, *, wipe: bool) -> None:
         if wipe:
             backend.wipe()
             _forget(home, cluster, backend)
-    state = "was down already" if was_down else "is down"
+    state = "was already down" if was_down else "is down"
     echo(f"The cluster {state} ({cluster.record}). Its data is {'deleted' if wipe else 'kept'}.")
     for node in cluster.added_here() if wipe else ():
         if node.data_dir and Path(node.data_dir).exists():
@@ -350,7 +350,7 @@ def end_unknown(home: Home, environ: Mapping[str, str]) -> list[str]:
     cluster = replace(new_cluster(), record=Record("local", next(iter(TOPOLOGIES))))
     ended = LocalBackend(home, cluster, environ=environ).end_leftovers()
     for name in ended:
-        echo(f"{name} ran here and was stopped.")
+        echo(f"{name} was still running and was stopped.")
     return ended
 
 

@@ -128,7 +128,7 @@ class LocalBackend(Backend):
             lock = _reserved(self.data_dir(node))
         except DataDirectoryInUse as error:
             raise Conflict(
-                f"{node.id} runs already: {self.data_dir(node)} is locked by its process or by another command."
+                f"{node.id} is already running: {self.data_dir(node)} is locked by its process or by another command."
             ) from error
         except OSError as error:
             raise ClusterError(f"{node.id} cannot be started: {format_os_error(error)}") from error
@@ -246,7 +246,7 @@ class LocalBackend(Backend):
     def _holder(self, node: Node) -> Process | None:
         if node not in self.topology.nodes and not node.data_dir:
             raise ClusterError(
-                f"{node.id} was not started from here, and nothing is known of its process. End it where it runs."
+                f"{node.id} was not started from here, so its process is unknown. Stop it on its own host."
             )
         return holder(self.data_dir(node))
 

@@ -71,15 +71,15 @@ def add_member(context: LauncherContext, target: Target, node_id: str, address: 
     if address:
         health = ask_health(*address_of(address))
         if not isinstance(health, str) and health[0] != node_id:
-            echo(f"Note: {health[0]} of {of_cluster(health[1])} answers at {address}, and not {node_id}.")
+            echo(f"Note: {health[0]} of {of_cluster(health[1])} responds at {address} instead of {node_id}.")
     if not target.address:
         _check_hosts_group(context, target, node_id)
     if not address:
         address = _start_locally(context, target, node_id)
     if _change(context, target, node_id, "add", address=join_address(*address_of(address))):
-        echo(f"{node_id} was added: a learner now, a voter once it has caught up.")
+        echo(f"{node_id} was added as a learner. It becomes a voter when it has caught up.")
     else:
-        echo(f"{node_id} is a member already, at {address}.")
+        echo(f"{node_id} is already a member, at {address}.")
     if not target.address:
         _adopt(context, node_id)
 
@@ -131,7 +131,7 @@ def scale(context: LauncherContext, group: str, count: int) -> None:
         else:
             added = [node_id for node_id in ids if node_id in backend.topology.added]
             if not added:
-                raise ClusterError(f"The nodes of {group} beyond {count} were not added here: `mufakat member list`.")
+                raise ClusterError(f"The extra nodes of {group} were not added here. See `mufakat member list`.")
             remove_member(context, target, added[-1])
             backend = context.require_backend()
     for node_id in ids:
@@ -187,7 +187,7 @@ def _start_locally(context: LauncherContext, target: Target, node_id: str) -> st
     """Starts a node with this id on this host, on the next free port. Returns its address."""
     home = context.home
     if target.address:
-        raise UsageError(f"Where is {node_id}? `mufakat member add {node_id} HOST:PORT`.")
+        raise UsageError(f"Specify the address of {node_id}: `mufakat member add {node_id} HOST:PORT`.")
     home.require_cluster()
     with home.exclusive():
         cluster = context.settled(home.require_cluster())
@@ -226,7 +226,7 @@ def _new_node(backend: Backend, group: str | None, node_id: str) -> Node:
         ports = _ports(backend, node)
         if not taken.intersection(ports) and all(is_port_free(backend.host, each) for each in ports):
             return node
-    raise Conflict(f"There is no free port for {node_id} above those of {', '.join(hosted)}.")
+    raise Conflict(f"There is no free port for {node_id} above the ports of {', '.join(hosted)}.")
 
 
 def _ports(backend: Backend, node: Node) -> tuple[int, ...]:

@@ -39,11 +39,11 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
             process = backend.process_of(node)
             if node in hanging:
                 echo(
-                    f"{node.id} runs{_pid(process)} but does not respond yet. It may be reading its log "
-                    f"(`mufakat logs {node.id}`); if it hangs, end it with `mufakat kill {node.id}`."
+                    f"{node.id} is running{_pid(process)} but does not respond yet. It may be reading its log "
+                    f"(`mufakat logs {node.id}`); if it hangs, stop it with `mufakat kill {node.id}`."
                 )
             elif process.is_running:
-                echo(f"{node.id} runs already{_pid(process)}.")
+                echo(f"{node.id} is already running{_pid(process)}.")
             else:
                 missing.append(node)
         if backend.cluster.state == DOWN and missing:
@@ -52,7 +52,7 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
             backend.start(node)
     for node in missing:
         wait_live(backend, node)
-        echo(f"{node.id} runs{_pid(backend.process_of(node))} and answers on {backend.host}:{node.client_port}.")
+        echo(f"{node.id} is running{_pid(backend.process_of(node))} on {backend.host}:{node.client_port}.")
     reports = Calls(backend).fetch_statuses(tuple(missing)).values()
     if any(not isinstance(report, str) and report.needed_releases for report in reports):
         echo(cluster_view_of(backend).too_old(node_ids))
@@ -94,7 +94,7 @@ def _end_nodes(context: LauncherContext, node_ids: Sequence[str], *, is_kill: bo
             late = backend.stop(*running)
         for node in nodes:
             if node not in running:
-                echo(f"{node.id} does not run ({processes[node.id].state}).")
+                echo(f"{node.id} is not running ({processes[node.id].state}).")
                 continue
             ended = "did not stop in time and was killed" if node.id in late else "was stopped"
             echo(f"{node.id} {'was killed' if is_kill else ended}. {_restart_hint(backend, node)}")
@@ -133,10 +133,10 @@ def kill_leader(context: LauncherContext, group: str, *, is_forced: bool = False
     with context.home.exclusive():
         killed_at = time.monotonic()
         backend.kill(member.node)
-    echo(f"{leader_id}{_pid(member.process)} led {group} at term {led.term} and was killed.")
+    echo(f"{leader_id}{_pid(member.process)} was the leader of {group} in term {led.term} and was killed.")
     new_id, leading = _newer_leader(backend, group, led.term)
     seconds = time.monotonic() - killed_at
-    echo(f"{new_id} leads {group} now at term {leading.term}, {seconds:.2f} s after the kill.")
+    echo(f"{new_id} is now the leader of {group} in term {leading.term}, {seconds:.2f} s after the kill.")
     echo(_restart_hint(backend, member.node))
 
 
@@ -147,8 +147,8 @@ def _newer_leader(backend: Backend, group: str, old_term: int) -> tuple[str, Gro
         if leading and leading[1].term > old_term:
             return leading
     raise ClusterError(
-        f"No new leader of {group} within {NEW_LEADER_SECONDS_MAX:.0f} s. A majority of its nodes must run: "
-        "`mufakat status`."
+        f"No new leader of {group} within {NEW_LEADER_SECONDS_MAX:.0f} s. A majority of its nodes must be running; "
+        "see `mufakat status`."
     )
 
 

@@ -80,7 +80,7 @@ def ask_health(host: str, port: int) -> tuple[str, str | None] | str:
     if status == NO_RESPONSE:
         return "does not answer"
     if status != 200 or not answer:
-        return f"answers {status} to /health: another program, or another version of mufakat"
+        return f"returns {status} for /health: it is another program, or another version of mufakat"
     return str(answer.get("id", "")), answer.get("cluster") or None
 
 
@@ -96,10 +96,10 @@ def ask_status(host: str, port: int, access: Access = PUBLIC) -> NodeReport | st
     if status == UNTRUSTED:
         return "has a certificate that is not trusted here: set MUFAKAT_TLS_CA to its CA file"
     if status in (401, 403):
-        return "does not know the admin token of this cluster"
+        return "rejects the admin token of this cluster"
     if status != 200 or "groups" not in answer:
-        return f"answers {status} to /status: another program, or another version of mufakat"
+        return f"returns {status} for /status: it is another program, or another version of mufakat"
     try:
         return convert(answer, NodeReport)
     except ValidationError:
-        return "sends an unreadable /status response: another version of mufakat"
+        return "sends an unreadable /status response: it runs another version of mufakat"

@@ -93,8 +93,8 @@ def holder(data_dir: Path) -> Process | None:
             return found
         if time.monotonic() > until:
             raise TimeoutError(
-                f"A process holds {data_dir} but cannot be identified. "
-                f"`fuser {shlex.quote(str(data_dir / PROCESS_NAME))}` names it; end it by hand"
+                f"An unknown process has locked {data_dir}. Find it with "
+                f"`fuser {shlex.quote(str(data_dir / PROCESS_NAME))}`, and stop it manually"
             )
         time.sleep(POLL_SECONDS)
     return None
@@ -180,7 +180,7 @@ def wait_exited(processes: Sequence[Process]) -> None:
     until = time.monotonic() + KILL_SECONDS_MAX
     for process in processes:
         if not process.wait_end(max(0.0, until - time.monotonic())):
-            raise TimeoutError(f"Process {process.pid} was killed but does not end; it hangs in the system")
+            raise TimeoutError(f"Process {process.pid} did not exit after SIGKILL; it may be blocked on I/O")
 
 
 def is_port_free(host: str, port: int) -> bool:

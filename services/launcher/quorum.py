@@ -30,7 +30,7 @@ def confirm_outage(view: ClusterView, node_ids: Collection[str]) -> None:
             raise KeyboardInterrupt from None
         is_agreed = False
     if not is_agreed:
-        raise ClusterError("Nothing was changed. `--force` skips the question.")
+        raise ClusterError("Nothing was changed. `--force` skips the confirmation.")
 
 
 def outages(view: ClusterView, node_ids: Collection[str]) -> list[str]:
@@ -48,7 +48,7 @@ def outages(view: ClusterView, node_ids: Collection[str]) -> list[str]:
         if ending and left < needed <= len(running):
             missing = [f"{each.node.id} {_absence(each)}" for each in voters if each.node.id not in working]
             few = f"only {left}" if left else "none"
-            why = f"without {', '.join(ending)}, {few} of {len(voters)} voters would work"
+            why = f"without {', '.join(ending)}, {few} of {len(voters)} voters would be available"
             found.setdefault(f"{why} ({', '.join(missing)})" if missing else why, []).append(f"`{group}`")
     return [f"{', '.join(groups)} will reject all requests: {why}." for why, groups in found.items()]
 

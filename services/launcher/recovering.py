@@ -80,15 +80,15 @@ def _finish(root: Path, group: str) -> list[str]:
         folders = [root / name for name in sorted(names)]
     finished = [folder.name for folder in folders if group in ("", folder.name) and finish_recovery(folder)]
     for name in finished:
-        echo(f"{name}: a recovery was interrupted, and is finished now.")
+        echo(f"{name}: the interrupted recovery is now finished.")
     return finished
 
 
 def _check_name(group: str, folder: Path) -> None:
     if folder.absolute().name != group:
         raise UsageError(
-            f"No node opens {folder}: the folder of the group {group} has to be called {group}, in the data "
-            "directory of its node. Give it this name first."
+            f"A node would not use {folder}. The folder of the group {group} must be named {group} and be in the "
+            "node's data directory. Rename it first."
         )
 
 
@@ -96,7 +96,7 @@ def _load(group: str, folder: Path, given: str) -> GroupDisk:
     """Loads one group from disk. Raises StorageError or OSError if it cannot be read."""
     disk = load_disk(read_directory(folder), group)
     if disk.is_empty:
-        raise ClusterError(f"{folder} holds no entry of the group {group}: there is nothing to recover.")
+        raise ClusterError(f"{folder} contains no log entries of the group {group}: there is nothing to recover.")
     return GroupDisk(disk, _disk_owner(folder, disk.meta.configuration, given))
 
 
@@ -105,7 +105,7 @@ def _disk_owner(folder: Path, configuration: Configuration, given: str) -> str:
     members = configuration.members
     recorded = recorded_node(folder)
     if recorded and given not in ("", recorded):
-        raise UsageError(f"{folder} is the disk of {recorded}, as its node has recorded. Leave `--id` out.")
+        raise UsageError(f"{folder} records that it belongs to {recorded}. Omit `--id`.")
     where = folder.absolute().parent
     by_path = where.parent.name if where.name == "data" and where.parent.name in members else ""
     node = recorded or given or by_path
@@ -126,11 +126,11 @@ def _print_summary(found: GroupDisk) -> bool:
     learners = f", learners {', '.join(meta.configuration.learners)}" if meta.configuration.learners else ""
     echo(
         f"{disk.group}: {disk.directory}, the disk of {found.node}: up to index {meta.index} of term {meta.term}, "
-        f"last written {written}; voters {', '.join(meta.configuration.voters) or 'not known'}{learners}; life "
-        f"{described_life(meta.configuration.life)}."
+        f"last written {written}; voters {', '.join(meta.configuration.voters) or 'not known'}{learners}; group "
+        f"identity {described_life(meta.configuration.life)}."
     )
     if is_alone(disk, found.node):
-        echo(f"{disk.group}: {found.node} is its only member already. Nothing has to be recovered.")
+        echo(f"{disk.group}: {found.node} is already its only member. No recovery is needed.")
         return False
     return True
 
@@ -144,7 +144,7 @@ def _apply(found: list[GroupDisk]) -> None:
             raise ClusterError(
                 f"The recovery of {where} failed: {reason(error)}. Repeat the command to resume it."
             ) from error
-        echo(f"{recovery.disk.group}: recovered, as life {recovery.life}. The former disk is kept in {aside}.")
+        echo(f"{recovery.disk.group}: recovered with the group identity {recovery.life}. The old data is in {aside}.")
 
 
 def _print_next_steps(found: list[GroupDisk]) -> None:

@@ -51,19 +51,19 @@ def with_free_redis_ports(cluster: Cluster, host: str) -> Cluster:
     others = {port: node.id for node in nodes for port in (node.client_port, topology.peer_port(node))}
     for port in ports:
         if port in others or not 1 <= port <= PORT_MAX:
-            why = f"is a port of {others[port]} already" if port in others else f"is not from 1 to {PORT_MAX}"
+            why = f"is already a port of {others[port]}" if port in others else f"is not from 1 to {PORT_MAX}"
             raise UsageError(
-                f"{REDIS_VARIABLE}: {port} {why}. It names the first node's port for Redis's clients, and the "
-                "others' follow: `mufakat config set redis-port=7000`."
+                f"{REDIS_VARIABLE}: {port} {why}. This setting is the Redis port of the first node, and the other "
+                "nodes' ports are derived from it. Example: `mufakat config set redis-port=7000`."
             )
     taken = [port for port in ports if not is_port_free(host, port)]
     if taken:
         named, connection = ", ".join(map(str, taken)), CONNECTIONS.get(occupant(taken[0]))
-        problem = f"another program has port {named} on {host}"
+        problem = f"another program uses port {named} on {host}"
         if connection:
             problem = f"port {named} on {host} is taken by {connection}"
         echo(
-            f"Note: {problem}, so this cluster starts without ports for Redis's clients. "
+            f"Note: {problem}, so this cluster starts without ports for Redis clients. "
             "`mufakat config set redis-port=7000` selects other ports, and 0 disables them."
         )
     return replace(cluster, is_without_redis=bool(taken))

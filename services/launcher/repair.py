@@ -56,7 +56,7 @@ def repair_node(context: LauncherContext, node_id: str) -> None:
     wait_live(backend, node)
     seconds, _ = wait_ready(backend, [node], timeout_seconds=VOTES_SECONDS_MAX)
     seconds += wait_votes(backend, node_id, list(problems))
-    echo(f"{node_id} has its data back from the others and votes again ({seconds:.1f} s).")
+    echo(f"{node_id} has copied its data from the other nodes and is a voter again ({seconds:.1f} s).")
 
 
 def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember:
@@ -77,10 +77,10 @@ def _healthy_voter(backend: Backend, damaged: Node, group: str) -> ClusterMember
     if len(ready) < needed:
         named = ", ".join(member.node.id for member in voters)
         raise ClusterError(
-            f"Only {len(ready)} of the {len(voters)} voters of {group} ({named}) are ready and {needed} are needed, "
-            f"without {damaged.id}, to be sure that they hold all that was acknowledged. Start or repair the others "
-            "first. If a majority is lost for good: `mufakat recover` makes a group out of one disk, `mufakat "
-            "restore` starts again from a backup."
+            f"Only {len(ready)} of the {len(voters)} voters of {group} ({named}) are ready. The repair needs "
+            f"{needed}, not counting {damaged.id}, so that no acknowledged write is lost. Start or repair the others "
+            "first. If a majority is permanently lost, use `mufakat recover` to rebuild the group from one disk, or "
+            "`mufakat restore` with a backup."
         )
     return ready[0]
 

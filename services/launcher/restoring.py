@@ -78,14 +78,14 @@ def restore_cluster(home: Home, file: Path, topology_name: str = "") -> None:
         remove_journal(home.root)
     echo(describe_backup(group.backup))
     if pending:
-        echo(f"This restore was interrupted before and is finished now, as life {group.life}.")
+        echo(f"The interrupted restore is now finished, with the group identity {group.life}.")
     echo(
         f"Restored on {', '.join(folders)}. Start the cluster: `mufakat up --mode local --topology {topology_name}`."
     )
     cluster = home.cluster()
     later = cluster.added.get(topology_name, ()) if cluster else ()
     if added := [node.id for node in later if name in node.groups]:
-        echo(f"The group has its initial members again. `mufakat member add` brings back {', '.join(added)}.")
+        echo(f"The group has its initial members again. Add {', '.join(added)} again with `mufakat member add`.")
 
 
 def _topology(home: Home, name: str) -> Topology:
@@ -109,7 +109,7 @@ def abandon_restore(home: Home) -> None:
         pending = read_journal(home.root)
         if pending is None:
             remove_temporary_folders(home.root)
-            echo("No restore is unfinished. Nothing was removed.")
+            echo("There is no interrupted restore. Nothing was removed.")
             return
         published = {}
         with reading_under(home.root):
@@ -121,8 +121,8 @@ def abandon_restore(home: Home) -> None:
             started = [id for id, folder in published.items() if was_started(folder)]
             if started:
                 raise Conflict(
-                    f"It cannot be given up: {', '.join(started)} has started on what was restored, and may have "
-                    f"acknowledged writes since. {pending}"
+                    f"The restore cannot be abandoned: {', '.join(started)} has already started with the restored "
+                    f"data, and may have acknowledged writes. {pending}"
                 )
             for folder in map(real, published.values()):
                 # Rename the folder before deleting it, so that no node uses a partly deleted folder. Then create an
@@ -133,13 +133,13 @@ def abandon_restore(home: Home) -> None:
                 folder.mkdir(mode=0o700)
             remove_temporary_folders(home.root)
             remove_journal(home.root)
-    removed = f"What it had written on {', '.join(published)} is removed" if published else "It had written nothing"
-    echo(f"The restore of the group {pending.group} is given up. {removed}.")
+    removed = f"Its data on {', '.join(published)} was removed" if published else "It had written nothing"
+    echo(f"The restore of the group {pending.group} was abandoned. {removed}.")
 
 
 def _check_down(home: Home) -> None:
     if home.record() is not None:
-        raise Conflict("A cluster is up. Take it down first: `mufakat down`.")
+        raise Conflict("A cluster is up. Stop it first: `mufakat down`.")
 
 
 def _pending_restore(home: Home, file: Path, topology: str) -> tuple[str, Restoring | None]:
@@ -164,8 +164,8 @@ def _load_again(file: Path, pending: Restoring | None, published: Sequence[Path]
         # Do not resume an old restore. It derives the next fencing token and message id from the time when it began.
         # If another restore has run since then, clients may already have received these tokens and ids.
         raise Conflict(
-            f"A restore of the group {pending.group} was interrupted, and that is more than a day ago: it has to "
-            "start again. `mufakat restore --abandon` gives it up; then restore."
+            f"A restore of the group {pending.group} was interrupted more than a day ago, so it cannot be resumed. "
+            "Run `mufakat restore --abandon`, then restore again."
         )
     return _load(file, pending.life, has_begun=has_begun)
 
@@ -187,7 +187,7 @@ def restore_node(file: Path, data_dir: Path, cluster: str, *, life: str = "") ->
     _check_empty([] if is_empty(folder) else [folder])
     _write(group, [folder], voters)
     echo(describe_backup(group.backup))
-    echo(f"Restored into {folder} with the members {', '.join(voters)}, as life {group.life}.")
+    echo(f"Restored into {folder} with the members {', '.join(voters)} and the group identity {group.life}.")
     if not life and len(voters) > 1:
         echo(f"Repeat this on the other nodes with `--life {group.life}` before you start any node.")
 
@@ -202,7 +202,7 @@ def _using(file: Path) -> Iterator[None]:
     """Converts an error from reading the backup to a CLI error."""
     if not file.is_file():
         # Reading a pipe, for example, could block forever.
-        raise UsageError(f"{file} is not a regular file. Name the file of a backup.")
+        raise UsageError(f"{file} is not a regular file. Specify a backup file.")
     try:
         with reading_under(file):
             yield
@@ -232,6 +232,6 @@ def _write(
 def _check_empty(filled: Sequence[Path]) -> None:
     if filled:
         raise Conflict(
-            f"A backup is restored into an empty cluster only, and there is data in "
+            "A backup can only be restored into an empty cluster, but there is data in "
             f"{', '.join(map(str, filled))}. If it is not needed, move it away or delete it first."
         )

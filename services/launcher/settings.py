@@ -103,7 +103,7 @@ def assigned(assignments: Sequence[str], environ: Mapping[str, str]) -> dict[str
         name, equals, text = assignment.partition("=")
         variable = full_name(name)
         if variable in OWN_VARIABLES:
-            raise UsageError(f"{variable} cannot be set for a cluster: each of its nodes has its own.")
+            raise UsageError(f"{variable} cannot be set for a cluster: each node has its own value.")
         if variable not in SHARED and variable not in (ID_VARIABLE, SECRET_VARIABLE):
             near = setting_near(variable, SHARED)
             hint = f"Do you mean {near[0]}?" if near else "`mufakat config show` lists them."
@@ -164,7 +164,7 @@ def _check(settings: Mapping[str, str]) -> None:
         raise UsageError(f"{error}.") from error
     if tokens and not any(each.role == "admin" and not each.is_limited for each in tokens):
         raise UsageError(
-            "MUFAKAT_AUTH_TOKENS: one must be admin:token without a prefix, because the cluster commands need it."
+            "MUFAKAT_AUTH_TOKENS: the cluster commands need one admin:token without a prefix."
         )
 
 
@@ -194,8 +194,8 @@ def _conflict_message(
         )
     if given_id and given_id != cluster.id:
         lines.append(f"{ID_VARIABLE} is {given_id} in this shell's environment, but {cluster.id} in {path}.")
-    advice = "Unset it to use the cluster's"
+    advice = "Unset it to use the cluster's value"
     if differing:
         one = shlex.quote(differing[0])
-        advice += f", or change the cluster's on purpose: `mufakat config set {one}` takes it from the environment"
+        advice += f", or run `mufakat config set {one}` to save the shell's value for the cluster"
     return "\n".join([*lines, f"{advice}."])

@@ -124,7 +124,7 @@ def _remarks(backend: Backend, view: ClusterView) -> list[str]:
         reasons = {group: why for group, why in reasons.items() if group not in too_new}
         remarks += [f"{member.node.id}{', ' + group if group else ''}: {why}" for group, why in reasons.items()]
         if member.is_removed and member.process.is_running:
-            remarks.append(f"{member.node.id} is no longer a member; `mufakat stop {member.node.id}` ends it.")
+            remarks.append(f"{member.node.id} is no longer a member; `mufakat stop {member.node.id}` stops it.")
         if ended := _exit(backend, member):
             remarks.append(f"{member.node.id} {ended}")
         if member.process.problem:
@@ -154,7 +154,7 @@ def release_remarks(backend: Backend, view: ClusterView) -> list[str]:
     versions = _versions(view)
     remarks = [note] if (note := differing(versions)) else []
     if backend.mode == "local" and {*versions.values()} - {VERSION}:
-        remarks.append(f"This program is {VERSION}. Each node will run this version after its next start.")
+        remarks.append(f"This program has version {VERSION}. Each node will run this version after its next start.")
     return remarks
 
 
@@ -174,7 +174,7 @@ def version_remarks(view: ClusterView) -> list[str]:
         behind = [node_id for node_id, report in reports.items() if report is None or report.known < newest]
         if version < newest and behind:
             remarks.append(
-                f"{group}: the log stays at version {version} until all members know version {newest}; "
+                f"{group}: the log stays at version {version} until all members support version {newest}; "
                 f"{', '.join(behind)} {'does' if len(behind) == 1 else 'do'} not report it."
             )
     return remarks

@@ -13,7 +13,7 @@ SCRIPT = r"""#!/bin/sh
 # Stops the Mufakat nodes that run in this folder, and keeps their data. It needs no installed package.
 cd "$(dirname "$0")" || exit 1
 
-# A recorded pid may be reused, or come from a copy of this folder. Only the real node has this very file open.
+# A recorded pid may be reused, or come from a copy of this folder. Only the real node has this exact file open.
 is_node() {
     if [ -d /proc/self/fd ]; then
         for open in /proc/"$1"/fd/*; do
@@ -44,12 +44,12 @@ while signal_all 0 ""; do
     if [ $waited -eq GRACE ]; then
         signal_all KILL "did not stop in time and was killed"
     elif [ $waited -gt $((2 * GRACE)) ]; then
-        signal_all 0 "does not end" >&2 && exit 1
+        signal_all 0 "did not exit after SIGKILL" >&2 && exit 1
     fi
     sleep 1
     waited=$((waited + 1))
 done
-echo "No node runs in $PWD."
+echo "No node is running in $PWD."
 """.replace("GRACE", f"{STOP_GRACE_SECONDS:.0f}")
 
 

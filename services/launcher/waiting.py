@@ -74,8 +74,8 @@ def check_running(backend: Backend, nodes: Sequence[Node]) -> None:
         tail = "\n".join(f"  {view.render(LogLine.of(ended[0].id, line))}" for line in lines)
         names = ", ".join(node.id for node in ended)
         raise ClusterError(
-            f"{names} ended while starting. `mufakat logs {ended[0].id}` shows why, `mufakat start "
-            f"{ended[0].id}` tries again, `mufakat down` ends the others. Last lines of "
+            f"{names} exited during startup. `mufakat logs {ended[0].id}` shows why, `mufakat start {ended[0].id}` "
+            "tries again, and `mufakat down` stops the other nodes. Last lines of "
             f"{ended[0].id}:\n{tail or '  (it wrote nothing)'}"
         )
 
@@ -117,8 +117,8 @@ def wait_ready(
         progress.clear()
     named = ", ".join(f"{node_id} ({why})" for node_id, why in waiting.items())
     raise ClusterError(
-        f"Not ready after {timeout_seconds:.0f} s: {named}. `mufakat logs {next(iter(waiting))}` may tell why; "
-        "`mufakat down` ends the cluster."
+        f"Not ready after {timeout_seconds:.0f} s: {named}. `mufakat logs {next(iter(waiting))}` may show why; "
+        "`mufakat down` stops the cluster."
     )
 
 
@@ -140,7 +140,8 @@ def wait_live(backend: Backend, node: Node) -> None:
             return
         check_running(backend, (node,))
     raise ClusterError(
-        f"{node.id} runs but has not answered within {LIVE_SECONDS_MAX:.0f} s. `mufakat logs {node.id}` may tell why."
+        f"{node.id} is running but did not respond within {LIVE_SECONDS_MAX:.0f} s. `mufakat logs {node.id}` may "
+        "show why."
     )
 
 
@@ -160,8 +161,8 @@ def wait_votes(backend: Backend, node_id: str, groups: Sequence[str]) -> float:
     finally:
         progress.clear()
     raise ClusterError(
-        f"{node_id} does not vote in {', '.join(waiting)} after {VOTES_SECONDS_MAX:.0f} s. It goes on catching up: "
-        "`mufakat status` shows how far it is."
+        f"{node_id} is not yet a voter of {', '.join(waiting)} after {VOTES_SECONDS_MAX:.0f} s. It is still catching "
+        "up: `mufakat status` shows its progress."
     )
 
 
