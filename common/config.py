@@ -403,7 +403,7 @@ def _complete(settings: Settings) -> Settings:
     if settings.node_id not in cluster:
         raise SettingsError(
             "MUFAKAT_CLUSTER",
-            f"names {', '.join(sorted(cluster))} but not this node, {settings.node_id} (MUFAKAT_NODE_ID)",
+            f"lists {', '.join(sorted(cluster))} but not this node, {settings.node_id} (MUFAKAT_NODE_ID)",
         )
     port, data_dir = cluster[settings.node_id][1], settings.data_dir or f".mufakat/{settings.node_id}"
     default_audit_file = settings.log_file + AUDIT_SUFFIX if settings.log_file else f"{data_dir}/{AUDIT_NAME}"
@@ -444,12 +444,12 @@ def _check(settings: Settings) -> None:
             f"the address of {other_node} in MUFAKAT_CLUSTER",
         )
     if settings.peer_port == settings.client_port:
-        raise SettingsError("MUFAKAT_PEER_PORT", f"{settings.peer_port} is the client port already")
+        raise SettingsError("MUFAKAT_PEER_PORT", f"{settings.peer_port} is already the client port")
     if settings.redis_port in (settings.client_port, settings.peer_port):
         port_kind = "client" if settings.redis_port == settings.client_port else "peer"
-        raise SettingsError("MUFAKAT_REDIS_PORT", f"{settings.redis_port} is the {port_kind} port already")
+        raise SettingsError("MUFAKAT_REDIS_PORT", f"{settings.redis_port} is already the {port_kind} port")
     if len(settings.cluster) > 1 and not settings.cluster_secret:
-        raise SettingsError("MUFAKAT_CLUSTER_SECRET", "must be set, to the same text on every node of the cluster")
+        raise SettingsError("MUFAKAT_CLUSTER_SECRET", "must be set to the same value on every node of the cluster")
     if settings.cluster_secret and len(settings.cluster_secret) < CLUSTER_SECRET_LENGTH_MIN:
         raise SettingsError(
             "MUFAKAT_CLUSTER_SECRET", f"must have at least {CLUSTER_SECRET_LENGTH_MIN} characters"
@@ -461,13 +461,13 @@ def _check(settings: Settings) -> None:
         )
     if settings.election_timeout_max_ms <= settings.election_timeout_min_ms:
         raise SettingsError(
-            "MUFAKAT_ELECTION_TIMEOUT_MAX_MS", "must be above MUFAKAT_ELECTION_TIMEOUT_MIN_MS, or votes split"
+            "MUFAKAT_ELECTION_TIMEOUT_MAX_MS", "must be above MUFAKAT_ELECTION_TIMEOUT_MIN_MS to avoid split votes"
         )
     if settings.leader_wait_ms > settings.request_timeout_ms:
         raise SettingsError("MUFAKAT_LEADER_WAIT_MS", "must not be above MUFAKAT_REQUEST_TIMEOUT_MS")
     if settings.value_bytes_max >= settings.body_bytes_max:
         raise SettingsError(
-            "MUFAKAT_VALUE_BYTES_MAX", "must be below MUFAKAT_BODY_BYTES_MAX: a body holds more than the value"
+            "MUFAKAT_VALUE_BYTES_MAX", "must be below MUFAKAT_BODY_BYTES_MAX: a request body is larger than its value"
         )
 
 

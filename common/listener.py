@@ -47,10 +47,10 @@ _TOO_MANY_CONNECTIONS = ApiError(
     429,
     "overloaded",
     "This node has reached its connection limit, in total or for your address; close idle connections, or use "
-    "another node. Not done.",
+    "another node. The request was not executed.",
     headers={hdrs.RETRY_AFTER: "1"},
 )
-_NO_TLS = bad_request("This port speaks HTTPS; use https://. Not done.")
+_NO_TLS = bad_request("This port speaks HTTPS; use https://. The request was not executed.")
 
 log = SparseLog(get_logger("common.listener"))
 
@@ -288,7 +288,7 @@ class HttpConnection(DirectHandler):
         self._listener.count_refused("too_slow")
         log.warning("a client is too slow", address=self.address)
         if isinstance(subject, web.BaseRequest):
-            detail = f"The body arrived too slowly: under {limits.bytes_per_second_min} bytes a second. Not done."
+            detail = f"The body arrived too slowly (under {limits.bytes_per_second_min} bytes/s). Not executed."
             self._fail_body(subject, ApiError(408, "too_slow", detail, headers=_CLOSE))
         else:
             self.abort()

@@ -56,8 +56,8 @@ _UNITS = {"str": "character", "array": "item", "object": "field"}
 _HTTP_ERRORS = (
     ("Missing 'Host'", "The header `Host` is missing; HTTP/1.1 needs it"),
     ("Too many headers", "The request has too many headers; send fewer"),
-    ("Transfer-Encoding can't be present", "`Content-Length` and `Transfer-Encoding` exclude each other; send one"),
-    ("Content-Length can't be present", "`Content-Length` and `Transfer-Encoding` exclude each other; send one"),
+    ("Transfer-Encoding can't be present", "`Content-Length` and `Transfer-Encoding` cannot be combined; send one"),
+    ("Content-Length can't be present", "`Content-Length` and `Transfer-Encoding` cannot be combined; send one"),
     ("Invalid character in chunk size", "The body has invalid chunked encoding"),
     ("Received HTTPS traffic", "This port speaks HTTP, not HTTPS; use http://"),
     ("Invalid method", "The HTTP method is invalid"),
@@ -232,7 +232,7 @@ def _choices(found: inspect.Type | None) -> list[Any]:
 
 def describe_http_error(error: http_exceptions.HttpProcessingError) -> str:
     if isinstance(error, http_exceptions.LineTooLong):
-        return f"The request line or a header is over {error.args[1]} bytes; send less in it."
+        return f"The request line or a header is over {error.args[1]} bytes; shorten it."
     for beginning, words in _HTTP_ERRORS:
         if error.message.removeprefix("Bad status line:").lstrip().startswith(beginning):
             return f"{words}."

@@ -160,7 +160,7 @@ def parse_cluster(text: str) -> dict[str, Address]:
             raise ValueError(f"{part!r} must look like node1=127.0.0.1:8000")
         node_id = parse_node_id(name.strip())
         if node_id in cluster:
-            raise ValueError(f"{node_id} is named twice")
+            raise ValueError(f"{node_id} is listed twice")
         cluster[node_id] = parse_address(address)
     return cluster
 
@@ -173,7 +173,7 @@ def parse_site(text: str) -> dict[str, tuple[str, ...]]:
         if not equals or group not in GROUPS:
             raise ValueError(f"{part!r} must look like queue=127.0.0.1:8100,... for one of {', '.join(GROUPS)}")
         if group in site:
-            raise ValueError(f"{group} is named twice")
+            raise ValueError(f"{group} is listed twice")
         site[group] = tuple(join_address(*parse_address(address)) for address in parse_list(addresses))
     return site
 

@@ -21,7 +21,7 @@ CONNECTIONS: dict[Occupant, str] = {
     "open connection": "an outgoing connection, until a minute after it closes (`ss -tnp` names its program)",
     "closed connection": "a closed outgoing connection (TIME-WAIT), for at most a minute",
 }
-RESERVE_ADVICE = "add the ports to the system's setting net.ipv4.ip_local_reserved_ports"
+RESERVE_ADVICE = "add the ports to the sysctl setting net.ipv4.ip_local_reserved_ports"
 
 
 def occupant(port: int) -> Occupant:

@@ -222,7 +222,7 @@ def _test_handshake(files: TlsFiles, server: ssl.SSLContext, client: ssl.SSLCont
     except ssl.SSLError as error:
         raise TlsError("cert", f"{files.cert} cannot be used: {_describe(error)}") from error
     except ValueError as error:
-        raise TlsError("cert", f"no certificate can name {name}: {error}") from error
+        raise TlsError("cert", f"{name} is not a valid name for a certificate: {error}") from error
     certificate = sides[0].getpeercert()
     assert certificate is not None, "it was verified"
     if name and name.lower() not in names_of(certificate):

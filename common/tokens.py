@@ -115,7 +115,7 @@ def _fields(text: str, entry: str) -> tuple[str, list[str], list[str], list[str]
     if role not in ROLES or (colon and words) or any(key not in _KEYS for key, _ in pairs):
         raise ValueError(
             f"{entry} must look like role:token or `role name=NAME prefix=PREFIX token=TOKEN`, with a role of "
-            f"{', '.join(ROLES)}; a comma begins the next token"
+            f"{', '.join(ROLES)}; tokens are separated by commas"
         )
     secrets, names, prefixes = ([value for key, value in pairs if key == wanted] for wanted in _KEYS)
     return role, [secret] if colon else secrets, names, prefixes
@@ -126,7 +126,7 @@ def _parse_prefixes(texts: list[str], entry: str) -> Prefixes:
     if len(given) > PREFIXES_MAX:
         raise ValueError(f"{entry} may have at most {PREFIXES_MAX} prefixes")
     if not all(prefix and prefix.isprintable() and _NOT_IN_PREFIX.isdisjoint(prefix) for prefix in given):
-        raise ValueError(f"a prefix of {entry} must look like orders: or orders:*, without quotes, ; or another *")
+        raise ValueError(f"a prefix of {entry} must look like `orders:` or `orders:*`; no quotes, `;` or other `*`")
     outermost = [prefix for prefix in given if not prefix.startswith(tuple(given - {prefix}))]
     return tuple(sorted(outermost)) or ALL_NAMES
 

@@ -181,9 +181,9 @@ def _no_member(request: JoinRequest) -> str:
 
 def _other_disk(request: JoinRequest) -> str:
     return (
-        "its data directory is not the one that the group knows; its earlier votes and entries are lost. Run "
-        f"`mufakat member remove {request.node}`, then `mufakat member add {request.node} {request.address}` "
-        "to add it again as a learner"
+        "its data directory is not the one that is registered in the group; its earlier votes and entries are lost. "
+        f"Run `mufakat member remove {request.node}`, then `mufakat member add {request.node} {request.address}` to "
+        "add it again as a learner"
     )
 
 
@@ -305,7 +305,7 @@ class Joining:
             return "this node has no data, and the group has no leader that could admit it"
         needed = quorum_size(len(self._founders))
         return (
-            f"a new group begins once {needed} of {', '.join(sorted(self._founders))} run; "
+            f"a new group is formed when {needed} of {', '.join(sorted(self._founders))} are running; "
             f"running so far: {1 + len(replies)}"
         )
 

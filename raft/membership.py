@@ -209,15 +209,15 @@ def _check_address(current: Configuration, change: MemberChange, addresses: Mapp
         # Changing the address here would have no effect: the member would report its own address again, and an
         # address from the settings has priority over the configuration.
         raise ConfigurationRefused(
-            f"the group knows {member} at {known_address}, and a member's own settings define its address. If it has "
-            f"moved, put its new address into MUFAKAT_CLUSTER and restart it; do the same on every node that "
+            f"{member} is already a member at {known_address}, and only its own settings can change its address. If "
+            "it has moved, put its new address into MUFAKAT_CLUSTER and restart it; do the same on every node that "
             f"lists the old address. To replace it with another host, remove {member} first "
             f"(`mufakat member remove {member}`), then add it"
         )
     for other, other_address in known.items():
         if other_address == address:
             raise ConfigurationRefused(
-                f"the address {address} belongs to {other}, which is a member already. Use another address for "
+                f"the address {address} belongs to {other}, which is already a member. Use another address for "
                 f"{member}, or remove {other} first"
             )
 

@@ -232,7 +232,7 @@ class Proposals:
         """Fails the batches forwarded to a lost or replaced leader. It is unknown whether it appended them."""
         for batch in [batch for batch, (asked, _) in self._forwarded.items() if asked == leader]:
             _, proposals = self._forwarded.pop(batch)
-            self._fail(proposals, OutcomeUnknown("the leader was lost while it had the request"))
+            self._fail(proposals, OutcomeUnknown("the leader was lost after the request was forwarded to it"))
 
     def on_applied(self, answers: Iterable[Answer]) -> bool:
         """Completes the proposals of applied entries. Returns True if a proposal must be retried, because an entry

@@ -49,14 +49,14 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
         if self.reason:
             return self.reason
         if not is_of_this_boot(self.started):
-            return "it recorded no reason, and its host has restarted since, or its data has moved to another host"
-        causes = "it recorded no reason, as after SIGKILL or a crash of the interpreter"
+            return "it recorded no reason; since then, its host was restarted or its data was moved to another host"
+        causes = "it recorded no reason; possible causes are SIGKILL or a crash of the interpreter"
         now = oom_kills()
         if now is None or self.oom_kills is None:
             return causes
         if now > self.oom_kills:
             return f"{causes}; the kernel has killed a process for lack of memory since the node started (see dmesg)"
-        return f"{causes}; the kernel has killed no process for lack of memory"
+        return f"{causes}; the kernel has not killed any process for lack of memory"
 
 
 def oom_kills() -> int | None:

@@ -16,7 +16,7 @@ _RANKS = {"public": 0, "reader": 1, "client": 2, "admin": 3}
 def check_role(token: Token | None, needed: Right) -> None:
     """Raises a 403 `ApiError` if the role is lower than `needed`. The token is None if authentication is off."""
     if token is not None and _RANKS[token.role] < _RANKS[needed]:
-        raise refused("forbidden", f"This needs a token of the role `{needed}`; yours has the role `{token.role}`.")
+        raise refused("forbidden", f"This requires the role `{needed}`; your token has the role `{token.role}`.")
 
 
 def check_names(token: Token, names: Iterable[str | None]) -> None:

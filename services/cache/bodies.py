@@ -53,7 +53,7 @@ class PutBody(ItemBody, forbid_unknown_fields=True):
 class PutManyBody(Struct, forbid_unknown_fields=True):
     items: Annotated[
         list[ItemBody],
-        Meta(min_length=1, max_length=KEYS_MAX, description="up to 1,000, each as in a put, without `lease`"),
+        Meta(min_length=1, max_length=KEYS_MAX, description="up to 1,000, with the put fields except `lease`"),
     ]
 
 
@@ -102,13 +102,13 @@ class KeysBody(Struct, forbid_unknown_fields=True):
 class DeleteBody(Struct, forbid_unknown_fields=True):
     key: Name
     if_version: Version | None = None
-    lease: Annotated[Token | None, Meta(description="only return this fill lease")] = None
+    lease: Annotated[Token | None, Meta(description="release this fill lease instead of deleting the key")] = None
 
 
 class IncrBody(Struct, forbid_unknown_fields=True):
     key: Name
     by: Integer = 1
-    ttl: Annotated[Ttl | None, Meta(description="if omitted, the line keeps its expiry")] = None
+    ttl: Annotated[Ttl | None, Meta(description="if omitted, the key keeps its expiry")] = None
 
 
 class InvalidateBody(Struct, forbid_unknown_fields=True):
@@ -152,12 +152,12 @@ def commit_of(context: NodeContext, body: CommitBody) -> Commit:
     for item in body.items:
         key, value, ttl_ms, if_version, tags = item_of(context, item)
         if if_version is not None and versions.setdefault(key, if_version) != if_version:
-            raise bad_request("`if_versions` and `if_version` name two versions of the same key; remove one.")
+            raise bad_request("`if_versions` and `if_version` give different versions for the same key; remove one.")
         changes.append((key, value, ttl_ms, tags, False))
     changes += [(key_of(context, key, "delete"), None, None, (), False) for key in body.delete]
     changed = {key for key, *_ in changes}
     if len(changed) < len(changes):
-        raise bad_request("The fields `items` and `delete` name a key twice; name each key once.")
+        raise bad_request("The fields `items` and `delete` contain a key twice; list each key once.")
     count = len(changed | versions.keys())
     if not count:
         raise bad_request("The commit is empty; provide `items`, `delete` or `if_versions`.")

@@ -168,7 +168,7 @@ async def mput(call: Call, body: bodies.PutManyBody) -> answers.Written | NotKep
     # Omit empty tags, so that nodes of older releases can decode the item.
     items = tuple(item if item[-1] else item[:-1] for item in (bodies.item_of(context, each) for each in body.items))
     if len({key for key, *_ in items}) < len(items):
-        raise bad_request("The field `items` names a key twice; name each key once.")
+        raise bad_request("The field `items` contains a key twice; list each key once.")
     return await _write(call, PutMany(items, context.node_id), answers.Written)
 
 

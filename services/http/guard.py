@@ -205,7 +205,7 @@ def _ip_address(name: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | No
 def _foreign(header: str, value: str) -> ApiError:
     return refused(
         "forbidden",
-        f"The {header} `{value[:100]}` is foreign to this cluster; if it is yours, name it in MUFAKAT_ALLOWED_HOSTS.",
+        f"The {header} `{value[:100]}` is not allowed; to allow it, add it to MUFAKAT_ALLOWED_HOSTS.",
     )
 
 

@@ -50,7 +50,7 @@ class AcquireBody(OwnedBody, forbid_unknown_fields=True, kw_only=True):
     period: Annotated[
         NewName | None, Meta(description="a label such as a date; fails if that period is already `done`")
     ] = None
-    slots: Annotated[Slots | None, Meta(description="capacity as a semaphore; not with `mode`")] = None
+    slots: Annotated[Slots | None, Meta(description="semaphore capacity; cannot be combined with `mode`")] = None
     take: Annotated[Slots, Meta(description="number of `slots` to acquire")] = 1
 
 
@@ -114,12 +114,12 @@ class GraphQuery(Struct, forbid_unknown_fields=True, kw_only=True):
 
     NOT_BOTH: ClassVar = (("key", "client_id"), ("after", "key"), ("after", "client_id"))
 
-    key: Annotated[Name | None, Meta(description="centre on this lock", extra={"optional": True})] = None
+    key: Annotated[Name | None, Meta(description="graph around this lock", extra={"optional": True})] = None
     name: Name | None = None
-    client_id: Annotated[Name | None, Meta(description="centre on this owner", extra={"optional": True})] = None
+    client_id: Annotated[Name | None, Meta(description="graph around this owner", extra={"optional": True})] = None
     owner: Name | None = None
     after: str = ""
-    limit: Annotated[int, Meta(ge=1, le=EDGES_MAX, description="100 edges; up to 1000")] = 100
+    limit: Annotated[int, Meta(ge=1, le=EDGES_MAX, description="edges to return; default 100, up to 1000")] = 100
 
 
 def acquire_of(body: AcquireBody, context: NodeContext) -> Acquire:
@@ -149,7 +149,7 @@ def acquire_many_of(body: AcquireManyBody, context: NodeContext) -> Acquire | Ac
     for (key, _), each in zip(locks, body.locks, strict=True):
         check_spelling(key, "name" if each.key is None else "key")
     if len({key for key, _ in locks}) < len(locks):
-        raise bad_request("The field `locks` names a key twice; name each key once.")
+        raise bad_request("The field `locks` contains a key twice; list each key once.")
     owner = owner_of(body, context, is_new=True)
     ttl_ms = None if body.ttl is None else milliseconds(body.ttl)
     waiter = context.new_waiter_id() if wait_ms else ""

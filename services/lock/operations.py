@@ -41,14 +41,14 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.machine import machine_of
 
 _LIMIT_DETAILS = {
-    "holds_max": "The maximum number of locks is held. Release some locks first.",
+    "holds_max": "The limit of held locks is reached. Release some locks first.",
     "holders_per_key_max": "This lock has the maximum number of shared holders. Retry after a holder releases it.",
     "waiters_per_key_max": "The wait list of this lock is full. Try again later.",
     "waiters_max": "The maximum total number of waiters is reached. Try again later.",
     "listeners_max": "This owner has too many waiting requests for this lock. Retry after one of them ends.",
     "wait_graph_max": "The wait-for graph is too large to check this request for a deadlock. Try again later.",
     "bytes_max": "Locks and wait lists have reached their memory limit. Release some locks first.",
-    "period_bytes_max": "Too many keys have a done `period`. Use periods with fewer distinct keys.",
+    "period_bytes_max": "Too many keys have a `period` that is marked as done. Use `period` on fewer keys.",
 }
 
 _EXAMPLE = {"key": "A", "client_id": "client1"}

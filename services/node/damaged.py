@@ -44,8 +44,8 @@ class DamagedGroup:
             needs = needed_release(directory.parent, error.__cause__ or error, files)
             return cls(group, directory, str(error), f"the data needs no repair: install {needs}", needs)
         advice = (
-            f"`mufakat repair {node_id}` puts the damaged files aside and lets the node join the group again; "
-            "as long as a majority of the group runs, nothing is lost"
+            f"`mufakat repair {node_id}` moves the damaged files aside and lets the node rejoin the group; no data "
+            "is lost if a majority of the group is running"
         )
         return cls(group, directory, str(error), advice)
 
@@ -59,7 +59,7 @@ class DamagedGroup:
         return "from a newer release" if self.is_too_new else "damaged"
 
     def __str__(self) -> str:
-        return f"this node takes no part: {self.problem}; {self.advice}"
+        return f"this node does not serve the group: {self.problem}; {self.advice}"
 
 
 def note_release(data_dir: Path, known: int, release: str) -> None:
@@ -87,4 +87,4 @@ def needed_release(data_dir: Path, cause: BaseException, files: Files = REAL_FIL
     known, release = _noted_release(data_dir, files)
     if known >= cause.version:
         return f"release {release} or a newer one"
-    return f"a release that knows log version {cause.version}"
+    return f"a release that supports log version {cause.version}"

@@ -25,11 +25,11 @@ CANNOT_LISTEN_CODE = 75
 
 #: Advice by errno for a socket that cannot be bound.
 _ADDRESS_ADVICE = {
-    errno.EADDRINUSE: "another program listens there: end it, or give the node another port",
+    errno.EADDRINUSE: "another program listens there: stop it, or give the node another port",
     errno.EADDRNOTAVAIL: (
-        "this machine has no such address: MUFAKAT_LISTEN_HOST and MUFAKAT_PEER_LISTEN_HOST must be one of its own"
+        "this machine has no such address: MUFAKAT_LISTEN_HOST and MUFAKAT_PEER_LISTEN_HOST must be local addresses"
     ),
-    errno.EACCES: "the user that the node runs as may not use this port: give the node a port above 1023",
+    errno.EACCES: "the node's user is not allowed to use this port: give the node a port above 1023",
 }
 
 #: Errors that indicate a faulty device or a corrupt file system. Some do not exist on every platform.
@@ -39,27 +39,27 @@ _BROKEN_DISK_ERRNOS = frozenset(
     if hasattr(errno, name)
 )
 
-_NOTHING_LOST = "nothing acknowledged is lost"
-_ANOTHER_FOLDER = "name another folder with MUFAKAT_DATA_DIR"
+_NOTHING_LOST = "no acknowledged data is lost"
+_ANOTHER_FOLDER = "choose another folder with MUFAKAT_DATA_DIR"
 
 #: Advice by errno for file system errors.
 _ADVICE = {
     errno.EACCES: (
-        f"the user that the node runs as may not use it: give it to that user (chown, chmod), or {_ANOTHER_FOLDER}; "
-        "then start the node again"
+        f"the node's user has no permission to use it: grant access (chown, chmod), or {_ANOTHER_FOLDER}; then start "
+        "the node again"
     ),
     errno.EROFS: (
         f"{_NOTHING_LOST}. The file system is mounted read-only: mount it for writing, or {_ANOTHER_FOLDER}. The "
         "system may have remounted it after a disk error (check dmesg)"
     ),
-    errno.ENOTDIR: f"a file is where a folder must be: move it away, or {_ANOTHER_FOLDER}",
-    errno.EISDIR: "a folder is where a file must be: move it away, then start the node again",
+    errno.ENOTDIR: f"a folder is expected there, but it is a file: move it away, or {_ANOTHER_FOLDER}",
+    errno.EISDIR: "a file is expected there, but it is a folder: move it away, then start the node again",
     errno.ENOENT: (
         "it was deleted, or its disk is not mounted. Bring it back, then start the node again. If it is lost, "
         "start the node with an empty folder: it will report how to rejoin the group"
     ),
-    errno.ENAMETOOLONG: f"the path is too long for the file system: {_ANOTHER_FOLDER} that has a shorter one",
-    errno.ELOOP: f"symbolic links lead in a circle there: correct them, or {_ANOTHER_FOLDER}",
+    errno.ENAMETOOLONG: f"the path is too long for the file system: {_ANOTHER_FOLDER} that has a shorter path",
+    errno.ELOOP: f"the path has a loop of symbolic links: correct it, or {_ANOTHER_FOLDER}",
 }
 _ADVICE[errno.EPERM] = _ADVICE[errno.EACCES]
 _ADVICE[errno.EEXIST] = _ADVICE[errno.ENOTDIR]
@@ -88,7 +88,7 @@ def advice_for(error: BaseException) -> str:
     if isinstance(error, CorruptStorage):
         return "start the node again: it will report whether it can run without the damaged data"
     if isinstance(error, DataDirectoryInUse):
-        return "another process uses this data directory: end it, or name another directory"
+        return "another process uses this data directory: stop it, or choose another directory"
     if isinstance(error, DataDirectoryGone):
         return "start the node again: it will rejoin the group with an empty directory, or report what to do"
     if isinstance(error, RecoveryUnfinished):
@@ -101,8 +101,8 @@ def advice_for(error: BaseException) -> str:
         return "correct the setting, or the file that it names, then start the node again"
     if isinstance(error, UnknownCommand):
         return (
-            f"{_NOTHING_LOST}. Start a release that knows it, such as that of the other nodes, or a newer one, on "
-            "this node's data"
+            f"{_NOTHING_LOST}. Keep this node's data, and start the node with a release that supports it, such as "
+            "the release of the other nodes or a newer one"
         )
     return "this is a bug in mufakat: report it with the end of the log, then start the node again"
 
@@ -111,9 +111,8 @@ def _advice_for_system(error: OSError) -> str:
     number = error.errno or 0
     if number in DESCRIPTOR_ERRNOS:
         return (
-            f"{_NOTHING_LOST}, and the disk is not to blame: this process, or the whole machine, had no "
-            "file descriptor left. Raise the limit of open files (ulimit -n, LimitNOFILE, nofile), then start the "
-            "node again"
+            f"{_NOTHING_LOST}, and the disk is not the cause: this process or the whole machine ran out of file "
+            "descriptors. Raise the limit of open files (ulimit -n, LimitNOFILE, nofile), then start the node again"
         )
     if isinstance(error, CannotListen):
         if number == errno.EADDRINUSE and (connection := CONNECTIONS.get(occupant(error.port))):
@@ -132,4 +131,4 @@ def _advice_for_system(error: OSError) -> str:
         )
     if number in _ADVICE:
         return _ADVICE[number]
-    return f"{_NOTHING_LOST}. Fix what the error names, then start the node again: it checks all of its data"
+    return f"{_NOTHING_LOST}. Fix the cause of the error, then start the node again: it checks all of its data"

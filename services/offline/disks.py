@@ -75,7 +75,7 @@ def load_disk(contents: Recovered, group: str) -> Disk:
     except UnknownCommand as error:
         raise UnknownFormat(f"{path}: {error}; use the version that wrote it, or a newer one") from error
     except _DECODE_ERRORS as error:
-        where = f"entry {applier.applied_index + 1} cannot be carried out: {error!r}"
+        where = f"entry {applier.applied_index + 1} cannot be applied: {error!r}"
         raise CorruptLog(path, 0, where) from error
     meta = SnapshotMeta(applier.applied_index, contents.last_term, applier.applied_time_ms, history.latest)
     return Disk(group, contents.directory, machine, meta, contents.hard_state, _written_us(contents.directory))

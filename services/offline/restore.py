@@ -83,11 +83,11 @@ class CounterJump:
         if began_us < taken_us - CLOCK_BEHIND_US_MAX:
             raise RestoreRefused(
                 f"it is dated {_utc(taken_us)}, but the clock of this machine says {_utc(began_us)}; tokens, "
-                "versions and message ids depend on the clock, so set it right first, or wait until that time"
+                "versions and message ids depend on the clock, so correct the clock first, or wait until that time"
             )
         jump = cls(NUMBERS_SKIPPED + began_us - taken_us, began_us - NUMBERS_SINCE_US)
         if jump.floor > NUMBERS_MAX:
-            raise RestoreRefused(f"the clock of this machine says {_utc(began_us)}: set it right first")
+            raise RestoreRefused(f"the clock of this machine says {_utc(began_us)}: correct the clock first")
         return jump
 
     def index(self, index: Index) -> Index:
@@ -124,8 +124,8 @@ def load_backup(path: Path, *, life: str = "", has_begun: bool = False) -> Resto
         raise RestoreRefused(f"{life!r} is not the `--life` value of a restore of this backup")
     if not has_begun and wall_us() - made_us(life) > LIFE_AGE_US_MAX:
         raise RestoreRefused(
-            f"{life} began at {_utc(made_us(life))}, and this node may have voted or acknowledged writes since; "
-            "start it with an empty data directory, and it will join the group"
+            f"the group identity {life} was created at {_utc(made_us(life))}, and this node may have voted or "
+            "acknowledged writes since then; start it with an empty data directory, and it will join the group"
         )
     jump = CounterJump.since(backup.head.taken_ms * 1_000, life)
     index = jump.index(backup.meta.index)

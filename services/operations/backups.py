@@ -88,7 +88,7 @@ async def backup_parts(call: Call, body: OneGroup) -> AsyncIterator[list[Event]]
                     async with asyncio.timeout(STALL_SECONDS_MAX):
                         await call.wait_credit()
                 except TimeoutError:
-                    raise refused("too_slow", "The backup was aborted, because no credit was granted.") from None
+                    raise refused("too_slow", "The backup was aborted, because the client sent no credit.") from None
                 yield [event]
 
 

@@ -32,7 +32,7 @@ class ConnectionIds:
 class ConnectionsQuery(Struct, forbid_unknown_fields=True):
     limit: Annotated[int, Meta(ge=1, le=LISTED_MAX)] = 100
     contains: Annotated[
-        str, Meta(max_length=NAME_LENGTH_MAX, description="text in the address, protocol, user or name, in any case")
+        str, Meta(max_length=NAME_LENGTH_MAX, description="text in the address, protocol, user or name; ignores case")
     ] = ""
 
 

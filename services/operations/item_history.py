@@ -34,7 +34,7 @@ class QueueHistoryBody(Struct, forbid_unknown_fields=True):
 
 
 class PrefixHistoryBody(Struct, forbid_unknown_fields=True):
-    prefix: Annotated[str, Meta(max_length=PREFIX_LENGTH_MAX, description="the start of the keys; empty for all")]
+    prefix: Annotated[str, Meta(max_length=PREFIX_LENGTH_MAX, description="key prefix; empty for all keys")]
 
 
 class ItemSamples(Answer, kw_only=True):

@@ -28,7 +28,7 @@ operations = Operations()
 
 
 class LimitsBody(Struct, forbid_unknown_fields=True):
-    limits: Annotated[dict[str, int | None], Meta(description="numbers by name, null for the default")]
+    limits: Annotated[dict[str, int | None], Meta(description="new values by limit name; null restores the default")]
     group: Annotated[GroupName | None, Meta(description="optional if the node hosts only one group")] = None
 
 

@@ -78,7 +78,7 @@ async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
     group = single_group(call, body.group)
     copies = _copies(call.context)
     if copies.locked():
-        raise refused("overloaded", "Other backups are being taken at this node; wait for them to end.")
+        raise refused("overloaded", "Other backups are running at this node; wait for them to finish.")
     async with copies:
         node = call.node(group)
         await node.read_index()
@@ -111,7 +111,7 @@ async def state_hash(call: Call, body: OneGroup) -> StateHash:
     group = single_group(call, body.group)
     copies = _copies(call.context)
     if copies.locked():
-        raise refused("overloaded", "Other states are being read at this node; wait for them to end.")
+        raise refused("overloaded", "Other requests are copying this node's state; wait for them to finish.")
     async with copies:
         meta, chunks = _copy(call.node(group))
         digest = await hash_of(chunks)
@@ -140,7 +140,7 @@ async def repair(call: Call, body: GroupQuery) -> PutAside:
         try:
             moved[name] = str(await asyncio.to_thread(_move_aside, context.environment, directory))
         except OSError as error:
-            raise refused("storage_failed", f"The damaged data cannot be put aside: {describe(error)}.") from error
+            raise refused("storage_failed", f"The damaged data cannot be moved aside: {describe(error)}.") from error
         context.metrics.mufakat_data_put_aside_total.labels(name).add()
         logger.warning("damaged data was put aside", group=name, directory=str(directory), now=moved[name])
     return PutAside(node=context.node_id, put_aside=moved)
@@ -171,7 +171,7 @@ def _copies(context: NodeContext) -> asyncio.Semaphore:
 def _copy(node: RaftNode) -> tuple[SnapshotMeta, Iterator[bytes]]:
     copied = node.snapshotter.copy()
     if copied is None:
-        raise refused("not_ready", "This node is being brought up to date; retry shortly or use another node.")
+        raise refused("not_ready", "This node is catching up; retry shortly or use another node.")
     return copied
 
 

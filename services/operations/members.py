@@ -45,7 +45,7 @@ class MembersBody(Struct, forbid_unknown_fields=True):
     ONE_OF: ClassVar = (("add", "remove"),)
 
     add: Annotated[AddMember | None, Meta(description='`{"id", "address", "group"?}`')] = None
-    remove: Annotated[RemoveMember | None, Meta(description='`{"id", "group"?}`; one of the two')] = None
+    remove: Annotated[RemoveMember | None, Meta(description='`{"id", "group"?}`; give either this or `add`')] = None
 
 
 class Member(Struct):

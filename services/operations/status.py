@@ -211,7 +211,7 @@ def warnings(context: NodeContext) -> list[str]:
     if not settings.auth_tokens:
         found.append("authentication is off: any client of this port has full access; set MUFAKAT_AUTH_TOKENS")
     if is_alone(context):
-        found.append("this node is alone: nothing survives the loss of its disk; name more nodes in MUFAKAT_CLUSTER")
+        found.append("this is the only node: if its disk fails, all data is lost; add nodes to MUFAKAT_CLUSTER")
     return found
 
 

@@ -51,7 +51,7 @@ MSG_ID_DIGITS_MAX = 18
 Delay = Annotated[float, Meta(ge=0, le=DELAY_MS_MAX / 1000)]
 NotBefore = Annotated[
     Moment | None,
-    Meta(description="earliest delivery time, with its zone: `2026-12-21T08:00:00+01:00`; excludes `delay`"),
+    Meta(description="earliest delivery time, with its zone: `2026-12-21T08:00:00+01:00`; not with `delay`"),
 ]
 Ttl = Annotated[float, Meta(gt=0, le=DELAY_MS_MAX / 1000)]
 Visibility = Annotated[float, Meta(gt=0, le=VISIBILITY_MS_MAX / 1000)]
@@ -65,9 +65,9 @@ Dedup = Annotated[
     Literal["until_done", "window"] | None,
     Meta(description="reserve `dedup_id` until the message is done (default), or for the queue's `dedup_window`"),
 ]
-Reason = Annotated[Annotated[str, Meta(max_length=REASON_MAX)] | None, Meta(description="text that a peek shows")]
+Reason = Annotated[Annotated[str, Meta(max_length=REASON_MAX)] | None, Meta(description="a reason, shown by peek")]
 Headers = Annotated[dict[str, Raw] | None, Meta(description="metadata that is delivered with the payload")]
-Consumer = Annotated[Name | None, Meta(description="consumer name that a peek shows; default: its address")]
+Consumer = Annotated[Name | None, Meta(description="consumer name, shown by peek; default: its address")]
 
 
 class EnqBody(Struct, forbid_unknown_fields=True):
@@ -133,7 +133,7 @@ class Bounds(Struct):
 
 class EnqBatchBody(Struct, forbid_unknown_fields=True):
     messages: Annotated[
-        list[EnqItem], Meta(min_length=1, max_length=BATCH_MAX, description="up to 1,000, each as in a push or enq")
+        list[EnqItem], Meta(min_length=1, max_length=BATCH_MAX, description="up to 1,000, with push or enq fields")
     ]
     queue: Annotated[NewName, Meta(description="default queue of the messages")] = QUEUE_DEFAULT
 
@@ -303,9 +303,9 @@ def _headers_of(headers: dict[str, Raw] | None, path: str) -> bytes:
 
 def _delay_until(moment: Moment, delay: float, now_ms: int, path: str) -> int:
     if delay:
-        raise bad_request(f"The fields `{path}delay` and `{path}not_before` exclude each other; give one of them.")
+        raise bad_request(f"The fields `{path}delay` and `{path}not_before` cannot be combined; give only one.")
     if moment.tzinfo is None:
-        raise bad_request(f"The field `{path}not_before` needs its zone, as in `2026-12-21T08:00:00+01:00`.")
+        raise bad_request(f"The field `{path}not_before` needs a time zone, as in `2026-12-21T08:00:00+01:00`.")
     delay_ms = max(0, since_1970_ms(moment) - now_ms)
     if delay_ms > DELAY_MS_MAX:
         raise bad_request(
@@ -360,7 +360,7 @@ def _batch_of(
             queue = item.queue
             check_queue(queue, bounds.queues, bounds.name_bytes_max, f"{path}.queue")
         if bool(memoryview(item.value)) == bool(memoryview(item.payload)):
-            raise bad_request(f"The field `{path}` must hold `value` or `payload`, and only one of them.")
+            raise bad_request(f"The field `{path}` must contain exactly one of `value` and `payload`.")
         if memoryview(item.value):
             payload = keyed_payload(item.key, item.value, bounds.name_bytes_max, bounds.value_bytes_max)
         else:
@@ -379,7 +379,7 @@ def ack_then_of(body: AckBody, bounds: Bounds) -> AckThen:
 
 def ack_of(body: AckBody) -> Ack | AckBatch:
     if (body.msg_id is None) == (body.messages is None):
-        raise bad_request("The body must hold `msg_id` or `messages`, and only one of them.")
+        raise bad_request("The body must contain exactly one of `msg_id` and `messages`.")
     if body.msg_id is not None:
         return Ack(message_id_of(body.msg_id), body.receipt)
     assert body.messages is not None
@@ -440,5 +440,5 @@ def cursor_after(body: PeekQuery) -> Cursor | None:
     """Returns the cursor in `after`, or None for the first page. Raises ApiError 400 if the cursor is invalid."""
     path = parse_cursor(body.after, body.state)
     if path is None and body.after:
-        raise bad_request("The parameter `after` must be the `next` of a page of the same `state`.")
+        raise bad_request("The parameter `after` must be the `next` value of a page with the same `state`.")
     return path

@@ -28,7 +28,7 @@ VALUES_BYTES_MAX = 512 << 10
 STEPS_MAX = 100_000
 
 _TOO_MANY_KEYS = RedisError(f"ERR at most {KEYS_MAX} keys can be used together; use fewer keys")
-_NOT_UPGRADED = RedisError("ERR this command works after all nodes of the cache have been upgraded")
+_NOT_UPGRADED = RedisError("ERR some cache nodes do not support this command yet; upgrade all of them first")
 _OVERTAKEN = RedisError("TRYAGAIN other clients kept changing these keys; the command had no effect")
 
 #: One command, transaction or script. It may run several times.

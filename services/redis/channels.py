@@ -97,12 +97,12 @@ class Channels:
         table, own = self._subscribers[kind], session.subscriptions.get(kind, {})
         new = [name for name in dict.fromkeys(names) if name not in own]
         if any(len(name) > NAME_BYTES_MAX for name in new):
-            raise RedisError(f"ERR a channel or pattern has at most {NAME_BYTES_MAX} bytes")
+            raise RedisError(f"ERR a channel or pattern can have at most {NAME_BYTES_MAX} bytes")
         if kind == PATTERN:
             if len(own) + len(new) > CLIENT_PATTERNS_MAX:
-                raise RedisError(f"ERR a client has at most {CLIENT_PATTERNS_MAX} patterns")
+                raise RedisError(f"ERR a client can have at most {CLIENT_PATTERNS_MAX} patterns")
             if len(patterns := {*table, *new}) > PATTERNS_MAX or sum(map(len, patterns)) > PATTERNS_BYTES_MAX:
-                raise RedisError(f"ERR a node has at most {PATTERNS_MAX} patterns, of {PATTERNS_BYTES_MAX} bytes")
+                raise RedisError(f"ERR a node allows {PATTERNS_MAX} patterns, {PATTERNS_BYTES_MAX} bytes in total")
         self._registry.reserve(new)
         for name in new:
             session.subscriptions.setdefault(kind, {})[name] = None

@@ -15,7 +15,7 @@ from mufakat_server.services.redis.staging import StagedChange
 #: A reply is late if it takes at least this long. Shorter delays are normal, even if they exceed the time to live.
 LATE_MS = 250
 
-_EXPIRED = RedisError("ERR the command was carried out, but its key expired before this reply")
+_EXPIRED = RedisError("ERR the command was executed, but its key expired before this reply")
 
 
 class LateReplies:

@@ -17,7 +17,7 @@ def glob(pattern: bytes) -> re.Pattern[bytes]:
     Matching takes O(key length * pattern length) time, because atomic groups stop backtracking into an earlier `*`.
     """
     if len(pattern) > PATTERN_BYTES_MAX:
-        raise RedisError(f"ERR a pattern has at most {PATTERN_BYTES_MAX} bytes")
+        raise RedisError(f"ERR a pattern can have at most {PATTERN_BYTES_MAX} bytes")
     pieces: list[bytes] = [b""]
     at = 0
     while at < len(pattern):

@@ -79,7 +79,7 @@ def _id_in(key: bytes) -> int:
 
 def _checked(name: bytes) -> bytes:
     if len(name) > NAME_BYTES_MAX:
-        raise RedisError(f"ERR the name of a group or consumer has at most {NAME_BYTES_MAX} bytes")
+        raise RedisError(f"ERR the name of a group or consumer can have at most {NAME_BYTES_MAX} bytes")
     return name
 
 

@@ -1,15 +1,15 @@
 """Provides the hints in error messages that suggest alternatives to unsupported Redis commands."""
 
-_FUNCTIONS = "There are no functions here; load a script (SCRIPT LOAD), which replicates it to all nodes"
-_FIELD_EXPIRY = "The fields of a hash have no expiry here; let the key expire, or keep the times in a sorted set"
+_FUNCTIONS = "Functions are not supported; load a script (SCRIPT LOAD), which replicates it to all nodes"
+_FIELD_EXPIRY = "Hash field expiry is not supported; let the key expire, or keep the times in a sorted set"
 
 #: Prefix of a command name -> hint.
 _MESSAGES = {
     **dict.fromkeys(("HEXPIRE", "HPEXPIRE", "HTTL", "HPTTL", "HPERSIST", "HGETEX", "HSETEX"), _FIELD_EXPIRY),
     **dict.fromkeys(("FCALL", "FUNCTION"), _FUNCTIONS),
-    "GEO": "There are no geospatial commands here; store geohashes as the scores of a sorted set",
-    "PF": "There are no HyperLogLogs here; count with a set or a bitmap",
-    "JSON.": "There is no JSON module here; values are JSON already, see POST /cache/put",
+    "GEO": "Geospatial commands are not supported; store geohashes as the scores of a sorted set",
+    "PF": "HyperLogLogs are not supported; count with a set or a bitmap",
+    "JSON.": "The JSON module is not supported; values are already JSON, see POST /cache/put",
 }
 
 #: The commands of Redis Cluster. A standalone Redis rejects them with the first sentence of `NO_CLUSTER`.

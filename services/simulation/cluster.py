@@ -33,12 +33,12 @@ POLL_SECONDS = 0.01
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
 ELSEWHERE = (
-    "A simulated cluster has an event loop of its own, which only `run` runs. Make the test a plain function, "
+    "A simulated cluster has its own event loop, which runs only inside `run`. Make the test a plain function, "
     "without `async`, and pass a coroutine to `run`: `cluster.run(story())`."
 )
-ENDED = "This cluster ended with its `with`. A fixture gives it to a test by `yield`, not by `return`."
+ENDED = "This cluster stopped when its `with` block ended. In a fixture, use `yield` instead of `return`."
 NO_THREADS = (
-    "`mufakat.sync` waits in threads, for which no time is skipped. Use `mufakat.connect` within `run`, or a real "
+    "`mufakat.sync` waits in threads, which cannot use simulated time. Use `mufakat.connect` within `run`, or a real "
     "cluster: `mufakat.testing.cluster`."
 )
 
@@ -75,13 +75,13 @@ class WorldCluster:
         if not self.world.loop.run_while(lambda: not task.done(), round(within * 1_000_000)):
             where = _where(task)
             task.cancel()
-            raise ClusterFailed(f"Not done within {within:g} s of the cluster's time. It waits here:\n{where}")
+            raise ClusterFailed(f"Timed out after {within:g} s of simulated time. The coroutine waits here:\n{where}")
         return task.result()
 
     async def sleep_until(self, moment: datetime) -> None:
         now = self.datetime.now(moment.tzinfo)
         if moment < now:
-            raise ValueError(f"It is {now} already, so {moment} is in the past.")
+            raise ValueError(f"{moment} is in the past: the simulated time is {now}.")
         await asyncio.sleep((moment - now).total_seconds())
 
     async def kill(self, node: str) -> None:
@@ -112,7 +112,7 @@ class WorldCluster:
     async def leader(self, group: str) -> str:
         self._check_here()
         if group not in GROUPS:
-            raise ValueError(f"There is no group `{group}`; there are: {', '.join(GROUPS)}.")
+            raise ValueError(f"There is no group `{group}`. The groups are: {', '.join(GROUPS)}.")
         return (await self._wait(partial(self._leader, group), f"`{group}` has a leader")).name
 
     async def kill_leader(self, group: str) -> Failover:
@@ -124,15 +124,15 @@ class WorldCluster:
         awake = sum(node.runs and not node.is_frozen for node in self.world.nodes.values())
         if 2 * awake <= len(self.nodes):
             raise ClusterFailed(
-                f"`{group}` can have no leader: {awake} of {len(self.nodes)} nodes run, and more than half must. "
-                "`start` or `thaw` one first."
+                f"`{group}` cannot elect a leader: {awake} of {len(self.nodes)} nodes are running, but a majority is "
+                "required. Call `start` or `thaw` for a node first."
             )
         return self.world.leader(group)
 
     def _node(self, name: str) -> Node:
         self._check_here()
         if name not in self.world.nodes:
-            raise ValueError(f"There is no node `{name}`; there are: {', '.join(self.nodes)}.")
+            raise ValueError(f"There is no node `{name}`. The nodes are: {', '.join(self.nodes)}.")
         return self.world.nodes[name]
 
     def _check_here(self) -> None:
@@ -144,7 +144,7 @@ class WorldCluster:
         until_s = self.world.loop.time() + WAIT_SECONDS_MAX
         while not (found := condition()):
             if self.world.loop.time() > until_s:
-                raise ClusterFailed(f"Not within {WAIT_SECONDS_MAX:.0f} s: {what}.")
+                raise ClusterFailed(f"Timed out after {WAIT_SECONDS_MAX:.0f} s while waiting until {what}.")
             await asyncio.sleep(POLL_SECONDS)
         return found
 

@@ -266,7 +266,7 @@ class WorldLoop(asyncio.AbstractEventLoop):
             while condition():
                 if not queue or (until_us is not None and queue[0][0] > until_us):
                     if until_us is None:
-                        raise RuntimeError("nothing is left that could happen, and something is still awaited")
+                        raise RuntimeError("deadlock: a task is still waiting, but no events are scheduled")
                     self.now_us = until_us
                     return False
                 at_us, _, call, arguments = heappop(queue)

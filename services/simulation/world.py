@@ -131,7 +131,7 @@ class World:
         """Runs a coroutine in a new client process and returns its result. Raises `WorldFailed` after `within_s`."""
         task = self.new_client().start(work, "run")
         if not self.loop.run_while(lambda: not task.done(), round(within_s * 1_000_000)):
-            raise WorldFailed(f"not done within {within_s} s of the world")
+            raise WorldFailed(f"not done within {within_s} s of simulated time")
         return task.result()
 
     def sleep(self, seconds: float) -> None:

@@ -37,7 +37,7 @@ async def start_message_move_task(
     if all(each.settings.dead_letter_queue != source for each in queues.values()):
         raise SqsError("InvalidParameterValue", "Source queue must be configured as a Dead Letter Queue.")
     if to == source:
-        raise SqsError("InvalidParameterValue", "DestinationArn must name another queue than SourceArn.")
+        raise SqsError("InvalidParameterValue", "DestinationArn must differ from SourceArn.")
     if to and to.endswith(FIFO) != source.endswith(FIFO):
         raise SqsError("InvalidParameterValue", "DestinationArn must name a queue of the same type as SourceArn.")
     result = await call.replicate(Move(source, to, per_second or 0, call.context.environment.wall_ms()))

@@ -86,7 +86,7 @@ def _tree(body: bytes) -> Tree:
             name, _, value = map(_unescaped, parameter.partition(b"="))
             _put(tree, name, value)
     except UnicodeDecodeError as error:
-        raise SqsError("MalformedInput", "The body is not valid UTF-8; encode it so before %-escaping it.") from error
+        raise SqsError("MalformedInput", "The body is not valid UTF-8; use UTF-8 before %-escaping it.") from error
     return tree
 
 
@@ -100,7 +100,7 @@ def _unescaped(text: bytes) -> str:
     if b"%" in text or b"+" in text:
         plain = a2b_qp(text.replace(b"+", b" ").replace(b"=", b"=3D").replace(b"%", b"="))
         if len(plain) + 2 * text.count(b"%") != len(text) or b"%\n" in text or b"%\r" in text:
-            raise SqsError("MalformedInput", "A % in the body must begin an escape; the sign itself is sent as %25.")
+            raise SqsError("MalformedInput", "A % in the body must begin an escape; send a literal % as %25.")
         text = plain
     return text.decode()
 

@@ -160,7 +160,7 @@ class SqsResource(web.DynamicResource):
         except web.HTTPRequestEntityTooLarge as error:
             raise _too_large(operation, request.client_max_size) from error
         except web.RequestPayloadError as error:
-            raise SqsError("MalformedInput", "The body ended early; send it again whole.") from error
+            raise SqsError("MalformedInput", "The body ended early; send the complete body again.") from error
         if len(body) > SHORT_BODY_BYTES_MAX:
             await self._context.body_budget.wait(len(body))
         return body
@@ -182,7 +182,7 @@ class SqsResource(web.DynamicResource):
             raise SqsError("InvalidAction", f"The action {operation[:SHOWN_MAX]} is not valid for this endpoint.")
         if GROUP not in settings.groups:
             where = ", ".join(settings.site.get(GROUP, ())) or f"a node of the group `{GROUP}`"
-            raise SqsError("InvalidAddress", f"This node does not carry the queues; ask {where}.")
+            raise SqsError("InvalidAddress", f"This node does not host the queues; use {where}.")
         return row
 
 

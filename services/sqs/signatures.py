@@ -45,7 +45,7 @@ def signer(request: Signed, tokens: Sequence[Token], now_s: float) -> Token:
     if not authorization.startswith(ALGORITHM):
         raise SqsError(
             "MissingAuthenticationToken",
-            "The request is not signed; give your SDK a role as access key and its token as secret.",
+            "The request is not signed; in your SDK, use a role as the access key and its token as the secret key.",
         )
     parts: dict[str, str] = dict(_PART.findall(authorization))
     key_id, *scope = parts.get("Credential", "").split("/")
@@ -59,21 +59,21 @@ def signer(request: Signed, tokens: Sequence[Token], now_s: float) -> Token:
     _check_moment(moment, scope[0], now_s)
     candidates = [token for token in tokens if key_id in (token.role, token.name)]
     if not candidates:
-        raise SqsError("InvalidClientTokenId", "There is no such access key; it is a role: reader, client or admin.")
+        raise SqsError("InvalidClientTokenId", "Unknown access key; use a role: reader, client or admin.")
     to_sign = "\n".join((ALGORITHM, moment, "/".join(scope), _digest_of(request, signed)))
     for token in candidates:
         if compare_digest(_signature(token.secret, scope, to_sign), parts["Signature"].encode()):
             return token
     raise SqsError(
         "SignatureDoesNotMatch",
-        "The signature is not that of this request; check the secret, and that no proxy changes path or Host.",
+        "The signature does not match; check the secret key, and that no proxy changes the path or Host header.",
     )
 
 
 def _check_moment(moment: str, day: str, now_s: float) -> None:
     signed_s = _seconds_of(moment)
     if signed_s is None or not moment.startswith(day):
-        raise _incomplete("X-Amz-Date must be like 20261221T080000Z, and the credential of that day.")
+        raise _incomplete("X-Amz-Date must look like 20261221T080000Z and match the date in the credential.")
     if abs(signed_s - now_s) > CLOCKS_APART_SECONDS_MAX:
         raise SqsError("SignatureDoesNotMatch", f"Signature expired: {moment} is too far from the time of this node.")
 

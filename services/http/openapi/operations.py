@@ -118,7 +118,7 @@ def _constraints(kind: type[Struct], name: str) -> Iterator[str]:
         yield f"Give either this or `{others[0]}`."
     without = [other for both in getattr(kind, "NOT_BOTH", ()) if name in both for other in both if other != name]
     if without:
-        yield f"Not together with {' or '.join(f'`{other}`' for other in without)}."
+        yield f"Cannot be combined with {' or '.join(f'`{other}`' for other in without)}."
 
 
 def _headers(operation: Operation) -> Iterator[dict[str, Any]]:

@@ -78,7 +78,7 @@ class Relays:
             ApiError: 429 if this node relays too many streams.
         """
         if self._count >= self._count_max:
-            detail = f"This node relays {self._count} streams; connect to `{hop.node_id}` directly."
+            detail = f"This node already relays {self._count} streams; connect to `{hop.node_id}` directly."
             raise refused("overloaded", detail)
         self._count += 1
         try:
@@ -110,7 +110,7 @@ class Relays:
                     raise refused(_REFUSALS[error.status]) from error
                 failure = error
                 if isinstance(error, aiohttp.WSServerHandshakeError) and error.status == 404 and hop.is_relay:
-                    detail = f"The node `{hop.node_id}` knows no node `{hop.target_id[:60]}`."
+                    detail = f"The node `{hop.node_id}` does not know the node `{hop.target_id[:60]}`."
                     raise refused("no_such_route", detail) from error
         if isinstance(failure, aiohttp.ClientConnectorCertificateError):
             detail = f"The certificate of the node `{hop.node_id}` is not trusted here: see MUFAKAT_TLS_CA."

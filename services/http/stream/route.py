@@ -87,7 +87,7 @@ class Streams:
             next_id = node_id if via == self._context.node_id else via
             address = nodes_of(self._context).get(next_id)
             if address is None:
-                raise refused("no_such_route", f"This node knows no node `{next_id[:60]}`; list other nodes in "
+                raise refused("no_such_route", f"The node `{next_id[:60]}` is unknown here; list other nodes in "
                               "MUFAKAT_SITE_NODES.")
             socket = self._socket(request, autoping=False)
             await self._relays.serve(request, socket, Hop(next_id, address, node_id))

@@ -302,7 +302,7 @@ class Stream:
                 self._handle_control(asked)
                 return
             if len(self._tasks) >= REQUESTS_MAX:
-                raise refused("overloaded", f"{REQUESTS_MAX} requests of this stream are in progress. Not done.")
+                raise refused("overloaded", f"This stream has {REQUESTS_MAX} requests in progress. Not executed.")
             operation = self._find(asked.operation, self)
         except ApiError as error:
             self._outbox.send(encode_error(asked.id, error))

@@ -114,7 +114,7 @@ class WaitLists:
     def waiter_in(self, queue: str) -> Iterator[Waiter]:
         """Keeps a waiter in the wait list of `queue` during the block. Raises ApiError 429 if too many wait."""
         if self.waiting >= WAITING_MAX:
-            raise refused("quota", f"{WAITING_MAX} consumers already wait at this node; try another node.")
+            raise refused("quota", f"{WAITING_MAX} consumers are already waiting at this node; try another node.")
         wait_list = self._lists.get(queue)
         if wait_list is None:
             wait_list = self._lists[queue] = WaitList(self._node, queue, self._waking)

@@ -33,7 +33,7 @@ class ScheduleBody(Struct, forbid_unknown_fields=True):
     ] = None
     every: Annotated[Every | None, Meta(description="Seconds from one due time to the next")] = None
     zone: Annotated[str, Meta(max_length=256, description="The time zone of `cron`, such as `Europe/Berlin`")] = "UTC"
-    missed: Annotated[Missed, Meta(description="Which due times missed in an outage still send a message")] = "last"
+    missed: Annotated[Missed, Meta(description="Which missed messages to send after an outage")] = "last"
     delay: Delay = 0
     priority: Annotated[Priority, Meta(description="0 to 9, higher first")] = 0
     ttl: Annotated[Ttl | None, Meta(description="must be longer than `delay`")] = None
@@ -55,7 +55,7 @@ def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_b
         check_name(name, field, name_bytes_max)
         check_spelling(name, field)
     if bool(body.cron) == bool(body.every):
-        raise bad_request("The body must hold `cron` or `every`, and only one of them.")
+        raise bad_request("The body must contain exactly one of `cron` and `every`.")
     if body.ttl and body.ttl <= body.delay:
         raise bad_request("The field `ttl` must be longer than `delay`, or the message would expire undelivered.")
     spec = Schedule(

@@ -125,7 +125,7 @@ def _staged_keys(staged: StagedChanges, database: int, pattern: bytes = b"*") ->
     store = staged.replica()
     names = _page(store, ranges_of(database, staged.key_prefixes, prefix_of(pattern)), "", SCANNED_MAX + 1)
     if len(names) > SCANNED_MAX:
-        raise RedisError(f"ERR a transaction or script lists at most {SCANNED_MAX} keys; send the command separately")
+        raise RedisError(f"ERR a transaction or script can list at most {SCANNED_MAX} keys; send this separately")
     staged.spend(FIND_STEPS * (len(names) + len(staged.changes)) // 2)
     lines = [store.line(name) for name in names if name not in staged.changes]
     names = [line.key for line in lines if line is not None and line.is_live(staged.now_ms)]

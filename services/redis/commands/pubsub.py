@@ -97,7 +97,7 @@ def _rows(staged: StagedChanges, kind: int) -> list[dict[bytes, int]]:
 def publish(staged: StagedChanges, arguments: Arguments) -> Any:
     kind, (channel, payload) = _KINDS[arguments[0].lower()], arguments[1:]
     if len(channel) > NAME_BYTES_MAX:
-        raise RedisError(f"ERR a channel has at most {NAME_BYTES_MAX} bytes")
+        raise RedisError(f"ERR a channel name can have at most {NAME_BYTES_MAX} bytes")
     if channel in SENTINEL_CHANNELS:
         raise RedisError("ERR this channel belongs to Sentinel, which announces failovers on it")
     if staged.call is not None and staged.call.is_limited:

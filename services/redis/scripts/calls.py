@@ -50,9 +50,9 @@ def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bo
         entry = staged.call.audit_entry(words, "called_by_script", staged.database)
         entry.write_sparsely(target=str(entry.request))
     if name == b"MGET" and sum(len(_string_of(staged, key)) for key in arguments) > VALUES_BYTES_MAX:
-        raise RedisError(f"ERR a script reads at most {VALUES_BYTES_MAX} bytes by one MGET; take fewer keys")
+        raise RedisError(f"ERR MGET in a script can read at most {VALUES_BYTES_MAX} bytes; use fewer keys")
     if name in (b"MSET", b"MSETNX") and sum(map(len, arguments)) > VALUES_BYTES_MAX:
-        raise RedisError(f"ERR a script writes at most {VALUES_BYTES_MAX} bytes by one MSET; take fewer keys")
+        raise RedisError(f"ERR MSET in a script can write at most {VALUES_BYTES_MAX} bytes; use fewer keys")
     before = staged.mark()
     try:
         return command.on_staged(staged, words)

@@ -90,7 +90,7 @@ class Interpreter:
         if left_s <= 0:
             if staged.long_run is None:
                 raise NeedsLongRun
-            raise RedisError("ERR the scripts of this transaction take too long together; use several")
+            raise RedisError("ERR the scripts of this transaction take too long in total; split the transaction")
         flags = _flags(text)
         if is_read_only and flags is not None and "no-writes" not in flags:
             raise RedisError("ERR Can not execute a script with write flag using *_ro command.")
@@ -141,7 +141,7 @@ class Interpreter:
         if why == _TOO_SLOW and self._stage is not None and self._stage.long_run is None:
             return NeedsLongRun()
         return RedisError(
-            f"ERR the script was ended: {why}. At most {LONG_TIME_MS_MAX} ms of processor time and "
+            f"ERR the script was aborted: {why}. At most {LONG_TIME_MS_MAX} ms of processor time and "
             f"{MEMORY_BYTES_MAX} bytes are allowed"
         )
 
@@ -240,7 +240,7 @@ def _flags(text: bytes) -> set[str] | None:
     """Returns the flags of the script's shebang, such as `#!lua flags=no-writes`, or None without a shebang. Raises
     `RedisError` if the shebang is invalid or the script is too long."""
     if len(text) > TEXT_BYTES_MAX:
-        raise RedisError(f"ERR a script has at most {TEXT_BYTES_MAX} bytes")
+        raise RedisError(f"ERR a script can have at most {TEXT_BYTES_MAX} bytes")
     if not text.startswith(b"#!"):
         return None
     line, end, _ = text.partition(b"\n")
