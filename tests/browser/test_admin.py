@@ -127,7 +127,7 @@ def test_member_is_removed_and_added_after_a_dialog_that_states_the_quorum(page,
     add_member(page, member, "no port")
     expect(dialog.get_by_role("alert")).to_contain_text("The address is not valid")
     add_member(page, "cache9", f"127.0.0.1:{site.port(site.leader('cache'))}")
-    expect(dialog.get_by_role("alert")).to_contain_text("which is a member already. Use another address for cache9")
+    expect(dialog.get_by_role("alert")).to_contain_text("which is already a member. Use another address for cache9")
     add_member(page, member, address)
     expect(cache.get_by_role("status")).to_contain_text(f"{member} is added.")
     expect(row_of(cache, member)).to_contain_text(re.compile("voter|leader"), timeout=15_000)

@@ -60,7 +60,7 @@ def check_refusals(cluster: Cluster, file: Path) -> None:
     before = file.read_bytes()
     with pytest.raises(UsageError, match="hosts the group 'locks'"):
         take_backup(cluster.surroundings, "locks", file)
-    with pytest.raises(ClusterError, match="answered 400"):
+    with pytest.raises(ClusterError, match="returned 400"):
         take_backup(cluster.surroundings, "locks", file, address=f"127.0.0.1:{cluster.ports()[0]}")
     with socket.socket() as silent, pytest.raises(ClusterError, match="No backup was written"):
         silent.bind(("127.0.0.1", 0))
@@ -68,7 +68,7 @@ def check_refusals(cluster: Cluster, file: Path) -> None:
     with pytest.raises(Conflict, match="A cluster is up"):
         restore_cluster(cluster.surroundings.home, file, "combined")
     down(cluster.surroundings, wipe=False)
-    with pytest.raises(Conflict, match="into an empty cluster only"):
+    with pytest.raises(Conflict, match="only be restored into an empty cluster"):
         restore_cluster(cluster.surroundings.home, file, "combined")
     assert file.read_bytes() == before
 

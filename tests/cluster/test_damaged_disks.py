@@ -85,7 +85,7 @@ def test_repair_is_rejected_without_a_majority_of_healthy_voters(combined):
     damage_log(combined.data_dir("node1") / "lock")
     wait_until(lambda: "lock" in reasons(combined.port("node3")))
 
-    with pytest.raises(ClusterError, match=r"Only 0 of the 3 voters of lock .* and 2 are needed"):
+    with pytest.raises(ClusterError, match=r"Only 0 of the 3 voters of lock .* The repair needs 2,"):
         repair_node(combined.surroundings, "node1")
 
     assert list(combined.data_dir("node1").glob("lock/*.wal"))

@@ -16,7 +16,7 @@ from mufakat_server.services.process_file import LockState
 from tests.cluster.load import Clients
 from tests.cluster.tools import NODES, Cluster, mark, mufakat, patched_cluster, running, wait_until
 
-NO_REASON = "it recorded no reason, as after SIGKILL or a crash of the interpreter"
+NO_REASON = "it recorded no reason; possible causes are SIGKILL or a crash of the interpreter"
 
 
 @pytest.fixture(scope="module")
@@ -115,8 +115,8 @@ def test_a_stop_and_an_end_during_the_next_start_leave_their_own_reasons(nodes):
         nodes.backend.start(nodes.backend.topology.node(node_id))
 
     assert [reason for _, _, reason in exits(nodes)[:2]] == [
-        "it did not finish its start; its log ends with `ImportError: a package is missing`",
-        "it did not finish its start; its log ends with `ended while starting: it received SIGHUP`",
+        "it did not finish starting; its log ends with `ImportError: a package is missing`",
+        "it did not finish starting; its log ends with `ended while starting: it received SIGHUP`",
     ]
 
 
@@ -126,8 +126,8 @@ def test_a_run_without_a_reason_gets_the_evidence_of_the_host(monkeypatch):
     here = start_mark(os.getpid())
 
     assert "has killed a process for lack of memory" in Run(started=here, oom_kills=4).likely_reason()
-    assert "has killed no process" in Run(started=here, oom_kills=5).likely_reason()
-    assert "its host has restarted" in Run(started="another boot/1", oom_kills=4).likely_reason()
+    assert "has not killed any process" in Run(started=here, oom_kills=5).likely_reason()
+    assert "its host was restarted" in Run(started="another boot/1", oom_kills=4).likely_reason()
 
 
 def test_a_record_that_is_stale_or_unreadable_is_ignored(tmp_path):

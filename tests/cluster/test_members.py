@@ -119,7 +119,7 @@ def test_added_node_is_managed_like_the_original_nodes(combined, capsys):
     stop_nodes(surroundings, ["node1"])
     up(surroundings, request)
     told = capsys.readouterr().out
-    assert "The cluster is up already" in told
+    assert "The cluster is already up" in told
     assert "All 3 nodes are ready" in told
     assert seat(surroundings, "node4").memberships == everywhere
     assert ask(port, "/lock/acquire", {"key": "A", "client_id": "ana"})[1]["ok"] is True
@@ -135,7 +135,7 @@ def test_manually_started_member_is_found_and_stopped(combined):
     with newcomer(combined, port):
         wait_says(port, "not a member of the group")
         mistaken = mufakat(home, "member", "add", "node5", f"127.0.0.1:{port}").output
-        assert f"answers at 127.0.0.1:{port}, and not node5." in mistaken
+        assert f"responds at 127.0.0.1:{port} instead of node5." in mistaken
         assert mufakat(home, "member", "remove", "node5").exit_code == 0
         assert mufakat(home, "member", "add", "node4", f"127.0.0.1:{port}").exit_code == 0
         wait_until(lambda: set(seat(surroundings, "node4").memberships.values()) == {"voter"})

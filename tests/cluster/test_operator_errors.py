@@ -143,22 +143,22 @@ def test_starting_a_hung_node_advises_to_kill_it_first(stubs, monkeypatch, capsy
         os.kill(pid, signal.SIGCONT)
 
     first, second = capsys.readouterr().out.splitlines()[-2:]
-    assert "node1 runs already" in first
-    assert "if it hangs, end it with `mufakat kill node2`." in second
+    assert "node1 is already running" in first
+    assert "if it hangs, stop it with `mufakat kill node2`." in second
 
 
 @pytest.mark.parametrize("record", [None, b"\xff{"])
 def test_down_finds_nodes_without_a_readable_cluster_record(stubs, record):
     if record is None:
         stubs.home.cluster_path.unlink()
-        assert "but nodes run there (combined/node1, " in mufakat(stubs.home, "status").stderr
+        assert "but nodes are running there (combined/node1, " in mufakat(stubs.home, "status").stderr
     else:
         stubs.home.cluster_path.write_bytes(record)
 
     told = mufakat(stubs.home, "down")
 
     assert running(stubs.home) == []
-    assert "combined/node1 ran here and was stopped" in told.output
+    assert "combined/node1 was still running and was stopped" in told.output
     # The advice must not be to run `down` again.
     assert record is None or ("cannot be read" in told.stderr and "Delete it" in told.stderr)
     assert told.exit_code == (0 if record is None else 1)
@@ -363,7 +363,7 @@ def test_copy_on_the_same_ports_is_not_mistaken_for_the_original_node(stubs, req
         backend = stubs.backend(stubs.home.cluster())
         monkeypatch.setattr(backend, "processes", copy.require_backend().processes)
 
-        assert "is a copy of node1 that runs on" in str(cluster_view_of(backend).find("node1").status)
+        assert "is a copy of node1 that uses" in str(cluster_view_of(backend).find("node1").status)
 
 
 def test_other_cluster_on_the_same_ports_is_detected_and_gets_no_token(
@@ -380,7 +380,7 @@ def test_other_cluster_on_the_same_ports_is_detected_and_gets_no_token(
         for settings in ({}, {"MUFAKAT_AUTH_TOKENS": "admin:abcdefgh1"}):
             ours.home.keep(replace(cluster, record=record, settings=settings))
             told = cluster_view_of(ours.require_backend()).find("node1").status
-            assert f"is node1 of the cluster {theirs}, and not node1 of this one ({cluster.id})" in str(told)
+            assert f"is node1 of the cluster {theirs}, not node1 of this cluster ({cluster.id})" in str(told)
 
         with pytest.raises(ClusterError, match="has no leader"):
             kill_leader(ours, "lock")
@@ -446,5 +446,5 @@ def test_nodes_with_empty_disks_do_not_bootstrap_an_existing_group(combined):
     assert joins == {"node1": None, "node2": "true", "node3": "true"}
     _, answer = call(combined.port("node2"), "/readyz")
     assert answer["ok"] is False
-    with pytest.raises(Conflict, match="half up"):
+    with pytest.raises(Conflict, match="Only some nodes are running"):
         up(surroundings, Request())

@@ -61,7 +61,7 @@ def test_only_the_file_lock_shows_that_a_node_runs(stubs):
     stop_nodes(stubs, ["node3"])
     reserve(node_folder(stubs, "node3") / "data").close()
 
-    with pytest.raises(Conflict, match="node1 runs already"):
+    with pytest.raises(Conflict, match="node1 is already running"):
         backend.start(backend.topology.node("node1"))
     backend.kill(backend.topology.node("node2"))
 

@@ -15,8 +15,8 @@ from mufakat_server.services.launcher.topology import Node
 from tests.cluster.tools import COMMAND, mufakat, running
 
 WARNING = (
-    "Warning: `lock`, `queue`, `cache` will reject all requests: without node2, only 1 of 3 voters would work "
-    "(node1 is stopped).\n"
+    "Warning: `lock`, `queue`, `cache` will reject all requests: without node2, only 1 of 3 voters would be "
+    "available (node1 is stopped).\n"
 )
 
 

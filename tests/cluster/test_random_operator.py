@@ -46,9 +46,9 @@ def stray(tmp_path: Path) -> Iterator[World]:
     [
         "node1 was stopped. node1 stays down until `mufakat start node1`.",
         "node1 was killed. node1 stays down until `mufakat start node1`.",
-        "node1 does not run (stopped).",
-        "node1 runs already (pid 1).",
-        "node1 runs (pid 1) and answers on 127.0.0.1:8001.",
+        "node1 is not running (stopped).",
+        "node1 is already running (pid 1).",
+        "node1 is running (pid 1) on 127.0.0.1:8001.",
         "The cluster is down (combined, local mode). Its data is kept.",
         "/nowhere/lock.backup: group lock at index 12, 14 bytes",
         "Restored on node1, node2, node3. Start the cluster.",

@@ -57,7 +57,7 @@ def test_added_node_keeps_its_port_when_another_node_is_removed():
 
 
 @pytest.mark.parametrize(
-    ("port", "why"), [("8101", "8101 is a port of queue2 already"), ("65534", "65536 is not from 1 to 65535")]
+    ("port", "why"), [("8101", "8101 is already a port of queue2"), ("65534", "65536 is not from 1 to 65535")]
 )
 def test_conflicting_or_out_of_range_ports_are_rejected(port, why):
     with pytest.raises(UsageError, match=why):
@@ -72,7 +72,7 @@ def test_cluster_starts_without_redis_if_a_redis_port_is_in_use(surroundings, re
         backend = up(surroundings, request_combined)
 
         assert [None] * 3 == served(surroundings)
-        assert f"another program has port {first + 1} on 127.0.0.1" in capsys.readouterr().out
+        assert f"another program uses port {first + 1} on 127.0.0.1" in capsys.readouterr().out
         assert "redis://" not in status_text(backend, cluster_view_of(backend))
 
     # The port is free again. Restarting one node does not enable Redis, because its peers would not know.

@@ -22,7 +22,7 @@ def run_script(home: Path) -> str:
 def test_the_script_stops_the_nodes_of_its_folder_and_no_other_process(stubs, tmp_path):
     """A copy of the folder has the pids of the original's nodes, and a dead node's pid may be reused."""
     copy = shutil.copytree(stubs.home.root, tmp_path / "a copy")
-    assert (run_script(copy), running(stubs.home)) == (f"No node runs in {copy}.\n", list(NODES))
+    assert (run_script(copy), running(stubs.home)) == (f"No node is running in {copy}.\n", list(NODES))
 
     kill_nodes(stubs, ["node1"])
     with subprocess.Popen(["sleep", "60"]) as other:

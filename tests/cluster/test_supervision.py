@@ -48,12 +48,12 @@ def test_second_up_does_not_restart_killed_nodes(stubs, request_combined, capsys
     """The exception is a cluster in which all nodes are dead, which indicates that the host was switched off."""
     before = stubs.require_backend().processes()
     assert before == up(stubs, request_combined).processes()
-    assert "is up already" in capsys.readouterr().out
+    assert "is already up" in capsys.readouterr().out
     with pytest.raises(Conflict, match=r"combined, local mode.*you asked for separated.*mufakat down"):
         up(stubs, Request("separated", "local"))
 
     kill_nodes(stubs, ["node2"])
-    with pytest.raises(Conflict, match=r"half up.*node2 \(dead\).*mufakat start node2"):
+    with pytest.raises(Conflict, match=r"Only some nodes are running.*node2 \(dead\).*mufakat start node2"):
         up(stubs, request_combined)
     assert states(stubs) == {"node1": "running", "node2": "dead", "node3": "running"}
 
@@ -79,7 +79,7 @@ def test_port_in_use_is_reported_and_no_node_is_started(surroundings, request_co
 def test_node_that_exits_during_startup_is_reported_with_its_last_log_lines(surroundings, request_combined):
     mark(surroundings, "node3", "refuse")
 
-    with pytest.raises(ClusterError, match=r"node3 ended while starting(.|\n)*the stub was told to refuse"):
+    with pytest.raises(ClusterError, match=r"node3 exited during startup(.|\n)*the stub was told to refuse"):
         up(surroundings, request_combined)
 
 
@@ -97,7 +97,7 @@ def test_readiness_timeout_reports_the_reason_of_the_node(stubs):
         ("MUFAKAT_LOG_LEVLE", "debug", "MUFAKAT_LOG_LEVLE"),
         ("mufakat_auth_tokens", "admin:abcdefgh1", r"^mufakat_auth_tokens: .* you mean MUFAKAT_AUTH_TOKENS\.$"),
         # Without an admin token, the commands could not query the nodes and `up` would time out.
-        ("MUFAKAT_AUTH_TOKENS", "client:abcdefgh1", "one must be admin:token"),
+        ("MUFAKAT_AUTH_TOKENS", "client:abcdefgh1", "need one admin:token"),
     ],
 )
 def test_invalid_variable_fails_up_before_any_node_starts(surroundings, request_combined, variable, text, told):
@@ -118,7 +118,7 @@ def test_single_nodes_can_be_stopped_and_restarted(stubs, capsys):
     start_nodes(stubs, ["node3"])
     stop_nodes(stubs, ["node2"])
     printed = capsys.readouterr().out
-    assert "node3 runs already" in printed and "node2 does not run (stopped)" in printed
+    assert "node3 is already running" in printed and "node2 is not running (stopped)" in printed
     assert before == stubs.require_backend().processes()
     with pytest.raises(UsageError, match=r"'node9'.*node1, node2, node3"):
         stop_nodes(stubs, ["node9"])
@@ -141,8 +141,8 @@ def test_kill_leader_reports_the_new_leader_or_why_there_is_none(stubs, capsys, 
 
     printed = capsys.readouterr().out
     assert states(stubs)["node1"] == "dead"
-    assert "led queue at term 1 and was killed" in printed
-    assert "node2 leads queue now at term 2" in printed
+    assert "was the leader of queue in term 1 and was killed" in printed
+    assert "node2 is now the leader of queue in term 2" in printed
 
     with pytest.raises(UsageError, match=r"'locks'.*lock, queue, cache"):
         kill_leader(stubs, "locks")
@@ -177,7 +177,7 @@ def test_down_keeps_the_data_and_the_options_and_wipe_deletes_them(stubs, reques
     down(stubs, wipe=False)
     down(stubs, wipe=True)
     assert not (stubs.home.root / "combined").exists()
-    assert "was down already" in capsys.readouterr().out
+    assert "was already down" in capsys.readouterr().out
     with pytest.raises(NoCluster):
         down(stubs, wipe=True)
 
@@ -212,7 +212,7 @@ def test_status_lists_the_program_versions_if_they_differ(stubs, monkeypatch):
     one = shown()
     assert ", version stub, " in one.splitlines()[0]
     # After `git pull`, for example, the nodes still run the version with which they started.
-    assert f"This program is {VERSION}. Each node will run this version after its next start." in one
+    assert f"This program has version {VERSION}. Each node will run this version after its next start." in one
     monkeypatch.setattr(status, "VERSION", "stub")
     assert 1 == shown().count("stub")
 
@@ -297,7 +297,7 @@ def test_failed_image_build_falls_back_to_local_mode(surroundings, request_combi
     up(with_engine, replace(request_combined, mode=None))
 
     assert surroundings.home.record() == Record("local", "combined", request_combined.port_offset)
-    assert "Mode: local after all" in capsys.readouterr().out
+    assert "Mode: falling back to local" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from tests.cluster.tools import NODES, mark, mufakat
 
 pytestmark = pytest.mark.cluster
 
-ADVICE = "The data needs no repair. Install a release that knows log version 9, then restart"
+ADVICE = "The data needs no repair. Install a release that supports log version 9, then restart"
 
 
 def test_start_status_and_repair_name_the_release_for_a_node_of_34a1b20(stubs, capsys):
@@ -26,7 +26,7 @@ def test_start_status_and_repair_name_the_release_for_a_node_of_34a1b20(stubs, c
     )
     assert (repair.exit_code, repair.output) == (1, f"Nothing was changed. {told}")
     assert told in capsys.readouterr().out
-    assert told in status.output and "takes no part" not in status.output
+    assert told in status.output and "does not serve the group" not in status.output
 
 
 def test_up_fails_without_waiting_if_all_nodes_are_too_old(surroundings, request_combined):

@@ -49,7 +49,7 @@ def test_new_operation_works_after_all_nodes_upgrade_and_downgrade_is_rejected(c
     assert (status, refused["reason"]) == (503, "not_ready")
     assert refused["detail"] == "Not every node of the group knows this yet; upgrade all of them first."
     shown = status_text(cluster.backend, cluster_view_of(cluster.backend))
-    assert f"lock: the log stays at version {KNOWN} until all members know version {NEXT}; node3 " in shown
+    assert f"lock: the log stays at version {KNOWN} until all members support version {NEXT}; node3 " in shown
 
     upgrade(cluster, "node3")
     wait_until(lambda: versions(cluster) == {NEXT})

@@ -147,7 +147,7 @@ MALFORMED = {
     "many headers": (b"GET /livez HTTP/1.1\r\n" + HEAD + b"A: a\r\n" * 200 + b"\r\n", "too many headers"),
     "both lengths": (
         b"POST /read HTTP/1.1\r\n" + HEAD + b"Content-Length: 3\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n",
-        "exclude each other",
+        "cannot be combined",
     ),
     "a bad length": (b"POST /read HTTP/1.1\r\n" + HEAD + b"Content-Length: -3\r\n\r\n", "check its headers"),
     "a bad chunk": (

@@ -70,7 +70,7 @@ def test_a_killed_container_stays_down_and_another_node_leads(combined, capsys):
     victim = dead[0]
     assert combined.leader("lock") != victim
     printed = capsys.readouterr().out
-    assert f"{victim} (pid" in printed and "leads lock now" in printed
+    assert f"{victim} (pid" in printed and "is now the leader of lock" in printed
     ended = combined.backend.exit_of(combined.backend.topology.node(victim))
     assert (ended.code, ended.reason) == (137, "it received SIGKILL")
     start_nodes(combined.surroundings, [victim])

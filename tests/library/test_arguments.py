@@ -139,8 +139,8 @@ def test_invalid_ca_file_is_rejected_immediately(tmp_path, monkeypatch, nowhere)
     empty = tmp_path / "empty.pem"
     empty.touch()
 
-    with pytest.raises(ValueError, match=r"`ca` names .*empty.pem, .*no certificate found"):
+    with pytest.raises(ValueError, match=r"`ca` is set to .*empty.pem, .*no certificate found"):
         mufakat.connect(nowhere, ca=empty)
     monkeypatch.setenv("MUFAKAT_TLS_CA", "/no/such")
-    with pytest.raises(ValueError, match=r"MUFAKAT_TLS_CA names /no/such, .*No such file"):
+    with pytest.raises(ValueError, match=r"MUFAKAT_TLS_CA is set to /no/such, .*No such file"):
         mufakat.sync.connect(nowhere)

@@ -82,8 +82,8 @@ DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"
         ({"b": status(version="1.1")}, "different releases: 1.0 on a, c; 1.1 on b."),
         ({"elected": {"a": elections(count=ELECTIONS_MANY)}}, f"`lock` had {ELECTIONS_MANY} elections"),
         ({"elected": {"a": elections(), "b": elections(1_060.0)}}, "clock of b is 1 min ahead of the clock of a."),
-        ({"ready": 7}, "The queue `jobs` is at 8 of 10, its limit `max_messages`."),
-        ({"holds": 80}, "`lock` is at 80 of 100, its limit `holds_max`."),
+        ({"ready": 7}, "The queue `jobs` uses 8 of 10 (limit `max_messages`)."),
+        ({"holds": 80}, "`lock` uses 80 of 100 (limit `holds_max`)."),
         ({"dead": DEAD_LETTERS_MANY}, f"The queue `jobs` has {DEAD_LETTERS_MANY} dead letters"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
@@ -134,7 +134,7 @@ def test_wiped_node_gets_no_advice_to_wait():
     assert found.advice == ""
 
 
-TOO_NEW = status(groups={}, too_new={"lock": "a release that knows log version 9"}, not_ready={"lock": "too new"})
+TOO_NEW = status(groups={}, too_new={"lock": "a release that supports log version 9"}, not_ready={"lock": "too new"})
 #: The same state, as the release `34a1b20` reports it.
 PROBLEM = "/data/lock: entry 3 begins version 9 of the group's log, and this release knows version 7"
 TOO_NEW_EARLIER = status(
@@ -163,7 +163,7 @@ def test_nodes_that_are_too_old_get_only_the_advice_to_upgrade(old, count, what)
     (found,) = findings_of(nodes | dict.fromkeys(NODES[:count], old), {}, [], LOCAL, ["lock"])
 
     assert found.what == what
-    assert found.advice.startswith("The data needs no repair. Install a release that knows log version 9, then ")
+    assert found.advice.startswith("The data needs no repair. Install a release that supports log version 9, then ")
     assert found.advice.endswith("The other nodes run 1.0.") == (count < 3)
 
 
@@ -219,4 +219,4 @@ def test_doctor_finds_a_later_log_version_in_a_data_directory(tmp_path, snapshot
     done = CliRunner().invoke(DATA, ["doctor", "--data-dir", str(tmp_path)])
 
     assert 1 == done.exit_code
-    assert f"The data needs no repair. Install a release that knows log version {NEXT}." in done.stdout
+    assert f"The data needs no repair. Install a release that supports log version {NEXT}." in done.stdout

@@ -219,7 +219,7 @@ def test_timeout_error_shows_where_the_test_is_waiting(nodes):
     async def story() -> None:
         await wait_for_nothing()
 
-    with pytest.raises(ClusterFailed, match=r"(?s)Not done within 3600 s.*in story.*in wait_for_nothing"):
+    with pytest.raises(ClusterFailed, match=r"(?s)Timed out after 3600 s.*in story.*in wait_for_nothing"):
         nodes.run(story(), within=3_600)
 
 
@@ -232,7 +232,7 @@ def test_using_a_closed_simulation_suggests_a_yield_fixture():
     """Regression: the error misleadingly reported a timeout after two days."""
     with simulated_cluster() as nodes:
         pass
-    with pytest.raises(ClusterFailed, match="by `yield`, not by `return`"):
+    with pytest.raises(ClusterFailed, match="use `yield` instead of `return`"):
         nodes.run(asyncio.sleep(1))
 
 
@@ -250,9 +250,9 @@ def test_sync_client_in_a_simulation_suggests_the_asyncio_client(nodes):
 
 
 def test_unknown_group_or_node_error_lists_the_valid_names(nodes):
-    with pytest.raises(ValueError, match="there are: lock, queue, cache"):
+    with pytest.raises(ValueError, match="The groups are: lock, queue, cache"):
         nodes.run(nodes.leader("mail"))
-    with pytest.raises(ValueError, match="there are: node1, node2, node3"):
+    with pytest.raises(ValueError, match="The nodes are: node1, node2, node3"):
         nodes.run(nodes.kill("nonsense"))
 
 

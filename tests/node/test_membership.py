@@ -46,7 +46,7 @@ async def test_new_group_starts_when_a_majority_is_running():
     """Until then no node campaigns or votes, because a single empty node cannot know whether it was wiped."""
     async with AdmittingGroup(leader_wait_ms=100, request_timeout_ms=200) as group:
         first = group.run("a")
-        await eventually(lambda: "begins once 2 of a, b, c run; running so far: 1" in first.not_ready_reason)
+        await eventually(lambda: "2 of a, b, c are running; running so far: 1" in first.not_ready_reason)
         assert not first.admitted and not first.status().ready
         with pytest.raises(NotDone, match="1 of 3 nodes"):
             await first.propose(b"x")
@@ -280,10 +280,10 @@ async def test_add_is_rejected_if_the_address_differs_or_belongs_to_another_memb
     leader = await group.leader()
     assert leader.core.configuration.address_of("c") == ""
 
-    with pytest.raises(MembershipRefused, match="knows a at a:1, and a member's own settings define"):
+    with pytest.raises(MembershipRefused, match="a is already a member at a:1, and only its own settings"):
         await leader.membership.change(add("a", "elsewhere:1"))
-    with pytest.raises(MembershipRefused, match="knows c at c:1"):
+    with pytest.raises(MembershipRefused, match="c is already a member at c:1"):
         await leader.membership.change(add("c", "elsewhere:1"))
-    with pytest.raises(MembershipRefused, match="c:1 belongs to c, which is a member already"):
+    with pytest.raises(MembershipRefused, match="c:1 belongs to c, which is already a member"):
         await leader.membership.change(add("d", "c:1"))
     assert await leader.membership.change(add("c"))

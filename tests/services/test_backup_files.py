@@ -62,7 +62,7 @@ def test_a_target_that_is_not_a_regular_file_is_rejected_before_any_request(make
 def test_an_invalid_target_path_gives_a_short_error(tmp_path):
     (tmp_path / "file").touch()
 
-    with pytest.raises(UsageError, match=r"There is no folder .*/missing\. Make it first, or name another FILE\."):
+    with pytest.raises(UsageError, match=r"There is no folder .*/missing\. Create it first, or choose another"):
         write_backup(tmp_path / "missing" / "lock.backup", never())
     with pytest.raises(UsageError, match="file is not a folder"):
         check_target(tmp_path / "file" / "lock.backup")

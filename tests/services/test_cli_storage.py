@@ -82,11 +82,11 @@ def test_a_segment_that_is_a_folder_gives_a_short_error(tmp_path):
 @pytest.mark.parametrize(
     ("arguments", "problem"),
     [
-        (["backup", "x.backup"], "Say which group with `--group`."),
-        (["backup", "--group", "lock", "--id", "node1", "x.backup"], "--id goes with --data-dir."),
+        (["backup", "x.backup"], "Specify the group with `--group`."),
+        (["backup", "--group", "lock", "--id", "node1", "x.backup"], "--id requires --data-dir."),
         (["backup", "--data-dir", ".", "--node", "localhost:1", "x.backup"], "--node is for a running node"),
         (["backup", "--data-dir", ".", "--id", "no id", "/tmp/x.backup"], "--id: 'no id' is not a node id"),
-        (["restore"], "Name the FILE to restore from."),
+        (["restore"], "Specify the FILE to restore from."),
         (["restore", "--abandon", __file__], "--abandon takes no other arguments"),
     ],
 )

@@ -61,7 +61,7 @@ def test_the_output_names_the_node_and_warns_that_only_one_disk_was_read(tmp_pat
         assert result.exit_code == 0, result.output
         assert f"group lock at index {index}, " in told(result)
         assert f" at {node} by version " in told(result)
-        assert "It is the state of one disk, not of the group: a write that only other nodes" in told(result)
+        assert "This backup contains the state of one disk. It may lack writes that only other nodes" in told(result)
 
 
 def test_an_ambiguous_or_wrong_group_is_a_usage_error(tmp_path):
@@ -92,7 +92,7 @@ def test_an_ambiguous_or_wrong_group_is_a_usage_error(tmp_path):
     ("command", "problem"),
     [
         (pack(["later", [], None, None]), "holds the command .later.*use the version that wrote it"),
-        (b"no command", "cannot be carried out"),
+        (b"no command", "cannot be applied"),
     ],
     ids=["from a newer release", "malformed"],
 )

@@ -37,13 +37,13 @@ def failure(call: Callable[[], object]) -> BaseException:
         (errno.EACCES, "chown"),
         (errno.EPERM, "chown"),
         (errno.EROFS, "read-only"),
-        (errno.ENOTDIR, "a file is where a folder must be"),
-        (errno.EEXIST, "a file is where a folder must be"),
-        (errno.EISDIR, "a folder is where a file must be"),
+        (errno.ENOTDIR, "a folder is expected there, but it is a file"),
+        (errno.EEXIST, "a folder is expected there, but it is a file"),
+        (errno.EISDIR, "a file is expected there, but it is a folder"),
         (errno.ENOENT, "deleted"),
         (errno.ENAMETOOLONG, "too long"),
         (errno.ENOSPC, "Free some space"),
-        (errno.EINVAL, "Fix what the error names"),
+        (errno.EINVAL, "Fix the cause of the error"),
     ],
 )
 def test_each_errno_has_specific_advice(number, said):

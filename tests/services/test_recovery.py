@@ -94,9 +94,9 @@ def test_the_output_describes_the_data_the_risk_and_the_next_steps(data):
     assert result.exit_code == 0, result.output
     text = told(result)
     assert f"lock: {data / 'lock'}, the disk of node1: up to index {index} of term {TERM}, last written 20" in text
-    assert f"voters node1, node2, node3; life {LIFE}, begun " in text
+    assert f"voters node1, node2, node3; group identity {LIFE}, begun " in text
     assert "Writes that only the other disks contain will be lost, even if they were acknowledged" in text
-    assert f"The former disk is kept in {data / 'lock.recovered-'}" in text
+    assert f"The old data is in {data / 'lock.recovered-'}" in text
     assert "Next: start node1 alone and wait until it is ready." in text
     assert "mufakat member add node2 127.0.0.1:8002 --group lock" in text
     assert "mufakat member add node3 HOST:PORT --group lock" in text
@@ -120,7 +120,7 @@ def test_no_data_changes_without_confirmation(tmp_path):
 def test_the_directory_of_a_running_node_is_rejected(data):
     storage, _ = open_storage(data / "lock")
 
-    with pytest.raises(Conflict, match=r"A node runs on it: .* Stop it first\."):
+    with pytest.raises(Conflict, match=r"A node is using this data: .* Stop it first\."):
         agreed(data)
     storage.close()
 
@@ -196,7 +196,7 @@ def test_the_node_id_comes_from_the_process_file_the_option_or_the_path(record, 
         ("", "", r"The node of \S+ is unknown: give its id with `--id`\. The members are node1, node2, node3\."),
         ("", "node9", r"node9 is not a member of the group in \S+; the members are node1, node2, node3\."),
         ('{"node": "node9"}', "", "node9 is not a member of the group"),
-        ('{"node": "node1"}', "node2", "is the disk of node1, as its node has recorded"),
+        ('{"node": "node1"}', "node2", "records that it belongs to node1"),
         ("", "no id", "--id: 'no id' is not a node id"),
     ],
 )
@@ -218,7 +218,7 @@ def test_data_without_a_configuration_is_recovered_with_the_given_id(tmp_path):
     result = run("recover", tmp_path, "--id", "node5", "--yes")
 
     assert result.exit_code == 0, result.output
-    assert "voters not known; life unknown" in told(result)
+    assert "voters not known; group identity unknown" in told(result)
     assert "mufakat member add ID HOST:PORT" in told(result)
 
 
@@ -230,9 +230,9 @@ def test_a_folder_without_usable_data_is_reported(tmp_path):
 
     for root, error, problem in (
         (tmp_path / "nothing", UsageError, "There is no log in"),
-        (empty.parent, ClusterError, "holds no entry of the group lock"),
+        (empty.parent, ClusterError, "contains no log entries of the group lock"),
         (aside.parent, UsageError, "There is no log in"),
-        (aside, UsageError, "has to be called lock"),
+        (aside, UsageError, "must be named lock"),
     ):
         with pytest.raises(error, match=problem):
             agreed(root, node="node1")
@@ -287,7 +287,7 @@ def test_a_node_exits_if_its_recovery_is_unfinished_and_names_the_command_that_f
 
     result = run("recover", data / "lock")
     assert result.exit_code == 0, result.output
-    assert "lock: a recovery was interrupted, and is finished now." in told(result)
+    assert "lock: the interrupted recovery is now finished." in told(result)
     assert "Next: start node1 alone" in told(result)
 
 
@@ -331,6 +331,6 @@ def test_a_single_node_group_is_left_unchanged(data):
     result = run("recover", data, "--yes")
 
     assert result.exit_code == 0
-    assert "node1 is its only member already" in told(result)
+    assert "node1 is already its only member" in told(result)
     assert "There is nothing to recover: start node1." in told(result)
     assert content_of(data) == before

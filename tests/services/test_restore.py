@@ -144,7 +144,7 @@ def test_a_clearly_wrong_clock_is_rejected(monkeypatch, tmp_path):
     """The new numbers are derived from the clock, so it must not be reset to 1970 or be centuries ahead."""
     for wrong_us in (0, TAKEN_MS * 1_000 - 6 * SECOND_US, NUMBERS_MAX + NUMBERS_SINCE_US + 1):
         at(monkeypatch, wrong_us)
-        with pytest.raises(RestoreRefused, match="set it right first"):
+        with pytest.raises(RestoreRefused, match="correct the clock first"):
             load_backup(backup_in(tmp_path, "lock"))
 
 

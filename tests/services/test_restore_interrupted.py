@@ -119,8 +119,8 @@ def test_an_unfinished_restore_gives_advice_and_its_journal_has_mode_600(tmp_pat
     problem = unfinished_restore(tmp_path / "home")
 
     assert problem is not None
-    assert f"`mufakat restore '{backup}' --topology combined` finishes it" in problem
-    assert "`mufakat restore --abandon` gives it up" in problem
+    assert f"To finish it, run `mufakat restore '{backup}' --topology combined`" in problem
+    assert "To abandon it, run `mufakat restore --abandon`" in problem
     assert (tmp_path / "home" / JOURNAL_NAME).stat().st_mode & 0o777 == 0o600
 
 
@@ -165,9 +165,9 @@ def test_abandon_fails_once_a_node_has_started(tmp_path):
             abandon_restore(Home(tmp_path))
         assert published(tmp_path) == folders(tmp_path)[:2]
 
-    refused("A node runs on it")
+    refused("A node is using this data")
     storage.close()
-    refused("node1 has started on what was restored")
+    refused("node1 has already started with the restored data")
     restore_into(tmp_path)
     assert len(set(map(life_of, folders(tmp_path)))) == 1
 
@@ -179,7 +179,7 @@ def test_a_restore_interrupted_over_a_day_ago_must_start_over(tmp_path, monkeypa
     monkeypatch.setattr(restoring, "wall_us", lambda: later_us)
     monkeypatch.setattr(restore, "wall_us", lambda: later_us)
 
-    with pytest.raises(Conflict, match=r"more than a day ago: it has to start again\. `mufakat restore --abandon`"):
+    with pytest.raises(Conflict, match=r"more than a day ago, so it cannot be resumed\. Run `mufakat restore"):
         restore_into(tmp_path)
     storage, recovered = open_storage(folders(tmp_path)[0])
     take_incarnation(folders(tmp_path)[0], fresh=recovered.fresh)
@@ -198,7 +198,7 @@ def test_a_named_pipe_is_rejected_without_blocking(tmp_path, monkeypatch):
 
     for result in (into_cluster, into_node):
         assert result.exit_code == 2
-        assert told(result) == f"{tmp_path / 'pipe'} is not a regular file. Name the file of a backup."
+        assert told(result) == f"{tmp_path / 'pipe'} is not a regular file. Specify a backup file."
 
 
 def test_data_from_another_restore_is_neither_overwritten_nor_removed(tmp_path):
@@ -223,7 +223,7 @@ def test_an_unreadable_journal_gives_a_short_error(tmp_path, monkeypatch):
         (tmp_path / JOURNAL_NAME).write_text(spoilt)
         for result in (run("restore", "--abandon"), run("restore", "--topology", "combined", FILES["lock"])):
             assert result.exit_code == 1
-            assert "restoring.json says that a restore was interrupted, and cannot be read" in told(result)
+            assert "restoring.json cannot be read. On every node, move away" in told(result)
         assert "cannot be read" in (unfinished_restore(tmp_path) or "")
 
 
@@ -233,6 +233,6 @@ def test_the_output_shows_how_to_start_the_cluster(tmp_path, monkeypatch):
 
     nothing, done = run("restore", "--abandon"), run("restore", "--topology", "combined", FILES["lock"])
 
-    assert told(nothing) == "No restore is unfinished. Nothing was removed."
+    assert told(nothing) == "There is no interrupted restore. Nothing was removed."
     assert done.exit_code == 0, done.output
     assert "Start the cluster: `mufakat up --mode local --topology combined`." in told(done)

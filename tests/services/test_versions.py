@@ -83,7 +83,7 @@ def test_an_older_release_stops_and_names_the_required_version():
     )
     assert machine.version == FIRST_VERSION
     assert describe(caught.value) == str(caught.value)
-    assert "Start a release that knows it" in advice_for(caught.value)
+    assert "start the node with a release that supports it" in advice_for(caught.value)
     assert isinstance(caught.value, UnknownCommand)
 
 
@@ -136,7 +136,7 @@ async def test_a_group_with_data_of_a_later_version_does_not_start(tmp_path, sna
         status = await (await client.get("/status")).json()
         page = await (await client.get("/metrics")).text()
 
-    needs = f"a release that knows log version {NEXT}"
+    needs = f"a release that supports log version {NEXT}"
     assert repaired == {(400, f"The data of `lock` is not damaged, but from a newer release. Install {needs}.")}
     assert (status["refused"], status["too_new"]) == ({}, {"lock": needs})
     assert 'mufakat_group_refused{group="lock"} 0.0' in page and 'mufakat_group_too_new{group="lock"} 1.0' in page
@@ -168,7 +168,7 @@ def test_mufakat_status_names_the_nodes_that_block_a_version_raise():
     alike = ClusterView((seat("node1", 2), seat("node2", 2), seat("node3", 1, membership="none")))
 
     assert version_remarks(mixed) == [
-        "lock: the log stays at version 1 until all members know version 2; node2, node3 do not report it."
+        "lock: the log stays at version 1 until all members support version 2; node2, node3 do not report it."
     ]
     assert version_remarks(alike) == []
     assert version_remarks(ClusterView((seat("node1", 2, 2), seat("node2", 0)))) == []

@@ -93,7 +93,7 @@ REDLOCK = "if redis.call('get', KEYS[1]) then return 0 end redis.call('set', KEY
     ("command", "reply"),
     [
         (("SET", "k", "A", "NX", "PX", 1000), None),
-        (("EVAL", REDLOCK, 1, "k"), "ERR the command was carried out, but its key expired before this reply"),
+        (("EVAL", REDLOCK, 1, "k"), "ERR the command was executed, but its key expired before this reply"),
     ],
     ids=["SET", "EVAL"],
 )

@@ -62,7 +62,7 @@ def start_running(world: World, chance: random.Random):
     if not runs or world.status()[0] != 0:
         return False
     done = world.mufakat("start", chance.choice(runs))
-    if done.exit_code == 0 and "runs" not in done.out:
+    if done.exit_code == 0 and "running" not in done.out:
         raise world.fault(f"rule 3: `{done}` of a node that runs says {done.text!r}")
 
 

@@ -119,14 +119,14 @@ def _restored(world: World, _: Command, found: re.Match[str]) -> str:
 #: Output patterns and their checks. A check returns "" if the output is true, or else the actual state.
 STATEMENTS: tuple[tuple[str, Callable[[World, Command, re.Match[str]], str]], ...] = (
     (NODE + r" (was stopped|was killed|did not stop in time and was killed)\.", _is_gone),
-    (NODE + r" \(pid \d+\) led .* and was killed\.", _is_gone),
-    (NODE + r" does not run \(", _is_gone),
-    (NODE + r" runs \(pid (?P<pid>\d+)\) and answers on " + ADDRESS, _answers),
-    (NODE + r" runs already \(pid (?P<pid>\d+)\)", _runs),
+    (NODE + r" \(pid \d+\) was the leader of .* and was killed\.", _is_gone),
+    (NODE + r" is not running \(", _is_gone),
+    (NODE + r" is running \(pid (?P<pid>\d+)\) on " + ADDRESS, _answers),
+    (NODE + r" is already running \(pid (?P<pid>\d+)\)", _runs),
     (r"^All (?P<count>\d+) nodes are ready", _all_ready),
-    (r"^The cluster (is down|was down already)", _nothing_runs),
+    (r"^The cluster (is down|was already down)", _nothing_runs),
     (r"Its data is deleted", _nothing_stored),
-    (NODE + r" has its data back from the others and votes again", _votes),
+    (NODE + r" has copied its data from the other nodes and is a voter again", _votes),
     (r"^(?P<file>/\S+): group (?P<group>\w+) at index", _verifies),
     (r"^Restored on (?P<nodes>[^.]+)\.", _restored),
 )

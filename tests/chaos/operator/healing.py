@@ -70,7 +70,7 @@ def _up(world: World) -> None:
     done = world.up()
     if done.exit_code == 0:
         return
-    advice = re.search(r"`mufakat (restore [^`]*)` finishes it", done.text)
+    advice = re.search(r"To finish it, run `mufakat (restore [^`]*)`", done.text)
     if advice:
         world.mufakat(*advice[1].split())
 
@@ -96,9 +96,9 @@ def _command_for(row: dict[str, Any]) -> tuple[str, ...] | None:
     if row["state"] == "removed":
         return ("stop", row["id"]) if row["id"] == ADDED else ("member", "add", row["id"])
     reasons = " ".join(row["reasons"].values())
-    if "this node takes no part" in reasons and "damaged" in reasons:
+    if "this node does not serve the group" in reasons and "damaged" in reasons:
         return ("repair", row["id"])
-    if "not the one that the group knows" in reasons:
+    if "not the one that is registered in the group" in reasons:
         return ("member", "remove", row["id"])
     if "none" in _memberships(row) or "not a member of the group" in reasons:
         return ("member", "add", row["id"])

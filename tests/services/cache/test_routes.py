@@ -179,7 +179,7 @@ BAD_REQUESTS = [
     ("commit", {"items": items("a", "a")}, "a key twice"),
     ("commit", {"items": items("a"), "delete": ["a"]}, "a key twice"),
     ("commit", {"delete": ["a", "a"]}, "a key twice"),
-    ("commit", {"items": items("a", if_version=1), "if_versions": {"a": 2}}, "two versions"),
+    ("commit", {"items": items("a", if_version=1), "if_versions": {"a": 2}}, "different versions"),
     ("commit", {"items": items("a", lease=1)}, "lease"),
     ("commit", {"if_versions": {"a": -1}}, "if_versions"),
     ("commit", {"if_versions": {"a\nb": 1}}, "if_versions"),

@@ -106,9 +106,9 @@ async def test_later_retry_with_the_same_date_is_replayed(served, path):
 @pytest.mark.parametrize(
     ("when", "told"),
     [
-        ({"not_before": "2026-12-21T08:00:00"}, "needs its zone"),
+        ({"not_before": "2026-12-21T08:00:00"}, "needs a time zone"),
         ({"not_before": "tomorrow"}, "`messages[0].not_before`"),
-        ({"not_before": AT_EIGHT, "delay": 5}, "`messages[0].delay` and `messages[0].not_before` exclude each other"),
+        ({"not_before": AT_EIGHT, "delay": 5}, "`messages[0].delay` and `messages[0].not_before` cannot be combined"),
         ({"not_before": "2027-12-21T20:00:00.001Z"}, "31622400 seconds, 366 days"),
         ({"not_before": AT_EIGHT, "ttl": 3600}, "`messages[0].ttl` must be longer than `messages[0].not_before`"),
     ],

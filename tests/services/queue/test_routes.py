@@ -214,7 +214,7 @@ async def test_search_is_paginated(served):
     assert [each["payload"]["invoice"] for each in first["messages"] + second["messages"]] == [1, 3, 5]
     assert second["next"] is None
     assert (status, refused["detail"]) == (
-        400, "The parameter `after` must be the `next` of a page of the same `state`."
+        400, "The parameter `after` must be the `next` value of a page with the same `state`."
     )  # fmt: skip
 
 

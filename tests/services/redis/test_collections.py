@@ -219,4 +219,4 @@ async def test_a_collection_is_refused_while_a_member_has_an_older_release(monke
 
         replies = await client.together(("MULTI",), ("SET", "a", 1), ("LPUSH", "l", 1), ("EXEC",), ("GET", "a"))
 
-        assert "upgraded" in replies[3] and replies[4] is None
+        assert "upgrade" in replies[3] and replies[4] is None

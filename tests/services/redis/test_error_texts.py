@@ -65,7 +65,7 @@ async def test_redis_py_recognizes_the_errors_of_a_node(redis, reason, expected)
 
 async def test_an_unsupported_command_is_an_unknown_command_with_a_hint(client):
     assert await client("PFADD", "seen", 1) == (
-        "ERR unknown command 'PFADD', with args beginning with: 'seen' '1' There are no HyperLogLogs here; count "
+        "ERR unknown command 'PFADD', with args beginning with: 'seen' '1' HyperLogLogs are not supported; count "
         "with a set or a bitmap"
     )
 

@@ -67,7 +67,7 @@ REPLIES = {
 
 #: Maps a failing script to the start of its error message.
 REFUSALS = {
-    "return redis.call('pfadd', 'seen', 1)": "ERR Unknown Redis command called from script. There are no Hyper",
+    "return redis.call('pfadd', 'seen', 1)": "ERR Unknown Redis command called from script. HyperLogLogs",
     "return redis.call('nosuch')": "ERR Unknown Redis command called from script",
     "return 1 +": "ERR Error compiling script (new function): user_script:1: unexpected symbol near '<eof>'",
     "local x = nil; return x.y": "ERR user_script:1: attempt to index local 'x' (a nil value)",
@@ -137,7 +137,7 @@ async def test_scripts_of_one_transaction_share_one_time_limit(client, short_lon
         replies = await client.together(["MULTI"], ["GET", "a"], *[["EVAL", text, 0]] * 60, ["EXEC"])
 
         assert replies[-1][0] is None
-        assert "too long together" in replies[-1][-1]
+        assert "too long in total" in replies[-1][-1]
 
 
 async def test_an_interpreter_that_is_replaced_is_freed_at_once(client, short_long_runs):

@@ -196,7 +196,7 @@ async def test_integer_arguments_are_truncated_to_32_bits(client):
         ("return (''):rep(-2 ^ 32 + 1e9)", b""),
         ("return ('ab'):rep(2 ^ 32 + 2)", b"abab"),
         ("local t = {1, 2} table.insert(t, -1, 9) return {t[-1], t[2], t[3]}", [9, 1, 2]),
-        ("table.insert({}, -2 ^ 31 + 1, 9)", "ended"),
+        ("table.insert({}, -2 ^ 31 + 1, 9)", "aborted"),
     ):
         told = await client("EVAL", text, 0)
         assert said in told if isinstance(said, str) else said == told, text
@@ -219,11 +219,11 @@ async def test_a_script_that_is_slow_to_compile_is_rejected(client):
 
 async def test_one_call_in_a_script_cannot_use_many_large_values(client):
     text = "return redis.call('mset', 'a', ARGV[1], 'b', ARGV[1], 'c', ARGV[1])"
-    assert "take fewer keys" in await client("EVAL", text, 0, "x" * 500_000)
+    assert "use fewer keys" in await client("EVAL", text, 0, "x" * 500_000)
     for key in ("a", "b", "c"):
         await client("SET", key, "x" * 500_000)
 
-    assert "take fewer keys" in await client("EVAL", "return redis.call('mget', 'a', 'b', 'c')", 0)
+    assert "use fewer keys" in await client("EVAL", "return redis.call('mget', 'a', 'b', 'c')", 0)
     assert len(await client("EVAL", "return redis.call('mget', 'a', 'b')", 0)) == 2
 
 
