@@ -38,6 +38,7 @@ app.conf.update(
         Broadcast("everyone", exchange=everyone),
     ),
     task_default_queue="general",
+    result_backend_transport_options=SETTINGS.get("backend_options", {}),
     task_routes={"compress": {"exchange": "media", "routing_key": "media.video"}},
     task_acks_late=True,
     task_reject_on_worker_lost=True,
