@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from mufakat_server.services.redis import long_runs
+from mufakat_server.services.redis.batches import Batches
 from mufakat_server.services.redis.scripts import lua
 from mufakat_server.services.redis.scripts.source import bounds_of
 from tests.services.redis.tools import Refused
@@ -125,11 +126,18 @@ async def test_a_script_is_bounded(client):
         assert await client("EVAL", "return 1", 0) == 1
 
 
-async def test_the_clock_is_read_between_expensive_operations(client, monkeypatch):
+def set_stopwatch(redis, stopwatch_s):
+    """Replaces the cheap clock of both Lua interpreters of `node1`."""
+    batches = redis.cluster.hosts["node1"].parts[Batches]
+    batches._interpreter._stopwatch_s = batches._long_interpreter._stopwatch_s = stopwatch_s
+
+
+async def test_the_clock_is_read_between_expensive_operations(redis, client, monkeypatch):
     """No Lua operation may block the node's other clients for long."""
     monkeypatch.setitem(lua._PARTS, b"limits", CLOCK + lua._PARTS[b"limits"])
     # Each read of the thread's clock advances it by one millisecond.
-    clock = SimpleNamespace(thread_time=count(step=0.001).__next__, perf_counter=float)
+    clock = SimpleNamespace(thread_time=count(step=0.001).__next__)
+    set_stopwatch(redis, float)
     for module in (lua, long_runs):
         monkeypatch.setattr(module, "time", clock)
     for name, operation in EXPENSIVE.items():
@@ -147,9 +155,10 @@ async def test_the_clock_is_read_between_expensive_operations(client, monkeypatc
         assert await client("EVAL", "return 1", 0) == 1
 
 
-async def test_cpu_time_of_other_threads_does_not_abort_a_script(client, monkeypatch):
+async def test_cpu_time_of_other_threads_does_not_abort_a_script(redis, client, monkeypatch):
     monkeypatch.setitem(lua._PARTS, b"limits", CLOCK + lua._PARTS[b"limits"])
-    monkeypatch.setattr(lua, "time", SimpleNamespace(thread_time=float, perf_counter=count().__next__))
+    monkeypatch.setattr(lua, "time", SimpleNamespace(thread_time=float))
+    set_stopwatch(redis, count().__next__)
 
     assert await client("EVAL", "for i = 1, 1000 do redis.call('get', 'a') end return 1", 0) == 1
 
