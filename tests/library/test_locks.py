@@ -166,6 +166,13 @@ async def test_release_with_done_requires_a_period(mk, other, key):
         assert not await is_free(other, key)
 
 
+def test_sync_release_with_done_and_no_period_keeps_the_lock(node, key):
+    with mufakat.sync.connect(node) as client, client.lock(key) as held:
+        with pytest.raises(ValueError, match="without `period`"):
+            held.release(done=True)
+        assert client.ask("lock.status", {"key": key}, changes=False)["held"] and held.safe()
+
+
 def test_sync_client_completes_a_period_once(node, key):
     with mufakat.sync.connect(node) as client:
         with pytest.raises(ZeroDivisionError), client.lock(key, period="today"):

@@ -85,10 +85,10 @@ class Held:
             return not self.lost
         try:
             return self._portal.run(self._held.release(done=done))
-        except BaseException as error:
+        except BaseException:
             # Ctrl-C may have cancelled the release. Repeat it in the background, or the lock is renewed forever.
             with suppress(Unavailable):
-                self._portal.begin(self._held.release(done=done and not isinstance(error, ValueError)))
+                self._portal.begin(self._held.release(done=done))
             raise
 
 
