@@ -10,7 +10,7 @@ name=${1:-mufakat-base:local}
 release=trixie
 
 fail() { echo "$1" >&2; exit 1; }
-command -v mmdebstrap > /dev/null || fail "There is no mmdebstrap. On Debian: apt-get install mmdebstrap."
+command -v mmdebstrap > /dev/null || fail "mmdebstrap is missing. On Debian: apt-get install mmdebstrap."
 docker version > /dev/null 2>&1 || fail "No Docker engine answers. \`docker version\` says why."
 
 # One line for each Debian archive that apt uses on this host. If there are none, mmdebstrap uses its defaults.
@@ -22,7 +22,7 @@ usual="deb http://deb.debian.org/debian $release main"
 
 log=$(mktemp)
 trap 'rm -f "$log"' EXIT
-echo "Making $name from Debian's packages. This takes a minute."
+echo "Building $name from Debian's packages. This takes a minute."
 mmdebstrap --quiet --variant=minbase --include=python3,python3-venv,ca-certificates --dpkgopt=force-unsafe-io \
   --dpkgopt='path-exclude=/usr/share/man/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
   --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-include=/usr/share/doc/*/copyright' \
@@ -30,5 +30,5 @@ mmdebstrap --quiet --variant=minbase --include=python3,python3-venv,ca-certifica
   --customize-hook='rm --force "$1/etc/resolv.conf" "$1/etc/hostname"' \
   "$release" - "${sources[@]}" 2> "$log" | docker import --change 'CMD ["python3"]' - "$name" > /dev/null ||
   fail "$(tail -n 5 "$log")
-The base image could not be made; these are the last lines of mmdebstrap. Can this machine reach a Debian mirror?"
-echo "It is there. Use it with MUFAKAT_BASE_IMAGE=$name, for example: MUFAKAT_BASE_IMAGE=$name make up MODE=docker"
+The base image build failed. The last lines of mmdebstrap are above. Can this machine reach a Debian mirror?"
+echo "Done. Use the image with MUFAKAT_BASE_IMAGE=$name, for example: MUFAKAT_BASE_IMAGE=$name make up MODE=docker"

@@ -52,9 +52,9 @@ trap end_engine EXIT
 
 if ! answers; then
   if [ "$(id -u)" != 0 ] || ! command -v apt-get > /dev/null; then
-    echo "No Docker engine answers, and only root on Debian or alike can install one here."
+    echo "No Docker engine answers. Installing one needs root on a Debian-like host."
   elif has_others; then
-    echo "The Docker engine here is stopped, and has containers of others to start. Start it yourself to use it."
+    echo "The Docker engine is stopped. Starting it would restart unrelated containers, so start it yourself."
   elif ! install_engine; then
     echo "A Docker engine could not be installed: $(tail -n 1 "$log")"
   elif ! start_engine; then

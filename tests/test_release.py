@@ -50,7 +50,7 @@ def state_of(clone: Path) -> str:
         ("91.0.0", "touch new.py", "working tree has changes"),
         ("91.0.0", "printf '## Unreleased\\n## 90.9.0\\n- Old.\\n' > CHANGELOG.md; git commit -am A", "no entries"),
         ("91.0.0", "git checkout --detach", "detached"),
-        ("91.0.0", "mkdir -p dist/91.0.0", "exists already"),
+        ("91.0.0", "mkdir -p dist/91.0.0", "already exists"),
     ],
 )
 def test_a_wrong_request_is_refused(clone, version, before, reason):

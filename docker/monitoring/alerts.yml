@@ -14,7 +14,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} does not answer"
-          description: Its groups go on as long as a majority of their nodes runs.
+          description: Its groups keep working while a majority of their nodes is up.
           runbook_url: docs/monitoring.md#mufakatnodedown
 
       # No other rule can fire if the nodes are missing from the scrape targets or have a different job name.
@@ -23,8 +23,8 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: Prometheus watches no node of Mufakat
-          description: So no other alert of Mufakat fires, whatever happens.
+          summary: Prometheus scrapes no Mufakat node
+          description: No other Mufakat alert can fire.
           runbook_url: docs/monitoring.md#mufakatnotwatched
 
       # A group whose nodes are all down reports no metrics. The rule therefore remembers a group for one day, as long
@@ -38,7 +38,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The group {{ $labels.group }} has no leader
-          description: It refuses every write, and every read that has to be current.
+          description: It refuses all writes and all consistent reads.
           runbook_url: docs/monitoring.md#mufakatnoleader
 
       - alert: MufakatNodeWithoutLeader
@@ -49,8 +49,8 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not hear the leader of the group {{ $labels.group }}"
-          description: Other nodes do. Clients of this node are refused.
+          summary: "{{ $labels.instance }} cannot reach the leader of the group {{ $labels.group }}"
+          description: Other nodes can. This node refuses its clients.
           runbook_url: docs/monitoring.md#mufakatnodewithoutleader
 
       # A rolling restart of five nodes changes the leader at most five times.
@@ -58,7 +58,7 @@ groups:
         expr: max by (cluster, group) (increase(raft_leader_changes_total[15m])) >= 6
         labels: {severity: warning}
         annotations:
-          summary: The group {{ $labels.group }} changes its leader again and again
+          summary: The group {{ $labels.group }} changes its leader often
           description: "{{ $value | printf \"%.0f\" }} times in 15 minutes. Writes wait during each change."
           runbook_url: docs/monitoring.md#mufakatleaderchanges
 
@@ -66,8 +66,8 @@ groups:
         expr: mufakat_group_refused == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} refuses its damaged data of the group {{ $labels.group }}"
-          description: The group has one copy less until the node is repaired.
+          summary: "{{ $labels.instance }} has damaged data for the group {{ $labels.group }}"
+          description: The group has one replica less until the node is repaired.
           runbook_url: docs/monitoring.md#mufakatgroupdamaged
 
       - alert: MufakatReleaseTooOld
@@ -75,7 +75,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} runs a release that is too old for its data of {{ $labels.group }}"
-          description: The group has one copy less until the node is upgraded. The data needs no repair.
+          description: The group has one replica less until the node is upgraded. The data needs no repair.
           runbook_url: docs/monitoring.md#mufakatreleasetooold
 
   - name: mufakat-replication
@@ -88,7 +88,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.peer }} does not keep up with the group {{ $labels.group }}"
-          description: It lacks {{ $value }} entries of the leader's log, and so is no full copy.
+          description: It is {{ $value }} entries behind the leader, so it is not a full replica.
           runbook_url: docs/monitoring.md#mufakatfollowerbehind
 
       - alert: MufakatApplyBehind
@@ -97,7 +97,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is slow to apply the log of the group {{ $labels.group }}"
-          description: "{{ $value }} committed entries wait there, and with them its clients."
+          description: "{{ $value }} committed entries are not yet applied. Its clients wait."
           runbook_url: docs/monitoring.md#mufakatapplybehind
 
       # Peers that are down are excluded, because they have their own alert.
@@ -109,15 +109,15 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has no connection to {{ $labels.peer }}"
-          description: Another node has one, so it is the way between these two.
+          description: Another node is connected, so check the network between these two.
           runbook_url: docs/monitoring.md#mufakatpeerunreachable
 
       - alert: MufakatStalls
         expr: increase(mufakat_stalls_total[15m]) >= 3
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} stands still again and again"
-          description: "{{ $value | printf \"%.0f\" }} times in 15 minutes for so long that it gave up what it led."
+          summary: "{{ $labels.instance }} stalls repeatedly"
+          description: "{{ $value | printf \"%.0f\" }} stalls in 15 minutes were too long to remain leader."
           runbook_url: docs/monitoring.md#mufakatstalls
 
   - name: mufakat-disks
@@ -127,7 +127,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: The disk of {{ $labels.instance }} is full
-          description: The node refuses writes until there is room.
+          description: The node refuses writes until space is freed.
           runbook_url: docs/monitoring.md#mufakatdiskfull
 
       # The prediction needs an hour of samples. A few seconds of writes, extended to a day, would fill any disk.
@@ -139,7 +139,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The disk of {{ $labels.instance }} will be full within a day
-          description: That follows from how its free room shrank in the last six hours.
+          description: This is predicted from its free space in the last six hours.
           runbook_url: docs/monitoring.md#mufakatdiskfilling
 
       # The threshold is half of the minimum election timeout.
@@ -150,7 +150,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The disk of {{ $labels.instance }} is slow
-          description: "One in a hundred fsyncs takes {{ $value | humanizeDuration }} or more. Writes wait for them."
+          description: "1% of fsyncs take {{ $value | humanizeDuration }} or more. Writes wait for them."
           runbook_url: docs/monitoring.md#mufakatfsyncslow
 
   - name: mufakat-clients
@@ -166,7 +166,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: Requests of {{ $labels.operation }} fail
-          description: "{{ $value | humanizePercentage }} of them, for reasons of the cluster and not of the clients."
+          description: "{{ $value | humanizePercentage }} of them fail because of the cluster, not the clients."
           runbook_url: docs/monitoring.md#mufakatrequestsfail
 
       - alert: MufakatConnectionsRefused
@@ -174,8 +174,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} turns clients away"
-          description: All connections that it may have are in use.
+          summary: "{{ $labels.instance }} refuses connections"
+          description: It has reached its connection limit.
           runbook_url: docs/monitoring.md#mufakatconnectionsrefused
 
       - alert: MufakatCertificateEnds
@@ -183,8 +183,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The certificate of {{ $labels.instance }} for {{ $labels.listener }} ends soon
-          description: "In {{ $value | humanizeDuration }}. Whoever looks at it refuses the node from then on."
+          summary: The certificate of {{ $labels.instance }} for {{ $labels.listener }} expires soon
+          description: "In {{ $value | humanizeDuration }}. After that, TLS verification of the node fails."
           runbook_url: docs/monitoring.md#mufakatcertificateends
 
       # At these limits a group rejects new data. At the other limits it evicts the oldest data, so reaching them is
@@ -198,7 +198,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The group {{ $labels.group }} has used most of its limit {{ $labels.limit }}
-          description: "{{ $value | humanizePercentage }} are taken. Beyond the limit it refuses what is new."
+          description: "{{ $value | humanizePercentage }} is used. At the limit, the group refuses new data."
           runbook_url: docs/monitoring.md#mufakatlimitnear
 
   - name: mufakat-services
@@ -207,8 +207,8 @@ groups:
         expr: max by (cluster, queue) (queue_dead) > max by (cluster, queue) (min_over_time(queue_dead[15m]))
         labels: {severity: warning}
         annotations:
-          summary: Messages of the queue {{ $labels.queue }} fail for good
-          description: "It has {{ $value }} dead letters, more than 15 minutes ago."
+          summary: Messages of the queue {{ $labels.queue }} fail permanently
+          description: "It has {{ $value }} dead letters. The number rose in the last 15 minutes."
           runbook_url: docs/monitoring.md#mufakatdeadletters
 
       - alert: MufakatQueueWithoutConsumers
@@ -219,8 +219,8 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Nobody takes messages from the queue {{ $labels.queue }}
-          description: The oldest has been waiting for {{ $value | humanizeDuration }}.
+          summary: No consumer reads the queue {{ $labels.queue }}
+          description: The oldest message has waited {{ $value | humanizeDuration }}.
           runbook_url: docs/monitoring.md#mufakatqueuewithoutconsumers
 
       - alert: MufakatDeadlocks
@@ -228,5 +228,5 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Programs wait for each other's locks
-          description: "{{ $value | printf \"%.0f\" }} requests for locks were refused in 15 minutes."
+          description: "{{ $value | printf \"%.0f\" }} lock requests were refused in 15 minutes."
           runbook_url: docs/monitoring.md#mufakatdeadlocks

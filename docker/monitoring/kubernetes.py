@@ -6,7 +6,7 @@ from docker.monitoring.server import FOLDER
 
 MANIFEST = FOLDER.parent / "kubernetes" / "monitoring" / "alerts.yaml"
 HEAD = """\
-# Made from docker/monitoring/alerts.yml by `make dashboards`.
+# Generated from docker/monitoring/alerts.yml by `make dashboards`.
 apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:

@@ -31,14 +31,14 @@ def watch(surroundings: LauncherContext, folder: Path, port: int) -> None:
     """
     access = follow(surroundings, folder)
     if not is_port_free(HOST, port):
-        raise MonitoringFailed(f"Port {port} is taken by another program. Choose one: `make monitoring PORT=9095`.")
+        raise MonitoringFailed(f"Port {port} is already in use. Choose another: `make monitoring PORT=9095`.")
     write_settings(folder, token=access.token or "", ca=access.ca, interval=INTERVAL)
     with prometheus(folder, port) as (server, process):
         print(
-            f"Prometheus watches the cluster: http://{server.address}/\n"
+            f"Prometheus scrapes the cluster: http://{server.address}/\n"
             f"Alerts:                         http://{server.address}/alerts\n"
             f"`make dashboard-pictures{'' if port == PORT else f' PORT={port}'}` draws the dashboards. "
-            "Ctrl-C ends this."
+            "Press Ctrl-C to stop."
         )
         while True:
             try:
@@ -48,7 +48,7 @@ def watch(surroundings: LauncherContext, folder: Path, port: int) -> None:
                 with suppress(ClusterError):
                     follow(surroundings, folder)
             else:
-                raise MonitoringFailed(f"Prometheus has ended; {folder / 'prometheus.log'} says why.")
+                raise MonitoringFailed(f"Prometheus has exited; {folder / 'prometheus.log'} says why.")
 
 
 def follow(surroundings: LauncherContext, folder: Path) -> Access:

@@ -111,7 +111,7 @@ def prometheus(folder: Path, port: int) -> Iterator[tuple[Prometheus, "subproces
     program = shutil.which("prometheus")
     if program is None:
         raise MonitoringFailed(
-            "There is no `prometheus` on this machine. On Debian: apt-get install --no-install-recommends prometheus."
+            "`prometheus` is not installed. On Debian: apt-get install --no-install-recommends prometheus."
         )
     address = f"{HOST}:{port}"
     command = (
@@ -139,4 +139,4 @@ def _wait(process: "subprocess.Popen[bytes]", address: str, log: Path) -> None:
             return
         time.sleep(POLL_SECONDS)
     said = "\n".join(log.read_text("utf-8", "replace").splitlines()[-LOG_LINES:])
-    raise MonitoringFailed(f"Prometheus does not start on {address}. It said last:\n{said}")
+    raise MonitoringFailed(f"Prometheus does not start on {address}. Its log ends with:\n{said}")

@@ -30,7 +30,7 @@ def choose_base(plan: Plan) -> str:
     if isinstance(engine, str):
         raise ReleaseError(f"The image cannot be built and tested, because {engine}.")
     if _exists(name_of(plan)):
-        raise ReleaseError(f"The image {name_of(plan)} exists already. Remove it: `docker image rm {name_of(plan)}`.")
+        raise ReleaseError(f"The image {name_of(plan)} already exists. Remove it: `docker image rm {name_of(plan)}`.")
     base = os.environ.get(BASE_VARIABLE) or (BASE_DEFAULT if _exists(BASE_DEFAULT) else BASE_LOCAL)
     if not _exists(base) and not (base == BASE_LOCAL and shutil.which("mmdebstrap")):
         wanted = BASE_DEFAULT if base == BASE_LOCAL else base

@@ -103,7 +103,7 @@ def _recognized(texts: list[str]) -> str:
 def _checked(name: str, version: str, licence: str) -> Dependency:
     if not set(re.findall(r"[^\s()]+", licence)) - {"AND", "OR"} <= KNOWN:
         raise ReleaseError(
-            f"The licence of {name} {version} is not a known one: {licence}. Read it, and if it allows our "
+            f"The licence of {name} {version} is unknown: {licence}. Read it, and if it allows our "
             "distribution, add it to docker/release/licences.py."
         )
     return Dependency(name, version, licence)

@@ -58,7 +58,7 @@ def plan_release(root: Path, version: str, *, is_rehearsal: bool) -> Plan:
     if not is_rehearsal and not plan.branch:
         raise ReleaseError("HEAD is detached. Switch to the branch that should get the release commit.")
     if not is_rehearsal and plan.output.exists():
-        raise ReleaseError(f"{plan.output} exists already. Move or delete it first.")
+        raise ReleaseError(f"{plan.output} already exists. Move or delete it first.")
     return plan
 
 

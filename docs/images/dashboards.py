@@ -18,7 +18,7 @@ from tests.cluster.tools import free_port
 from tests.monitoring.traffic import background_traffic
 
 PICTURE = Path(__file__).with_name("dashboard-overview.png")
-TITLES = ("Requests by outcome", "Time of a write", "Processor", "Memory")
+TITLES = ("Requests by outcome", "Write latency", "CPU", "Memory")
 #: Duration of each phase: before the kill, while the node is down, and after its restart.
 PHASE_SECONDS = 30
 #: A rate needs earlier samples, so the load also starts this much earlier than the picture.

@@ -151,7 +151,7 @@ def test_sorting_finds_the_longest_wait_lists_and_the_most_dead_letters(page, he
     page.goto("/#/locks?contains=step-2")
     page.get_by_role("button", name="Waiting").click()
     expect(page.locator("tbody tr").first).to_contain_text("step-200")
-    expect(page.get_by_text(f"and {CHAIN - 1} owners in line")).to_be_visible()
+    expect(page.get_by_text(f"and {CHAIN - 1} owners waiting")).to_be_visible()
     page.reload()
     expect(page.locator("tbody tr").first).to_contain_text("step-200")
     expect(page.get_by_role("searchbox", name="Name contains")).to_have_value("step-2")
@@ -161,9 +161,9 @@ def test_sorting_finds_the_longest_wait_lists_and_the_most_dead_letters(page, he
 @pytest.mark.parametrize(
     ("view", "shown", "operations"),
     [
-        (f"locks?key=invoice-{LOCKS - 1:05}", "Holds it", ["lock.list", "lock.status"]),
+        (f"locks?key=invoice-{LOCKS - 1:05}", "Holders", ["lock.list", "lock.status"]),
         (f"queues?queue=mail-{QUEUES - 1:04}", f'{{"to":{QUEUES - 1}}}', ["queue.list", "queue.peek", "queue.stats"]),
-        ("locks?show=graph&owner=billing-7", "More is connected than is shown.", ["lock.graph"]),
+        ("locks?show=graph&owner=billing-7", "The graph is incomplete.", ["lock.graph"]),
     ],
 )
 def test_detail_view_takes_one_request_per_part(page, heard, view, shown, operations):
@@ -205,7 +205,7 @@ def test_requested_lock_is_highlighted_and_centered(page):
 
     expect(box).to_be_in_viewport(ratio=0.99)
     expect(box).to_have_attribute("aria-current", "true")
-    expect(page.get_by_text("More is connected than is shown.")).to_be_visible()
+    expect(page.get_by_text("The graph is incomplete.")).to_be_visible()
     place, frame = box.bounding_box(), page.locator(".picture").bounding_box()
     assert abs(place["x"] + place["width"] / 2 - frame["x"] - frame["width"] / 2) < 10
 
@@ -230,8 +230,8 @@ def test_the_keyboard_follows_the_chain(page):
 
 def test_list_view_shows_the_same_edges_with_links(page):
     page.goto("/#/locks?show=graph&owner=worker-007")
-    page.get_by_text("The same as a list").click()
-    row = page.get_by_role("listitem").filter(has_text="worker-007 waits, at place 1, for step-008")
+    page.get_by_text("Show as a list").click()
+    row = page.get_by_role("listitem").filter(has_text="worker-007 waits, at position 1, for step-008")
 
     row.get_by_role("link", name="step-008").click()
 

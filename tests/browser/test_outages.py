@@ -23,7 +23,7 @@ def test_footer_lists_the_node_versions_if_they_differ(page, site):
     """Versions differ during a rolling upgrade."""
     page.goto("/")
     footer = page.get_by_role("contentinfo")
-    expect(footer).to_contain_text(f"Shown by node1, version {VERSION} · ")
+    expect(footer).to_contain_text(f"Served by node1, version {VERSION} · ")
 
     other = replace(site.surroundings, serve_command=("/usr/bin/env", "MUFAKAT_VERSION=7.1", *SERVE_COMMAND))
     stop_nodes(other, ["cache3"])
@@ -44,7 +44,7 @@ def test_dead_leader_is_shown_within_two_seconds(page, site):
     killed = time.monotonic()
     kill_nodes(site.surroundings, (leader,))
     killed = (killed + time.monotonic()) / 2
-    expect(row).to_contain_text("not reached", timeout=2_000)
+    expect(row).to_contain_text("unreachable", timeout=2_000)
     seen = time.monotonic() - killed
 
     expect(page.get_by_role("status").first).to_contain_text(f"{leader} cannot be reached.")
@@ -65,7 +65,7 @@ def test_the_page_outlives_the_node_that_served_it(page, site, fault):
 
     os.kill(process, fault)
 
-    expect(page.get_by_role("row", name=re.compile("^node1"))).to_contain_text("not reached", timeout=10_000)
+    expect(page.get_by_role("row", name=re.compile("^node1"))).to_contain_text("unreachable", timeout=10_000)
     expect(page.get_by_role("row", name=re.compile("^queue3"))).to_contain_text(re.compile("follower|leader"))
     page.get_by_role("link", name="Try it").click()
     page.get_by_role("link", name="node.health").click()

@@ -30,7 +30,7 @@ def test_one_port_shows_the_whole_site_without_false_alarms(page):
     page.route_web_socket(re.compile("node=queue3$"), connect)
     page.goto("/")
     # Match the node's own row, and not the row of an election that it won.
-    expect(page.get_by_role("row", name=re.compile("^queue3"))).to_contain_text("being asked")
+    expect(page.get_by_role("row", name=re.compile("^queue3"))).to_contain_text("connecting")
     is_held = False
     for socket, text in greetings:
         socket.send(text)
@@ -39,7 +39,7 @@ def test_one_port_shows_the_whole_site_without_false_alarms(page):
     for name in ("node3", "queue2", "cache1"):
         expect(page.get_by_role("rowheader", name=name)).to_be_visible()
     said = "".join(page.evaluate("[...said]"))
-    assert re.findall("cannot be reached|not reached|takes no part|obody leads", said) == []
+    assert re.findall("cannot be reached|unreachable|data unusable|[Nn]o leader", said) == []
 
 
 @pytest.mark.parametrize("view", ["locks", "locks?show=graph", "queues?queue=jobs", "cache"])
@@ -98,7 +98,7 @@ def test_edit_is_rejected_if_the_value_has_changed_in_the_meantime(page, site):
     page.get_by_role("textbox", name="Value, as JSON").fill('"mine"')
 
     ask(site.port("cache2"), "/cache/put", {"key": "user:2", "val": "theirs"})
-    expect(page.get_by_text("Somebody else has changed it meanwhile")).to_be_visible()
+    expect(page.get_by_text("Another client has changed the value")).to_be_visible()
     page.get_by_role("button", name=re.compile("Write if")).click()
 
     expect(page.get_by_text("Nothing was written.")).to_be_visible()
@@ -122,8 +122,8 @@ def test_edited_value_keeps_its_ttl_and_its_tags(page, site):
     assert 2900 < line["expires_in_s"] < 3000
 
     page.get_by_role("button", name="Edit").click()
-    page.get_by_role("spinbutton", name="Ends in, seconds").fill("")
-    page.get_by_role("textbox", name="Tags, one a line").fill("drinks\ncold")
+    page.get_by_role("spinbutton", name="Expires in, seconds").fill("")
+    page.get_by_role("textbox", name="Tags, one per line").fill("drinks\ncold")
     page.get_by_role("button", name=re.compile("Write if")).click()
     expect(page.get_by_role("definition").filter(has_text="cold")).to_be_visible()
 
@@ -192,7 +192,7 @@ def test_invisible_and_bidirectional_characters_in_names_are_escaped(page, site)
 
     page.get_by_role("link", name=r"\u202epayments").click()
     page.get_by_role("button", name="Force release").click()
-    expect(page.get_by_role("dialog")).to_contain_text(r"\u202epayments is taken from 1 owner. They are not told")
+    expect(page.get_by_role("dialog")).to_contain_text(r"\u202epayments is taken from 1 owner. They are not notified")
 
 
 @pytest.mark.nightly

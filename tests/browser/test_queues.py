@@ -57,7 +57,7 @@ def test_setting_is_changed_after_a_dialog_that_explains_it(page, site, width):
 
     field.fill("90")
     button.click()
-    expect(question).to_contain_text("Time to acknowledge, seconds: 30 s → 90 s. Then a message comes back")
+    expect(question).to_contain_text("Time to acknowledge, seconds: 30 s → 90 s. After this time")
     question.get_by_role("button", name="Change").click()
 
     expect(page.get_by_text("The settings are changed.")).to_be_visible()
@@ -80,7 +80,7 @@ def test_message_that_waits_for_its_message_group_is_shown_and_can_be_cancelled(
         ask(queue, "/queue/push", {"queue": name, "payload": payload, "group": "customer-7"})
 
     page.goto(f"/#/queues?queue={name}")
-    expect(page.get_by_text("Waiting for another one of the same group: 1.")).to_be_visible()
+    expect(page.get_by_text("Blocked by a message of the same group: 1.")).to_be_visible()
     expect(page.get_by_text("group customer-7")).to_have_count(2)
     assert accessibility_violations(page) == {}
     page.get_by_role("checkbox", name=re.compile(r"Choose \d")).last.check()
@@ -102,8 +102,8 @@ def test_schedule_is_shown_and_can_be_ended(page, site, width):
     expect(row).to_contain_text("0 8 * * MON Europe/Berlin")
     expect(row).to_contain_text("08:00")
     assert accessibility_violations(page) == {}
-    row.get_by_role("button", name="End").click()
-    page.get_by_role("button", name="End schedule").click()
+    row.get_by_role("button", name="Delete").click()
+    page.get_by_role("button", name="Delete schedule").click()
 
     expect(row).to_have_count(0)
 
@@ -165,7 +165,7 @@ def test_failed_redrive_shows_the_reason(page, site):
     page.goto("/#/queues?queue=left")
     press(page, "Send back all 2", "Send back")
 
-    expect(page.get_by_text("0 of 2 were moved. The queue of the next message is gone.")).to_be_visible()
+    expect(page.get_by_text("0 of 2 were moved. The next message's queue was deleted.")).to_be_visible()
     expect(page.get_by_role("button", name="Send back all 2")).to_be_enabled()
 
 

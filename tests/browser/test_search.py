@@ -34,7 +34,7 @@ def test_one_field_finds_locks_queues_and_keys_and_its_url_can_be_shared(page, s
 def test_many_results_have_pages(page, site):
     ask(site.port("cache1"), "/cache/mput", {"items": [{"key": f"{n:02}-paged", "val": 1} for n in range(21)]})
     page.goto("/#/search?text=-paged")
-    expect(page.get_by_text("No queue has such a name.")).to_be_visible()
+    expect(page.get_by_text("No queue matches.")).to_be_visible()
 
     page.get_by_role("button", name="Next page").click()
 
@@ -52,4 +52,4 @@ def test_search_continues_if_one_service_refuses_and_another_is_too_old(page):
 
     expect(page.get_by_role("alert")).to_contain_text("Your token does not allow this.")
     expect(page.get_by_role("link", name="user:1", exact=True)).to_be_visible()
-    expect(page.get_by_role("region", name="Cache")).to_contain_text("only names that begin so")
+    expect(page.get_by_role("region", name="Cache")).to_contain_text("prefix matches only")

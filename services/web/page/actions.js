@@ -23,7 +23,7 @@ export function Actions({ site, queue, is, tell }) {
   const remove = async () => {
     // Use `force` only if the confirmation dialog warned about in-flight messages.
     const answer = await site.ask("queue.delete", { queue, force: is.in_flight > 0 });
-    if (!answer.ok) throw new Error("Consumers have taken messages meanwhile. Nothing was deleted.");
+    if (!answer.ok) throw new Error("Messages are now in flight. Nothing was deleted.");
     change({ queue: "", state: "", text: "", from: "" });
   };
   const held = is.ready + is.delayed + is.dead + is.in_flight;
@@ -32,15 +32,15 @@ export function Actions({ site, queue, is, tell }) {
       <${AskFirst} name="Send a message" yes="Send" onYes=${send}>
         <label>Payload, as JSON <textarea class="mono" rows="4" spellcheck="false" value=${payload}
           onInput=${(event) => setPayload(event.target.value)}></textarea></label>
-        <p>A consumer of ${name} gets it as any other.</p>
+        <p>Consumers of ${name} get it as usual.</p>
       <//>
       ${!is.exists ? null : is.settings.paused ? html`<button onClick=${() => pause(false).then(() => setProblem(null), setProblem)}>Resume queue</button>`
         : html`<${AskFirst} name="Pause queue" onYes=${() => pause(true)}>
-          <p>Nobody gets a message of ${name}, until somebody resumes it. What consumers have already, they can end, and new
-            messages are taken.</p><//>`}` : null}
+          <p>${name} delivers nothing until it is resumed. Consumers can finish their current messages. New
+            messages are accepted.</p><//>`}` : null}
     ${is.exists && site.may("admin") ? html`<${AskFirst} name="Delete queue" isDangerous onYes=${remove}>
-      <p>${name} goes for ever, with its settings and ${plural(held, "message")}.
-        ${is.in_flight ? ` Consumers have ${is.in_flight} of them. They are not told, and work on.` : ""}</p><//>` : null}
+      <p>${name} is deleted permanently, with its settings and ${plural(held, "message")}.
+        ${is.in_flight ? ` In flight: ${is.in_flight}. Their consumers are not notified and keep working.` : ""}</p><//>` : null}
     <${Problem} error=${problem} />`;
 }
 
@@ -51,6 +51,6 @@ export function Purge({ site, queue, state, label, count, tell }) {
     tell(`${plural(purged, "message")} dropped.`);
   };
   return html`<${AskFirst} name="Purge ${label}" isDangerous onYes=${purge}>
-    <p>${plural(count, "message")} of <strong><${Name} of=${queue} /></strong> will be dropped for ever: all that are ${label}, also
-      those that are not shown.</p><//>`;
+    <p>${plural(count, "message")} of <strong><${Name} of=${queue} /></strong> will be deleted permanently: all under "${label}", on
+      all pages.</p><//>`;
 }

@@ -24,7 +24,7 @@ export function Admin({ site, asked }) {
   return html`
     <div class="title">
       <h1>Admin</h1>
-      <nav class="tabs" aria-label="Parts of the administration">${Object.entries(TABS).map(([show, [label]]) => html`
+      <nav class="tabs" aria-label="Admin sections">${Object.entries(TABS).map(([show, [label]]) => html`
         <a href=${to("admin", { show })} aria-current=${show === shown ? "page" : null}>${label}</a>`)}</nav>
     </div>
     <${Unreached} site=${site} />

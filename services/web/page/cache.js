@@ -32,7 +32,7 @@ export function Cache({ site, asked }) {
 /** `pattern` is the prefix followed by `*`, so that the URL can also name the empty prefix. */
 function PrefixHistory({ site, pattern }) {
   const prefix = pattern.replace(/\*$/, "");
-  return html`<${Details} of=${`${prefix}*`} says=${prefix ? "all keys that begin so" : "all keys"} onClose=${() => change({ history: "" })}>
+  return html`<${Details} of=${`${prefix}*`} says=${prefix ? "keys with this prefix" : "all keys"} onClose=${() => change({ history: "" })}>
     <${Past} site=${site} group="cache" item=${{ prefix }} />
   <//>`;
 }
@@ -44,7 +44,7 @@ function HitRate({ site }) {
   const sum = (column) => told.flatMap((each) => each?.columns[column] ?? []).reduce((a, b) => a + b, 0);
   const [hits, misses] = [sum("cache.hits_per_s"), sum("cache.misses_per_s")];
   if (hits + misses === 0) return html`<p>no reads in the last minute</p>`;
-  return html`<p><strong>${Math.round((100 * hits) / (hits + misses))} %</strong> of the reads of the last minute were hits</p>`;
+  return html`<p><strong>${Math.round((100 * hits) / (hits + misses))} %</strong> hit rate in the last minute</p>`;
 }
 
 function Grid({ site, asked }) {
@@ -66,16 +66,16 @@ function Grid({ site, asked }) {
       ${site.narrowed(asked.prefix ?? "").map((prefix) => html`
         <a href=${to("cache", { ...asked, key: "", history: `${stored(prefix)}*` })}>History of ${
           prefix === (asked.prefix ?? "") ? "these keys" : `${prefix}*`}</a>`)}
-      <ul class="key" aria-label="What the letters mean">${Object.entries(STATES).map(([letter, word]) => html`
+      <ul class="key" aria-label="Legend">${Object.entries(STATES).map(([letter, word]) => html`
         <li><span class="mesi ${letter}">${letter}</span> ${word}</li>`)}</ul>
     </div>
     <${Problem} error=${problem} />
-    ${answer && !lines.length ? html`<p class="quiet">Nothing is cached${asked.db ? " in this database" : ""}${asked.prefix ? " whose key begins so" : ""}.</p>` : null}
+    ${answer && !lines.length ? html`<p class="quiet">Nothing is cached${asked.db ? " in this database" : ""}${asked.prefix ? " with this prefix" : ""}.</p>` : null}
     ${lines.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Lines"><table class="grid">
       <thead><tr><th scope="col">Key</th><th scope="col">Type</th>
         ${nodes.map((id) => html`<th scope="col" class="cell">${id}</th>`)}
         <th scope="col" class="number">Version</th><th scope="col" class="number">Size</th>
-        <th scope="col" class="number">Ends in</th><th scope="col">Invalidations</th></tr></thead>
+        <th scope="col" class="number">TTL</th><th scope="col">Invalidations</th></tr></thead>
       <tbody>${lines.map((line) => html`<tr key=${line.key} class=${line.key === asked.key ? "chosen" : null}>
         <th scope="row"><a href=${to("cache", { ...asked, key: line.key, history: "" })}><${Name} of=${line.key} /></a></th>
         <td>${line.type ?? "string"}</td>

@@ -9,16 +9,16 @@ import { TITLES } from "./site.js";
 /** The charts of each group, as [title, unit, history column]. */
 const CHARTS = {
   lock: [
-    ["Requests", "a second", "lock.requests_per_s"], ["A change takes, 99 in 100", "ms", "lock.write_p99_ms"],
+    ["Requests", "per second", "lock.requests_per_s"], ["Write latency, p99", "ms", "lock.write_p99_ms"],
     ["Locks held", "", "lock.held"], ["Owners waiting", "", "lock.waiting"],
   ],
   queue: [
-    ["Requests", "a second", "queue.requests_per_s"], ["A change takes, 99 in 100", "ms", "queue.write_p99_ms"],
+    ["Requests", "per second", "queue.requests_per_s"], ["Write latency, p99", "ms", "queue.write_p99_ms"],
     ["Messages ready", "", "queue.depth"], ["Dead letters", "", "queue.dead"],
   ],
   cache: [
-    ["Requests", "a second", "cache.requests_per_s"], ["A change takes, 99 in 100", "ms", "cache.write_p99_ms"],
-    ["Hits", "a second", "cache.hits_per_s"], ["Misses", "a second", "cache.misses_per_s"],
+    ["Requests", "per second", "cache.requests_per_s"], ["Write latency, p99", "ms", "cache.write_p99_ms"],
+    ["Hits", "per second", "cache.hits_per_s"], ["Misses", "per second", "cache.misses_per_s"],
   ],
 };
 
@@ -29,7 +29,7 @@ export function Charts({ site }) {
     <${Problem} error=${problem} />
     ${site.groups.map((group) => html`
       <section class="card" key=${group} aria-labelledby="charts-${group}">
-        <div class="title"><h2 id="charts-${group}">${TITLES[group]}</h2><p>the last 15 minutes, a line for each node</p></div>
+        <div class="title"><h2 id="charts-${group}">${TITLES[group]}</h2><p>the last 15 minutes, one line per node</p></div>
         <div class="charts">${CHARTS[group].map(([title, unit, column]) => html`
           <${Chart} key=${column} title=${title} unit=${unit} ...${joined(site.of(group), histories, column)} />`)}</div>
       </section>`)}`;

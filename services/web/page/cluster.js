@@ -45,9 +45,9 @@ export function unreadyOf(site, group) {
 }
 
 function Summary({ site, groups }) {
-  if (!site.door) return html`<p class="summary warned" role="status">Looking for a node that answers.</p>`;
+  if (!site.door) return html`<p class="summary warned" role="status">Looking for a reachable node.</p>`;
   const nodes = [...site.nodes.values()];
-  if (nodes.some((node) => node.isAsked)) return html`<p class="summary" role="status">Asking the nodes how they are.</p>`;
+  if (nodes.some((node) => node.isAsked)) return html`<p class="summary" role="status">Loading the node status.</p>`;
   const gone = nodes.filter((node) => node.isGone);
   const leaderless = groups.filter((group) => !leaderOf(site, group));
   const absent = nodes.filter((node) => node.stream && node.groups.some((group) => takesNoPart(node, group)));
@@ -56,7 +56,7 @@ function Summary({ site, groups }) {
   const isBad = leaderless.length || site.unreached.length;
   const isWell = !isBad && !gone.length && !absent.length && !unready.length;
   const said = [
-    ...leaderless.map((group) => `${TITLES[group]}: nobody leads.`),
+    ...leaderless.map((group) => `${TITLES[group]}: no leader.`),
     ...site.unreached.filter((group) => !groups.includes(group)).map((group) => `${TITLES[group]}: no node responds.`),
     gone.length ? `${gone.map((node) => node.id).join(", ")} cannot be reached.` : "",
     absent.length ? `${absent.map((node) => node.id).join(", ")} cannot use the data on disk.` : "",
@@ -69,7 +69,7 @@ function Summary({ site, groups }) {
 
 /** The warning of each group, as [history column, text for the count, link to the sorted list]. */
 const TROUBLE = {
-  lock: ["lock.waiting", (number) => `${plural(number, "owner")} in line`, to("locks", { sort: "waiting" })],
+  lock: ["lock.waiting", (number) => `${plural(number, "owner")} waiting`, to("locks", { sort: "waiting" })],
   queue: ["queue.dead", (number) => plural(number, "dead letter"), to("queues", { sort: "dead" })],
 };
 
@@ -86,7 +86,7 @@ function Group({ site, group, histories }) {
   return html`<section class="card" aria-labelledby="group-${group}">
     <div class="title">
       <h2 id="group-${group}">${TITLES[group]}</h2>
-      <p>${leader ? html`<strong>${leader}</strong> leads in term ${count(term)}` : nodes.some((node) => node.isAsked) ? "" : "Nobody leads"}</p>
+      <p>${leader ? html`<strong>${leader}</strong> leads in term ${count(term)}` : nodes.some((node) => node.isAsked) ? "" : "No leader"}</p>
       <${Trouble} group=${group} measured=${histories[leader]} />
     </div>
     <div class="scroll" tabindex="0" role="group" aria-label="Nodes of ${TITLES[group]}">
@@ -140,8 +140,8 @@ function Row({ node, group }) {
 }
 
 const ROLE_WORDS = {
-  leader: "leader", follower: "follower", candidate: "candidate", absent: "takes no part", gone: "not reached",
-  asked: "being asked", unknown: "not observed",
+  leader: "leader", follower: "follower", candidate: "candidate", absent: "data unusable", gone: "unreachable",
+  asked: "connecting", unknown: "not observed",
 };
 
 /** Draws a timeline of a node's roles. The right edge is the current time. */

@@ -26,7 +26,7 @@ export function Connections({ site, asked }) {
   const busiest = listed.sort((a, b) => b.requests_per_s - a.requests_per_s).slice(0, ROWS_MAX);
   const close = async ({ node, id, address }) => {
     const { ok } = await site.ask("admin.close_connection", { id }, { node });
-    setTold(`The connection from ${address} ${ok ? "is closed" : "had already ended"}.`);
+    setTold(`The connection from ${address} ${ok ? "is closed" : "was already closed"}.`);
     again();
   };
   return html`<section class="card" aria-label="Client connections">
@@ -46,10 +46,10 @@ export function Connections({ site, asked }) {
     <p class="note">${total > ROWS_MAX ? `The busiest ${ROWS_MAX} are shown. ` : ""}The rate counts requests, not messages.${
       " Short-lived connections do not appear."}</p>
     ${chosen ? html`<${Question} title="Close this connection?" yes="Close connection" onYes=${() => close(chosen)} onClose=${() => setChosen(null)}>
-      <p>${chosen.node} ends the ${chosen.protocol} connection from <strong>${chosen.address}</strong>${
+      <p>${chosen.node} closes the ${chosen.protocol} connection from <strong>${chosen.address}</strong>${
         chosen.name ? html` (<${Client} name=${chosen.name} />)` : null}${
         chosen.user ? html` of the user <strong>${chosen.user}</strong>` : null}.</p>
-      <p>The effect is that of a network failure: its waits end, and most clients connect again.</p><//>` : null}
+      <p>As in a network failure, its waiting requests are cancelled. Most clients reconnect.</p><//>` : null}
   </section>`;
 }
 
@@ -69,7 +69,7 @@ function Client({ name }) {
 
 /** Names the nodes whose connections are missing in the table, once for each cause. */
 function Missing({ nodes, problems }) {
-  const causeOf = ({ id, isGone }) => (isGone ? "The page has no connection there." : problems[id] ? explain(problems[id]) : "");
+  const causeOf = ({ id, isGone }) => (isGone ? "The page is not connected." : problems[id] ? explain(problems[id]) : "");
   return Object.entries(Object.groupBy(nodes, causeOf)).filter(([cause]) => cause).map(([cause, those]) => html`
     <${Problem} key=${cause} error=${new Error(`The connections of ${those.map(({ id }) => id).join(", ")} are not shown. ${cause}`)} />`);
 }

@@ -15,10 +15,10 @@ export function Consumers({ site, asked }) {
   const consumers = Object.values(Object.groupBy(answer?.messages ?? [], ({ consumer, node }) => JSON.stringify([consumer, node])));
   return html`
     <${Problem} error=${problem} />
-    ${answer && !consumers.length ? html`<p class="quiet">Nobody has a message of this queue.</p>` : null}
+    ${answer && !consumers.length ? html`<p class="quiet">No messages are in flight.</p>` : null}
     ${consumers.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Consumers"><table>
       <thead><tr><th scope="col">Consumer</th><th scope="col">Message</th><th scope="col" class="number">Deliveries</th>
-        <th scope="col" class="number">Comes back in</th></tr></thead>
+        <th scope="col" class="number">Times out in</th></tr></thead>
       ${consumers.map((messages) => html`<${Consumer} key=${messages[0].msg_id} asked=${asked} messages=${messages} at=${at} />`)}
     </table></div>` : null}
     <${Pager} after=${asked.from} next=${answer?.next} onGo=${(next) => change({ from: next })} label="Pages of the queue" />`;

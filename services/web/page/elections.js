@@ -12,13 +12,13 @@ const SHOWN_MAX = 50;
 
 /** The description of each step. `by` is the reporting node, and `of` is the node that the step refers to. */
 const WORDS = {
-  leader_lost: (by, of) => (by === of ? `${by} no longer leads` : `${by} no longer hears ${of}`),
-  transfer: (by, of) => `${of} hands over, as ${by} hears`,
+  leader_lost: (by, of) => (by === of ? `${by} no longer leads` : `${by} loses contact with ${of}`),
+  transfer: (by, of) => `${by} learns that ${of} transfers leadership`,
   pre_vote: (by) => `${by} asks whether it could win (pre-vote)`,
-  vote: (by, of) => (by === of ? `${by} stands and votes for itself` : `${by} votes for ${of}`),
-  leader_heard: (by, of) => `${by} hears ${of} again`,
+  vote: (by, of) => (by === of ? `${by} votes for itself as candidate` : `${by} votes for ${of}`),
+  leader_heard: (by, of) => `${by} hears from ${of} again`,
   elected: (by, of) => (by === of ? `${by} is elected` : `${by} follows ${of}`),
-  committed: (by, of) => (by === of ? `${by} commits the first entry of its term: writes go on` : `${by} hears of the first entry`),
+  committed: (by, of) => (by === of ? `${by} commits the first entry of its term: writes resume` : `${by} learns of the first entry`),
 };
 /** The role of a node after each step. It selects the colour of the node's lane. */
 const AFTER = {
@@ -31,7 +31,7 @@ export function Elections({ site, groups, asked }) {
   const found = groups.flatMap((group) => electionsOf(site, group)).sort((a, b) => b.from - a.from).slice(0, SHOWN_MAX);
   const chosen = found.find(({ id }) => id === asked.election) ?? found[0];
   return html`<section class="card" aria-labelledby="elections">
-    <div class="title"><h2 id="elections">Elections</h2><p>as the nodes remember them</p></div>
+    <div class="title"><h2 id="elections">Elections</h2><p>as the nodes report them</p></div>
     ${found.length ? html`
       <${Picture} election=${chosen} nodes=${site.of(chosen.group).map(({ id }) => id)} />
       <div class="scroll low" tabindex="0" role="group" aria-label="The last elections"><table>
@@ -42,7 +42,7 @@ export function Elections({ site, groups, asked }) {
             onClick=${() => change({ election: each.id }, { replace: true })}>${timeOfDay(each.from)}</button></td>
           <td>${TITLES[each.group]}</td><td>${count(each.term)}</td>
           <td>${each.previous ? `${each.previous} → ` : ""}<strong>${each.leader ?? "nobody yet"}</strong></td>
-          <td class="number">${each.to ? ms(each.to - each.from) : "still"}</td>
+          <td class="number">${each.to ? ms(each.to - each.from) : "ongoing"}</td>
         </tr>`)}</tbody>
       </table></div>` : html`<p class="quiet">None since these nodes started.</p>`}
   </section>`;
@@ -78,7 +78,7 @@ function Picture({ election, nodes }) {
   return html`<figure>
     <figcaption>${TITLES[election.group]}, term ${count(election.term)}: ${
       election.previous ? `${election.previous} was last heard at ${timeOfDay(from, true)}` : `began at ${timeOfDay(from, true)}`}${
-      election.to ? html`; <strong>${election.leader}</strong> took writes ${ms(election.to - from)} later` : ""}.</figcaption>
+      election.to ? html`; <strong>${election.leader}</strong> accepted writes ${ms(election.to - from)} later` : ""}.</figcaption>
     <div class="lanes" aria-hidden="true">
       ${nodes.map((id) => html`<div class="lane-name">${id}</div><div class="lane">
         ${spans(early.filter(({ by }) => by === id), id, election, to).map(({ is, begin, finish }) => html`

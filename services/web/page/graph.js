@@ -19,8 +19,8 @@ export function Graph({ site, asked }) {
   const about = asked.key ? { key: asked.key } : asked.owner ? { owner: asked.owner } : { after: asked.after };
   const { answer, problem } = useAnswer(site, "lock.graph", withoutEmpty({ ...about, limit: EDGES_MAX }));
   const centre = about.key ? `lock ${about.key}` : about.owner ? `owner ${about.owner}` : null;
-  const cut = answer?.left_out ? "More is connected than is shown."
-    : answer?.next || asked.after ? "More may be connected on other pages." : null;
+  const cut = answer?.left_out ? "The graph is incomplete."
+    : answer?.next || asked.after ? "The graph may continue on other pages." : null;
   return html`
     <section class="card" aria-label="Who waits for whom">
       <div class="title">
@@ -30,9 +30,9 @@ export function Graph({ site, asked }) {
           onChange=${(owner) => change({ owner, key: "", after: "" }, { replace: true })} />
       </div>
       <${Problem} error=${problem} />
-      ${answer && cut ? html`<p>${cut} Follow a name to see what is around it.</p>` : null}
+      ${answer && cut ? html`<p>${cut} Click a name to see its neighbours.</p>` : null}
       ${answer?.edges.length ? html`<${Picture} key=${centre} centre=${centre} nodes=${answer.nodes} edges=${answer.edges} />`
-        : answer ? html`<p class="quiet">${centre ? "Nothing holds or waits here."
+        : answer ? html`<p class="quiet">${centre ? "No holders or waiters."
           : "Nobody waits for a lock."}</p>` : null}
       <${Pager} after=${asked.after} next=${answer?.next} onGo=${(after) => change({ after })} />
     </section>
@@ -85,10 +85,10 @@ function Picture({ centre, nodes, edges }) {
           </a>`)}
       </svg>
     </div>
-    <p class="quiet">Owners are round. A dashed line leads to the lock that an owner waits for, a whole line to who holds it.</p>
-    <details><summary>The same as a list</summary><ul>
+    <p class="quiet">Owners are round. Dashed lines point to the lock that an owner waits for. Solid lines point to holders.</p>
+    <details><summary>Show as a list</summary><ul>
       ${edges.map(({ owner, key, relation, place: inLine }) => html`<li><${Around} kind="owner" name=${owner} /> ${
-        relation === "holds" ? "holds" : `waits${inLine ? `, at place ${inLine},` : ""} for`} <${Around} kind="lock" name=${key} /></li>`)}
+        relation === "holds" ? "holds" : `waits${inLine ? `, at position ${inLine},` : ""} for`} <${Around} kind="lock" name=${key} /></li>`)}
     </ul></details>`;
 }
 
@@ -136,7 +136,7 @@ function short(name) {
 function Deadlocks({ found }) {
   return html`<section class="card" aria-labelledby="deadlocks">
     <div class="title"><h2 id="deadlocks">Refused deadlocks</h2>
-      <p>requests that would have closed a circle of waiting owners</p></div>
+      <p>requests that would have caused a wait cycle</p></div>
     ${found?.length ? html`<ol class="plain">${found.map(({ ago_s: ago, cycle, cycle_length: length }) => html`<li>
       <span class="quiet">${duration(ago)} ago:</span> ${cycle.map(({ owner, waits_for_key: key }) => html`
         <${Around} kind="owner" name=${owner} /> <span class="quiet">→</span> <${Around} kind="lock" name=${key} />

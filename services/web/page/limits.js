@@ -6,7 +6,7 @@ import { AskFirst, Done, Problem, Said, useAnswer } from "./parts.js";
 import { to } from "./route.js";
 import { TITLES } from "./site.js";
 
-/** A usage from this share of the limit is highlighted. */
+/** Usage of this percentage or more is highlighted. */
 const HIGH_PERCENT = 80;
 const UNITS = { GiB: 2 ** 30, MiB: 2 ** 20, KiB: 2 ** 10, B: 1 };
 /** The cluster view asks for the usage this often. */
@@ -98,7 +98,7 @@ function Change({ group, name, limit, onSet }) {
         <select value=${unit} onChange=${(event) => setTyped({ text, unit: event.target.value })}>
           ${Object.keys(UNITS).map((each) => html`<option value=${each}>${each}</option>`)}</select></label>` : null}
     </div>
-    <p>On all nodes of the group, at once: ${say(limit.value)} → <strong>${say(value)}</strong>.</p>
+    <p>Applies to the whole group at once: ${say(limit.value)} → <strong>${say(value)}</strong>.</p>
     ${limit.used > value ? html`<p class="caution">The current usage, ${say(limit.used)}, is above this limit. ${
       evictionOf(group, name) ?? "New requests are rejected until the usage is below it."}</p>` : null}
   <//>`;

@@ -17,7 +17,7 @@ export function Locks({ site, asked }) {
   return html`
     <div class="title">
       <h1>Locks</h1>
-      <nav class="tabs" aria-label="Ways to look at locks">
+      <nav class="tabs" aria-label="Lock views">
         <a href=${to("locks", { ...asked, show: "" })} aria-current=${isGraph ? null : "page"}>Held</a>
         <a href=${to("locks", { ...asked, show: "graph" })} aria-current=${isGraph ? "page" : null}>Who waits for whom</a>
       </nav>
@@ -34,16 +34,16 @@ function List({ site, asked }) {
   return html`<section class="card" aria-label="Held locks">
     <div class="title">
       <${Filter} asked=${asked} />
-      ${answer ? html`<p>In all, ${plural(answer.totals.locks, "lock")} and ${
-        plural(answer.totals.waiting, "owner")} in line</p>` : null}
+      ${answer ? html`<p>Total: ${plural(answer.totals.locks, "lock")} and ${
+        plural(answer.totals.waiting, "owner")} waiting</p>` : null}
     </div>
     <${Problem} error=${problem} />
-    ${answer && !isOld && !answer.locks.length ? html`<p class="quiet">${answer.next ? "Nothing was found so far; go on with the next page."
-      : `Nobody ${asked.sort ? "waits for" : "holds"} a lock${contains ? " with such a name" : ""}.`}</p>` : null}
+    ${answer && !isOld && !answer.locks.length ? html`<p class="quiet">${answer.next ? "No matches yet. Try the next page."
+      : `Nobody ${asked.sort ? "waits for" : "holds"} a lock${contains ? " with a matching name" : ""}.`}</p>` : null}
     ${answer?.locks.length || asked.sort ? html`<div class="scroll" tabindex="0" role="group" aria-label="Held locks"><table>
       <thead><tr>
         <${SortBy} by="name" asked=${asked}>Lock<//><${SortBy} by="waiting" asked=${asked}>Waiting<//>
-        <th scope="col">Held by</th><th scope="col" class="number">Ends in</th><th scope="col">Mode</th>
+        <th scope="col">Held by</th><th scope="col" class="number">Expires in</th><th scope="col">Mode</th>
       </tr></thead>
       <tbody>${answer?.locks.map((lock) => html`<tr key=${lock.key} class=${lock.key === asked.key ? "chosen" : null}>
         <th scope="row"><a href=${to("locks", { ...asked, key: lock.key })}><${Name} of=${lock.key} /></a></th>
@@ -67,30 +67,30 @@ function Lock({ site, name }) {
   };
   const release = async ({ owner, token }) => {
     const { ok } = await site.ask("lock.release", { key: name, client_id: owner, token });
-    if (!ok) throw new Error("It is no longer held so.");
+    if (!ok) throw new Error("This owner's hold has already ended.");
     again();
   };
   const says = answer ? (answer.held ? `held by ${plural(answer.holder_count, "owner")}, ${answer.mode}` : "free") : "";
   const tools = html`
     <a href=${to("locks", { show: "graph", key: name })}>Who waits for whom</a>
     ${answer?.held && site.may("admin") ? html`<${AskFirst} name="Force release" isDangerous onYes=${force}>
-      <p><strong><${Name} of=${name} /></strong>${` is taken from ${plural(answer.holder_count, "owner")}. They are not told, and may still
-        work as if they had it. What they write with their old token can be told apart: it is lower.`}</p>
+      <p><strong><${Name} of=${name} /></strong>${` is taken from ${plural(answer.holder_count, "owner")}. They are not notified and may
+        keep working. Their writes can be recognized by their lower fencing token.`}</p>
       ${answer.queue_length ? html`<p>${plural(answer.queue_length, "owner")}${
         answer.queue_length === 1 ? " waits for it, and gets it at once." : " wait for it; the first gets it at once."}</p>` : null}
     <//>` : null}`;
   return html`<${Details} of=${name} says=${says} tools=${tools} onClose=${() => change({ key: "" })}>
     <${Problem} error=${problem} />
     ${answer?.held ? html`<div class="halves">
-      <${People} title="Holds it" rows=${answer.holders} total=${answer.holder_count} columns=${[
+      <${People} title="Holders" rows=${answer.holders} total=${answer.holder_count} columns=${[
         ["Token", (each) => html`<span class="number">${String(each.token)}</span>`],
-        ["Ends in", (each) => html`<${Countdown} seconds=${each.expires_in_s} at=${at} />`],
+        ["Expires in", (each) => html`<${Countdown} seconds=${each.expires_in_s} at=${at} />`],
         ...(site.may("client") ? [["If it is yours", (each) => html`<${AskFirst} name="Release" onYes=${() => release(each)}>
-          <p><strong><${Name} of=${name} /></strong> is given back, as if <strong><${Name} of=${each.owner} /></strong> had done so. Do that
-            for a client of your own that has ended: one that works on is not told.</p><//>`]] : []),
+          <p><strong><${Name} of=${name} /></strong> is released on behalf of <strong><${Name} of=${each.owner} /></strong>. Do this
+            only if your client has stopped. A running client is not notified.</p><//>`]] : []),
       ]} />
-      <${People} title="Waits, next one first" rows=${answer.waiters} total=${answer.queue_length} columns=${[
-        ["Gives up in", (each) => html`<${Countdown} seconds=${each.deadline_in_s} at=${at} />`],
+      <${People} title="Waiters, in order" rows=${answer.waiters} total=${answer.queue_length} columns=${[
+        ["Times out in", (each) => html`<${Countdown} seconds=${each.deadline_in_s} at=${at} />`],
       ]} />
     </div>` : null}
     <h3 class="apart">History</h3>
@@ -102,7 +102,7 @@ function People({ title, rows, total, columns }) {
   return html`<div>
     <h3>${title}</h3>
     ${rows.length ? html`<div class="scroll" tabindex="0" role="group" aria-label=${title}><table>
-      <thead><tr><th scope="col">Owner</th><th scope="col">Mode</th><th scope="col">Asked at</th>
+      <thead><tr><th scope="col">Owner</th><th scope="col">Mode</th><th scope="col">Via node</th>
         ${columns.map(([name]) => html`<th scope="col">${name}</th>`)}</tr></thead>
       <tbody>${rows.map((each, place) => html`<tr key=${each.token ?? `${place} ${each.owner}`}>
         <th scope="row"><${Name} of=${each.owner} /></th><td>${each.mode}</td><td>${each.node}</td>

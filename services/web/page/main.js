@@ -69,7 +69,7 @@ function Page() {
         : html`<p class=${site.problem ? "problem" : "quiet"} role="status">${site.problem ?? "Connecting…"}</p>`}
     </main>
     <footer>
-      <span>${site.greeting ? `Shown by ${site.greeting.node}, ${versionsOf(site)} · ` : ""}</span>
+      <span>${site.greeting ? `Served by ${site.greeting.node}, ${versionsOf(site)} · ` : ""}</span>
       <a href="${site.address}/docs">HTTP interface</a>
     </footer>`;
 }
@@ -132,11 +132,11 @@ function AskToken({ problem, onToken }) {
     if (/^[!-~]+$/.test(typed)) onToken(typed);
   };
   return html`<form class="token card" onSubmit=${enter}>
-    <h1>This cluster asks for a token</h1>
-    <p>Use one of those in <code>MUFAKAT_AUTH_TOKENS</code>. A token with the role <code>reader</code> is enough to look.
-      It is kept until you close this tab.</p>
-    ${isOdd ? html`<p class="problem" role="alert">A token has letters, digits and signs only; see what was copied along with it.</p>`
-      : problem ? html`<p class="problem" role="alert">That token is not known here.</p>` : null}
+    <h1>This cluster needs a token</h1>
+    <p>Use a token from <code>MUFAKAT_AUTH_TOKENS</code>. The role <code>reader</code> is enough for viewing.
+      The token is kept until you close this tab.</p>
+    ${isOdd ? html`<p class="problem" role="alert">A token has only ASCII letters, digits and punctuation. Check what you pasted.</p>`
+      : problem ? html`<p class="problem" role="alert">This token is unknown.</p>` : null}
     <label>Token <input type="password" autocomplete="current-password" value=${text}
       onInput=${(event) => setText(event.target.value)} /></label>
     <button class="strong">Show the cluster</button>

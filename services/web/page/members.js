@@ -9,7 +9,7 @@ import { TITLES } from "./site.js";
 
 /** A node needs up to 8 seconds for a change. This time is added to the usual timeout of a request. */
 const CHANGE_WAIT_SECONDS = 5;
-/** The form's words for the request fields that errors name. */
+/** Labels for the request fields in error messages. */
 const FIELDS = { "`add.id`": "The node id", "`add.address`": "The address" };
 
 /** Groups that run on the same nodes share a card, because a node joins or leaves all of them. */
@@ -89,7 +89,7 @@ function Add({ site, groups, tell }) {
   const [id, address] = [typed.id.trim(), typed.address.trim()];
   const add = async () => {
     const isChanged = await changeAll(site, groups, "add", { id, address });
-    tell(isChanged ? `${id} is added. It becomes a voter once it runs and has caught up.` : `${id} is a member already.`);
+    tell(isChanged ? `${id} is added. It becomes a voter once it runs and has caught up.` : `${id} is already a member.`);
   };
   const field = (name, label, hint) => html`<label><span>${label}</span>
     <input required value=${typed[name]} spellcheck="false" autocomplete="off"
@@ -101,7 +101,7 @@ function Add({ site, groups, tell }) {
       or afterwards. It has no vote until it has caught up.</p>
     <${Effect} groups=${groups} change=${(group) => withVoter(group, id)} when="Once it votes" />
     ${groups.some(({ voters, responding }) => voters.some((each) => !responding.includes(each))) ? html`<p class="caution">
-      If a voter is lost for good, remove it first. It still counts for the majority.</p>` : null}
+      If a voter is permanently lost, remove it first. It still counts for the majority.</p>` : null}
   <//>`;
 }
 
@@ -116,12 +116,12 @@ function Remove({ site, groups, id, tell }) {
       disabled=${isLast} onYes=${remove}>
     ${voting.length ? html`<${Effect} groups=${voting} change=${(group) => without(group, id)} when="Afterwards" />`
       : html`<p>${id} is a learner and has no vote, so the majority does not change.</p>`}
-    ${groups.some(({ leader }) => leader === id) ? html`<p>${id} leads, and hands that over first. Requests wait for a moment.</p>` : null}
+    ${groups.some(({ leader }) => leader === id) ? html`<p>${id} first transfers its leadership. Requests wait briefly.</p>` : null}
     <p>The node is not stopped, and keeps its data. It no longer serves clients.</p>
   <//>`;
 }
 
-/** Changes one group after another. Returns false if nothing had to change. Rejects with a message for a person. */
+/** Changes one group after another. Returns false if nothing had to change. Rejects with a readable message. */
 async function changeAll(site, groups, action, member) {
   const changed = [];
   for (const group of groups) {

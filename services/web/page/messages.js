@@ -57,7 +57,7 @@ export function Messages({ site, asked }) {
   const cancel = async () => {
     const { results } = await site.ask("queue.cancel", { msg_ids: [...chosen] });
     const gone = results.filter((each) => each.state === "cancelled").length;
-    tell(`${plural(gone, "message")} cancelled.${gone < results.length ? " The others have been delivered meanwhile." : ""}`);
+    tell(`${plural(gone, "message")} cancelled.${gone < results.length ? " The others were already delivered." : ""}`);
     setChosen(new Set());
   };
   const mayCancel = (shown === "ready" || shown === "delayed") && site.may("client");
@@ -66,7 +66,7 @@ export function Messages({ site, asked }) {
   return html`<${Details} of=${queue} says=${is ? html`<${Says} is=${is} />` : null}
       tools=${is ? html`<${Actions} site=${site} queue=${queue} is=${is} tell=${tell} />` : null}
       onClose=${() => change({ queue: "", state: "", text: "", from: "" })}>
-    <nav class="tabs" aria-label="Ways to look at the queue">${Object.entries({ ...STATES, ...OTHERS }).map(([name, label]) => html`
+    <nav class="tabs" aria-label="Queue details">${Object.entries({ ...STATES, ...OTHERS }).map(([name, label]) => html`
       <a href=${to("queues", { ...asked, state: name, from: "" })} aria-current=${name === state ? "page" : null}>${label}
         ${name in STATES ? html`<span class="quiet"> ${count(is?.[name])}</span>` : null}</a>`)}</nav>
     <${Problem} error=${stats.problem ?? peeked.problem} />
@@ -76,11 +76,11 @@ export function Messages({ site, asked }) {
       : state === "settings" ? is && html`<${Settings} site=${site} queue=${queue} are=${is.settings} tell=${tell} />`
       : html`
       <div class="title">
-        <${Search} label="Message id, or text in it" value=${text}
+        <${Search} label="Message id or text" value=${text}
           onChange=${(typed) => change({ text: typed, from: "" }, { replace: true })} />
         ${is?.[shown] && (mayCancel || site.may("admin")) ? html`<span class="end">
           ${mayCancel ? html`<${AskFirst} name="Cancel the ${chosen.size || ""} chosen" yes="Cancel messages" disabled=${!chosen.size}
-            onYes=${cancel}><p>Nobody gets ${plural(chosen.size, "message")} of <strong><${Name} of=${queue} /></strong> any more.</p><//>` : null}
+            onYes=${cancel}><p>${plural(chosen.size, "message")} of <strong><${Name} of=${queue} /></strong> will not be delivered.</p><//>` : null}
           ${shown === "dead" && site.may("admin") ? html`
             <${AskFirst} name="Send back the ${chosen.size || ""} chosen" yes="Send back" disabled=${!chosen.size}
               onYes=${() => sendBack([...chosen])}>${question(chosen.size)}<//>
@@ -91,9 +91,9 @@ export function Messages({ site, asked }) {
       </div>
       ${shown === "ready" && messages.some(({ source }) => source) ? html`
         <${Returning} site=${site} queue=${queue} ready=${is?.ready} tell=${tell} />` : null}
-      ${shown === "ready" && is?.held_up ? html`<p class="quiet">Waiting for another one of the same group: ${count(is.held_up)}.</p>` : null}
-      ${peeked.answer && !messages.length ? html`<p class="quiet">${peeked.answer.next ? "Nothing was found so far; go on with the next page."
-        : text ? "No message has that." : "No message is in this state."}</p>` : null}
+      ${shown === "ready" && is?.held_up ? html`<p class="quiet">Blocked by a message of the same group: ${count(is.held_up)}.</p>` : null}
+      ${peeked.answer && !messages.length ? html`<p class="quiet">${peeked.answer.next ? "No matches yet. Try the next page."
+        : text ? "No message matches." : "No message is in this state."}</p>` : null}
       ${messages.length ? html`<${Table} messages=${messages} state=${shown} at=${peeked.at} chosen=${chosen}
         setChosen=${setChosen} mayChoose=${mayCancel || (shown === "dead" && site.may("admin"))} />` : null}
       <${Pager} after=${from} next=${peeked.answer?.next} onGo=${(next) => change({ from: next })}
@@ -131,7 +131,7 @@ function Table({ messages, state, at, chosen, setChosen, mayChoose }) {
       ${mayChoose ? html`<th><input type="checkbox" aria-label="Choose all on this page"
         checked=${ids.every((id) => chosen.has(id))} onChange=${(event) => turn(ids, event.target.checked)} /></th>` : null}
       <th scope="col">Id</th>${haveFailed ? html`<th scope="col">Why it failed</th>` : null}<th scope="col">Payload</th>
-      ${state === "in_flight" ? html`<th scope="col">With</th>` : null}
+      ${state === "in_flight" ? html`<th scope="col">Consumer</th>` : null}
       <th scope="col" class="number">Age</th><th scope="col" class="number">Deliveries</th>
       ${TIMES[state] ? html`<th scope="col" class="number">${TIMES[state][0]}</th>` : null}
     </tr></thead>
@@ -152,7 +152,7 @@ function Table({ messages, state, at, chosen, setChosen, mayChoose }) {
 }
 
 /** The countdown column of each state, as [heading, field]. */
-const TIMES = { in_flight: ["Comes back in", "due_in_s"], delayed: ["Ready in", "due_in_s"] };
+const TIMES = { in_flight: ["Times out in", "due_in_s"], delayed: ["Ready in", "due_in_s"] };
 
 /** Shows why the last delivery failed. */
 function Failed({ how }) {

@@ -6,7 +6,7 @@ import { dateAndTime, duration } from "./format.js";
 import { Problem, Tag } from "./parts.js";
 import { TITLES } from "./site.js";
 
-/** A node warns about its certificate from this time before the expiry. */
+/** A node warns about its certificate this long before it expires. */
 const EXPIRES_SOON_SECONDS = 14 * 86_400;
 const COLUMNS = ["Node", "Services", "Up", "Release", "Certificates expire", "Last backup served"];
 
@@ -36,7 +36,7 @@ function Row({ site, node, backups }) {
   ];
   return html`<tr>
     <th scope="row">${id} <span class="quiet">${status?.members[id]}</span>${
-      node.isGone ? html` <${Tag} kind="gone">not reached<//>` : null}</th>
+      node.isGone ? html` <${Tag} kind="gone">unreachable<//>` : null}</th>
     ${cells.map((cell, index) => html`<td class=${index < 2 ? null : "wide"} data-name=${COLUMNS[index + 1]}>${cell}</td>`)}
   </tr>`;
 }

@@ -10,12 +10,12 @@ const CHARTS = {
   lock: [["Owners", "", { holders: "holding", waiting: "waiting" }]],
   queue: [
     ["Messages", "", { ready: "ready", dead: "dead", in_flight: "in flight", delayed: "delayed" }],
-    ["Rates", "a second", { enqueued_per_s: "in", delivered_per_s: "delivered", acknowledged_per_s: "done" }],
+    ["Rates", "per second", { enqueued_per_s: "in", delivered_per_s: "delivered", acknowledged_per_s: "done" }],
   ],
   cache: [
     ["Keys", "", { keys: "keys" }],
-    ["Writes, and copies to other nodes", "a second", { writes_per_s: "writes", fills_per_s: "copies" }],
-    ["Removals", "a second", { deleted_per_s: "deleted", expired_per_s: "expired", evicted_per_s: "evicted" }],
+    ["Writes, and copies to other nodes", "per second", { writes_per_s: "writes", fills_per_s: "copies" }],
+    ["Removals", "per second", { deleted_per_s: "deleted", expired_per_s: "expired", evicted_per_s: "evicted" }],
   ],
 };
 /** A line needs two samples. */
@@ -43,7 +43,7 @@ export function Past({ site, group, item }) {
       <${Chart} key=${title} title=${title} unit=${unit} names=${Object.values(lines)}
         data=${[times, ...Object.keys(lines).map((column) => columns[column])]} />`)}</div>
     <p class="note">Recorded by ${node.id} since ${timeOfDay(times[0] * 1000)}, every ${seconds} s. A node keeps 15 minutes.${
-      group === "lock" ? " A hold between two samples is not shown." : ""}</p>`;
+      group === "lock" ? " Locks held only between samples are not shown." : ""}</p>`;
 }
 
 function lengthOf({ columns }) {

@@ -1,12 +1,12 @@
-// Words errors for a person. The messages of the nodes are written for programs, which can send a request again.
+// Explains errors to users. The nodes' own messages are written for programs that can retry.
 
 import { Lost } from "./stream.js";
 
-/** The cause of each error that passes without a change of the request, by its `reason`. */
+/** The cause of each temporary error, by its `reason`. */
 const CAUSES = {
   no_leader: "This service has no leader at the moment. It needs a majority of its nodes to elect one.",
   no_quorum: "This service cannot reach a majority of its nodes.",
-  outcome_unknown: "The nodes did not reach an agreement in time.",
+  outcome_unknown: "The nodes did not agree in time.",
   stopping: "The node is shutting down.",
   storage_failed: "The disk of the node has failed or is full.",
   overloaded: "The node is too busy.",

@@ -23,7 +23,7 @@ export function Queues({ site, asked }) {
   return html`
     <div class="title">
       <h1>Queues</h1>
-      <nav class="tabs" aria-label="Ways to look at queues">
+      <nav class="tabs" aria-label="Queue views">
         <a href=${to("queues", { ...asked, show: "" })} aria-current=${isSchedules ? null : "page"}>Messages</a>
         <a href=${to("queues", { show: "schedules" })} aria-current=${isSchedules ? "page" : null}>Schedules</a>
       </nav>
@@ -46,7 +46,7 @@ function List({ site, asked }) {
     </div>
     <${Problem} error=${problem} />
     ${answer && !isOld && !answer.queues.length ? html`<p class="quiet">There is no queue${
-      contains ? " with such a name" : " yet: the first message makes one"}.</p>` : null}
+      contains ? " with a matching name" : " yet. The first message creates one"}.</p>` : null}
     ${answer?.queues.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="All queues"><table class="queues">
       <thead><tr>
         ${Object.entries(COLUMNS).map(([by, name]) => html`<${SortBy} by=${by} asked=${asked}>${name}<//>`)}

@@ -8,8 +8,8 @@ import { AskFirst, Problem, useAnswer } from "./parts.js";
 /** Explanations for the `trouble` field of a stopped move. */
 const TROUBLES = {
   no_source: "The next message was never a dead letter.",
-  queue_gone: "The queue of the next message is gone.",
-  queue_full: "The queue of the next message is full.",
+  queue_gone: "The next message's queue was deleted.",
+  queue_full: "The next message's queue is full.",
 };
 
 /** `ready` is the number of ready messages. `tell` is called with a message about the completed action. */
@@ -20,7 +20,7 @@ export function Returning({ site, queue, ready, tell }) {
   const begin = async () => {
     const begun = await site.ask("queue.move", { queue });
     again();
-    tell(begun.ok ? `${plural(begun.count, "message")} on the way back.` : "Messages are on their way already.");
+    tell(begun.ok ? `${plural(begun.count, "message")} on the way back.` : "A move is already running.");
   };
   return html`<div class="title">
     <p>Dead letters of other queues come here.

@@ -8,7 +8,7 @@ import { change, to, withoutEmpty } from "./route.js";
 
 const ROWS_MAX = 50;
 /** Labels for a last due time that enqueued no message. */
-const OUTCOMES = { missed: "missed: no node ran", refused: "refused: the queue is full" };
+const OUTCOMES = { missed: "missed: cluster was down", refused: "refused: the queue is full" };
 
 export function Schedules({ site, asked }) {
   const { answer, problem, again } = useAnswer(site, "queue.schedules", withoutEmpty({ after: asked.after, limit: ROWS_MAX }));
@@ -18,8 +18,8 @@ export function Schedules({ site, asked }) {
   };
   return html`<section class="card" aria-label="Schedules">
     <${Problem} error=${problem} />
-    ${answer && !answer.schedules.length ? html`<p class="quiet">No message comes again and again. In a shell, ${
-      html`<code>mufakat queue schedule</code>`} makes one do so.</p>` : null}
+    ${answer && !answer.schedules.length ? html`<p class="quiet">There are no schedules. Use ${
+      html`<code>mufakat queue schedule</code>`} to create one.</p>` : null}
     ${answer?.schedules.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Schedules"><table>
       <thead><tr><th scope="col">Schedule</th><th scope="col">Queue</th><th scope="col">When</th><th scope="col">Next</th>
         <th scope="col">Last</th><th scope="col" class="number">Messages</th>${site.may("client") ? html`<td></td>` : null}</tr></thead>
@@ -31,8 +31,8 @@ export function Schedules({ site, asked }) {
         <td><${Moment} at=${each.last_due} />
           ${OUTCOMES[each.last_outcome] ? html` <${Tag} kind="paused">${OUTCOMES[each.last_outcome]}<//>` : null}</td>
         <td class="number">${count(each.fired_total)}</td>
-        ${site.may("client") ? html`<td><${AskFirst} name="End" yes="End schedule" onYes=${() => end(each.name)}>
-          <p><strong><${Name} of=${each.name} /></strong> puts no more messages in. Those that are there stay.</p><//></td>` : null}
+        ${site.may("client") ? html`<td><${AskFirst} name="Delete" yes="Delete schedule" onYes=${() => end(each.name)}>
+          <p><strong><${Name} of=${each.name} /></strong> stops sending messages. Existing messages stay.</p><//></td>` : null}
       </tr>`)}</tbody>
     </table></div>` : null}
     <${Pager} after=${asked.after} next=${answer?.next} onGo=${(after) => change({ after })} />

@@ -35,7 +35,7 @@ export function Results({ site, asked }) {
   const { text } = asked;
   return html`
     <div class="title"><h1>Search</h1>
-      <p>${text ? html`names that contain <strong><${Name} of=${text} /></strong>; upper and lower case differ`
+      <p>${text ? html`names that contain <strong><${Name} of=${text} /></strong> (case-sensitive)`
         : "Type a part of a name into the search field."}</p></div>
     <${Unreached} site=${site} />
     ${text ? site.groups.map((group) => html`<${Found} key=${group} site=${site} group=${group} text=${text} after=${asked[group]} />`) : null}`;
@@ -52,10 +52,10 @@ function Found({ site, group, text, after }) {
   const rows = answer?.[list].map(describe) ?? [];
   return html`<section class="card" aria-labelledby="found-${group}">
     <div class="title"><h2 id="found-${group}">${TITLES[group]}</h2>
-      ${isOld ? html`<p>only names that begin so, because these nodes run an older release</p>` : null}</div>
+      ${isOld ? html`<p>prefix matches only, because these nodes run an older release</p>` : null}</div>
     <${Problem} error=${problem} />
-    ${answer && !rows.length ? html`<p class="quiet">${answer.next ? "Nothing was found so far; go on with the next page."
-      : `${NOTHING[group]} has such a name.`}</p>` : null}
+    ${answer && !rows.length ? html`<p class="quiet">${answer.next ? "No matches yet. Try the next page."
+      : `${NOTHING[group]} matches.`}</p>` : null}
     ${rows.length ? html`<ol class="plain results">${rows.map(([name, link, summary]) => html`
       <li key=${name}><a href=${link}><${Name} of=${name} /></a><span class="quiet">${summary}</span></li>`)}</ol>` : null}
     <${Pager} after=${after} next=${answer?.next} onGo=${(next) => change({ [group]: next })} label="Pages of ${TITLES[group]}" />

@@ -9,18 +9,18 @@ const seconds = (value) => (value ? duration(value) : "none");
 
 /** Maps each field of `/queue/config` to [label, format function, explanation]. */
 const SETTINGS = {
-  visibility: ["Time to acknowledge, seconds", duration, "Then a message comes back, and another consumer gets it."],
-  max_deliveries: ["Deliveries", count, "After so many, a message is a dead letter. 0: never."],
-  retry_delay: ["Pause before it comes back, seconds", seconds, "After the first delivery in vain. 0: it comes back at once."],
-  retry_factor: ["Growth of the pause", count, "With each further delivery it is so many times as long."],
-  retry_delay_max: ["Longest pause, seconds", duration, "It grows no further."],
-  message_ttl: ["Time to live, seconds", seconds, "A message that waits longer goes, unless it has a time of its own. 0: it stays."],
-  dedup_window: ["One of a kind for, seconds", duration, "So long a dedup_id is taken that was sent for a window."],
-  max_messages: ["Messages", count, "Beyond that, new ones are refused."],
-  max_bytes: ["Bytes", bytes, "Beyond that, new messages are refused."],
-  max_dead: ["Dead letters", count, "Beyond that, the oldest go."],
-  max_dead_bytes: ["Bytes of dead letters", bytes, "Beyond that, the oldest go."],
-  dead_ttl: ["Dead letters go after, seconds", seconds, "Since they were put in as messages. 0: they stay."],
+  visibility: ["Time to acknowledge, seconds", duration, "After this time, the message is redelivered."],
+  max_deliveries: ["Deliveries", count, "At this limit, a message becomes a dead letter. 0: no limit."],
+  retry_delay: ["Retry delay, seconds", seconds, "Delay after the first failed delivery. 0: no delay."],
+  retry_factor: ["Retry factor", count, "Multiplies the delay after each further delivery."],
+  retry_delay_max: ["Maximum retry delay, seconds", duration, "The delay stops growing here."],
+  message_ttl: ["Time to live, seconds", seconds, "A waiting message expires after this time, unless it has its own TTL. 0: never."],
+  dedup_window: ["Deduplication window, seconds", duration, "How long a dedup_id in window mode blocks duplicates."],
+  max_messages: ["Messages", count, "Above this, new messages are refused."],
+  max_bytes: ["Bytes", bytes, "Above this, new messages are refused."],
+  max_dead: ["Dead letters", count, "Above this, the oldest are dropped."],
+  max_dead_bytes: ["Bytes of dead letters", bytes, "Above this, the oldest are dropped."],
+  dead_ttl: ["Dead letter lifetime, seconds", seconds, "Counted from when it was enqueued. 0: forever."],
 };
 
 /** `are` has the settings from `/queue/stats`. `tell` is called with a message about the completed action. */
@@ -43,7 +43,7 @@ export function Settings({ site, queue, are, tell }) {
         <span class="quiet">${meaning}</span></label>`)}
     </fieldset>
     ${site.may("client") ? html`<${AskFirst} name="Change settings" yes="Change" disabled=${!changed.length} onYes=${save}>
-      <p>From now on, this holds for <strong><${Name} of=${queue} /></strong>:</p>
+      <p>New settings for <strong><${Name} of=${queue} /></strong>:</p>
       <ul>${changed.map((name) => {
         const [label, say, meaning] = SETTINGS[name];
         return html`<li key=${name}>${label}: ${say(now(name))} → <strong>${say(Number(typed[name]))}</strong>. ${meaning}</li>`;

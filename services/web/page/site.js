@@ -99,7 +99,7 @@ export class Site {
     return this.greeting?.role ?? "admin";
   }
 
-  /** The beginnings of the names that the token may use, or null if it may use all names. */
+  /** The prefixes of the names that the token may use, or null if it may use all names. */
   get prefixes() {
     return this.greeting?.prefixes ?? null;
   }
@@ -218,7 +218,7 @@ export class Site {
 
   /** Opens a stream and returns it with its first frame. Rejects with `Refused` or `Lost`. */
   async #open(url) {
-    if (this.#isOver) throw new Lost("The page has left.");
+    if (this.#isOver) throw new Lost("The page was closed.");
     const stream = new Stream(url, this.token);
     this.#streams.add(stream);
     stream.ended.then(() => this.#streams.delete(stream));
@@ -283,10 +283,10 @@ export class Site {
       const body = await response.json().catch(() => null);
       this.needsToken = response.status === 401;
       this.problem = response.ok
-        ? "This node answers, but no stream (WebSocket) to it can be opened. A proxy on the way must let it through, with the Host header as it was."
+        ? "This node answers, but its WebSocket cannot be opened. A proxy must allow WebSockets and keep the Host header unchanged."
         : (body?.detail ?? `The node answered ${response.status}.`);
     } catch {
-      this.problem = "This node does not answer. The page goes on by itself once it does.";
+      this.problem = "This node does not answer. The page keeps trying.";
     }
     this.#changed();
   }

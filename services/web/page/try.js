@@ -18,8 +18,8 @@ export function TryIt({ site, asked }) {
   const shown = operations?.filter(({ name, sentence }) => `${name} ${sentence}`.toLowerCase().includes((asked.find ?? "").toLowerCase()));
   return html`
     <h1>Try it</h1>
-    ${isLost ? html`<p class="problem" role="alert">The node that served this page does not say what can be asked.
-      The <a href="${site.address}/${to("try", asked)}">page of another node</a> does.</p>` : null}
+    ${isLost ? html`<p class="problem" role="alert">The node that served this page does not list its operations.
+      Try the <a href="${site.address}/${to("try", asked)}">page of another node</a>.</p>` : null}
     ${operations ? html`<div class="try">
       <nav class="card operations" aria-label="Operations">
         <${Search} label="Find" value=${asked.find} onChange=${(find) => change({ find }, { replace: true })} />
@@ -124,12 +124,12 @@ function Operation({ site, operation }) {
     <form class="fields" onSubmit=${submit}>
       ${fields.map((field) => html`<${Field} key=${field.name} field=${field} text=${typed[field.name] ?? ""} problem=${wrong[field.name]}
         onType=${(value) => setTyped({ ...typed, [field.name]: value })} />`)}
-      ${isFile ? html`<p class="quiet">This sends a file or goes on; use one of the calls below.</p>`
+      ${isFile ? html`<p class="quiet">The response is a file or a stream. Use a call below.</p>`
         : !site.may(right) ? html`<p class="quiet">Your token has the role ${site.role}; this needs ${right}.</p>`
         : asksFirst ? null : html`<button class="strong" disabled=${!isFit}>Send</button>`}
     </form>
     ${asksFirst && site.may(right) && !isFile ? html`<${AskFirst} name="Send" yes="Send ${name}" isDangerous disabled=${!isFit} onYes=${send}>
-      <p>Others may lose by it: <${Said} text=${sentence} /></p><pre>${stringify(body, 2)}</pre><//>` : null}
+      <p>This can affect other users: <${Said} text=${sentence} /></p><pre>${stringify(body, 2)}</pre><//>` : null}
     ${answer ? html`<div role="status">
       <h3>${answer.status === null ? "Waiting for the answer…" : html`${answer.status} <span class="quiet">after ${count(Math.round(answer.ms))} ms</span>`}</h3>
       ${answer.told ? html`<pre>${stringify(answer.told, 2)}</pre>` : null}</div>` : null}
@@ -142,7 +142,7 @@ function Operation({ site, operation }) {
 function Field({ field: { name, schema, isNeeded }, text, problem, onType }) {
   const type = (event) => onType(event.target.value);
   const choices = schema.enum ?? (schema.type === "boolean" ? ["true", "false"] : null);
-  const hint = schema.description ?? (schema.default || schema.default === 0 ? `else ${stringify(schema.default)}` : "");
+  const hint = schema.description ?? (schema.default || schema.default === 0 ? `default: ${stringify(schema.default)}` : "");
   return html`<label><span>${name}${isNeeded ? "" : html` <span class="quiet">optional</span>`}</span>
     ${choices ? html`<select value=${text} onChange=${type}><option value=""></option>
         ${choices.map((each) => html`<option value=${each}>${each}</option>`)}</select>`

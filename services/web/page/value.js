@@ -27,13 +27,13 @@ export function Value({ site, name }) {
     } catch (error) {
       setTold(null);
       setProblem(error.reason === "version_mismatch"
-        ? { message: `It was changed meanwhile: its version is ${error.body.version} now. Nothing was written.` } : error);
+        ? { message: `The value has changed to version ${error.body.version}. Nothing was written.` } : error);
     }
     again();
   };
   const read = (node) => act(async () => {
     const answer = await site.ask("cache.get", { key: name }, { node });
-    return answer.hit ? `${node} had it ${answer.source === "local" ? "in its memory" : "from the log"}, and holds it in state ${
+    return answer.hit ? `${node} read it from ${answer.source === "local" ? "memory" : "the log"}. Its copy is in state ${
       answer.state} now.` : `${node}: there is no such key.`;
   });
   const write = () => act(async () => {
@@ -59,7 +59,7 @@ export function Value({ site, name }) {
     <button onClick=${() => read(id)}>Read at ${id}</button>`);
   const tools = html`${readers}
     ${site.may("client") && found?.hit ? html`<${AskFirst} name="Delete" isDangerous onYes=${remove}>
-      <p>The value of <strong><${Name} of=${name} /></strong> goes, at all nodes.</p><//>` : null}`;
+      <p>The value of <strong><${Name} of=${name} /></strong> is deleted on all nodes.</p><//>` : null}`;
   return html`<${Details} of=${name} says=${found ? (found.hit ? `version ${found.version}` : "absent") : ""} tools=${tools}
       onClose=${() => change({ key: "" })}>
     <${Problem} error=${problem ?? value.problem} />
@@ -82,10 +82,10 @@ function Extent({ collection: { $type, length, items } }) {
 
 function Facts({ line, at, onInvalidate }) {
   return html`<dl class="facts">
-    <dt>Ends in</dt><dd>${line.expires_in_s === null ? "never" : html`<${Countdown} seconds=${line.expires_in_s} at=${at} />`}</dd>
+    <dt>Expires in</dt><dd>${line.expires_in_s === null ? "never" : html`<${Countdown} seconds=${line.expires_in_s} at=${at} />`}</dd>
     <dt>Tags</dt><dd>${line.tags.length ? line.tags.map((tag) => html`<div key=${tag}>${onInvalidate ? html`
       <${AskFirst} name="Invalidate ${visible(tag)}" isDangerous onYes=${() => onInvalidate(tag)}>
-        <p>Every value with the tag <strong><${Name} of=${tag} /></strong> goes, at all nodes.</p><//>`
+        <p>Every value with the tag <strong><${Name} of=${tag} /></strong> is deleted on all nodes.</p><//>`
       : html`<${Name} of=${tag} />`}</div>`) : "none"}</dd>
   </dl>`;
 }
@@ -123,12 +123,12 @@ function Edit({ draft, setDraft, onWrite, version }) {
   return html`<form onSubmit=${send}>
     <label>Value, as JSON <textarea class="mono" rows="6" spellcheck="false" value=${draft.text} onInput=${type("text")}></textarea></label>
     <div class="fields">
-      <label>Ends in, seconds <input type="number" min="0.001" step="any" value=${draft.ttl} placeholder="never" onInput=${type("ttl")} />
+      <label>Expires in, seconds <input type="number" min="0.001" step="any" value=${draft.ttl} placeholder="never" onInput=${type("ttl")} />
         <span class="quiet">${draft.ttl ? duration(Number(draft.ttl)) : ""}</span></label>
-      <label>Tags, one a line <textarea rows="2" spellcheck="false" value=${draft.tags} onInput=${type("tags")}></textarea></label>
+      <label>Tags, one per line <textarea rows="2" spellcheck="false" value=${draft.tags} onInput=${type("tags")}></textarea></label>
     </div>
-    ${version !== draft.version ? html`<p class="problem" role="alert">Somebody else has changed it meanwhile: it is
-      version ${version} now. Cancel to see it.</p>` : null}
+    ${version !== draft.version ? html`<p class="problem" role="alert">Another client has changed the value to
+      version ${version}. Cancel to see it.</p>` : null}
     <div class="buttons"><button type="button" onClick=${() => setDraft(null)}>Cancel</button>
       <button class="strong">Write if it is still version ${draft.version}</button></div>
   </form>`;
