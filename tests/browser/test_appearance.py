@@ -37,7 +37,7 @@ def test_single_slow_write_is_visible_in_the_chart(page):
     """The sample stretches the axis, so users will look for it."""
     edit_bodies(page, with_one_slow_change)
     page.goto("/#/charts")
-    chart = page.get_by_role("figure").filter(has_text="A change takes").first
+    chart = page.get_by_role("figure").filter(has_text="Write latency").first
     expect(chart.locator(".u-series")).to_have_count(4)
 
     page.wait_for_function(f"canvas => ({COLOURED})(canvas) >= 12", arg=chart.locator("canvas").element_handle())
