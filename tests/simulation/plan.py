@@ -144,7 +144,10 @@ class Plan(SimpleNamespace):
             for kind, permille in BEHAVIOURS.items()
             if random.random() < 0.6
         }
+        self._draw_extras(seed)
 
+    def _draw_extras(self, seed: int) -> None:
+        """Draws further choices from separate generators, so that adding one does not change the choices above."""
         rest = Random(f"plan {seed}, the rest")
         #: Work budget for applying entries in one turn (`Replica.turn_work_max`).
         self.turn_work_max = rest.choice((TURN_WORK_MAX, TURN_WORK_FEW))
