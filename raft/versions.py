@@ -32,7 +32,7 @@ class Versions:
         #: Returns the group's current version, according to the entries that this node has applied.
         self.in_force: Callable[[], int] = lambda: FIRST_VERSION
         #: Returns the highest version that a member supports. Returns None for a disconnected member, because it
-        #: may come back with an older release. Also returns None if the member's disk was replaced.
+        #: may restart with an older release. Also returns None if the member's disk was replaced.
         self.reported: Callable[[NodeId], int | None] = lambda member: None
         #: The term and version of this node's last proposal to raise the version.
         self._proposed: tuple[Term, int] = (0, FIRST_VERSION)

@@ -12,7 +12,7 @@
     ├── Overloaded         not executed, because of load or a limit: send less, or free some space
     └── Refused            not executed, because the request is invalid or not allowed: correct it
 
-Whatever caused the failure, the class tells you whether the request may have been executed.
+The class of an error always shows whether the request may have been executed.
 """
 
 from __future__ import annotations

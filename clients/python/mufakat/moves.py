@@ -78,7 +78,7 @@ class Moving:
         return [_move(each) for each in answer["moves"]]
 
     async def cancel_move(self, move_id: str) -> bool:
-        """Cancels a move, whichever queue it is from. Returns False if it is not running. Nothing is moved back."""
+        """Cancels a move of any queue. Returns False if the move is not running. Moved messages stay moved."""
         return bool((await self.client.calls.ask("queue.cancel_move", {"move_id": text(move_id, "move_id")}))["ok"])
 
 
