@@ -116,7 +116,7 @@ class Metrics:
     queue_depth = GaugeFamily("Messages ready for delivery", "queue")
     queue_in_flight = GaugeFamily("Messages delivered and not yet acknowledged", "queue")
     queue_dead = GaugeFamily("Dead letters", "queue")
-    mufakat_queue_oldest_seconds = GaugeFamily("Time since the oldest ready message was enqueued", "queue")
+    mufakat_queue_oldest_seconds = GaugeFamily("Waiting time of the oldest ready message, without delays", "queue")
     mufakat_queue_consumers = GaugeFamily("Requests at this node that wait for messages", "queue")
     mufakat_queue_delivered_total = CounterFamily("Messages that this node delivered to consumers", "queue")
     queue_redelivered_total = CounterFamily("Deliveries of messages that had been delivered before")

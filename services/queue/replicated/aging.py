@@ -6,7 +6,7 @@ immediately to any number of existing messages.
 - A ready message without its own TTL is dropped when it is older than the queue's TTL and reaches the head of the
   queue, as in RabbitMQ. Until then it takes space, but is never delivered. A delayed message is checked when its
   delay ends, and a message in flight when it is requeued.
-- Dead letters are sorted by id, which is their enqueue order. The oldest are dropped when they expire, or when they
+- Dead letters are sorted by the time of their failure. The oldest are dropped when they expire, or when they
   exceed the count or size limit of their queue, or the size limit for all queues together.
 
 Each queue has a *due time*, the time of its next cleanup. After each log entry, that time is recomputed for the
@@ -84,7 +84,7 @@ def _times_due(store: QueueStore, queue: Queue) -> Iterator[int]:
         if _has_too_many_dead(queue):
             yield AT_ONCE_MS
         if queue.settings.dead_ttl_ms:
-            yield queue.expires_ms(store.oldest_dead(queue)[1])
+            yield queue.expires_ms(store.first_failed(queue)[1])
     for _, message in _heads(store, queue):
         if not message.expires_ms:
             yield queue.expires_ms(message)
@@ -102,8 +102,8 @@ def _heads(store: QueueStore, queue: Queue) -> Iterator[tuple[int, Message]]:
 def _drop_dead(store: QueueStore, queue: Queue, count_max: int) -> int:
     dropped = 0
     while queue.dead and dropped < count_max:
-        if store.is_expired(queue, store.oldest_dead(queue)[1]):
-            store.drop_oldest_dead(queue)
+        if store.is_expired(queue, store.first_failed(queue)[1]):
+            store.drop(queue, *store.first_failed(queue))
             queue.counters.expired += 1
         elif _has_too_many_dead(queue):
             _drop_oldest_dead(store, queue)
@@ -140,7 +140,7 @@ def _too_old(store: QueueStore, queue: Queue) -> Iterator[tuple[int, Message]]:
 
 
 def _drop_oldest_dead(store: QueueStore, queue: Queue) -> None:
-    store.drop_oldest_dead(queue)
+    store.drop(queue, *store.first_failed(queue))
     queue.counters.dead_dropped += 1
 
 

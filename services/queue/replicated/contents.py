@@ -25,6 +25,7 @@ from mufakat_server.services.queue.replicated.limits import DUE_PER_ENTRY_MAX, M
 from mufakat_server.services.queue.replicated.messages import (
     DATED_MS,
     DEAD,
+    ENDLESS_MS,
     IN_FLIGHT,
     NO_DETAILS,
     READY,
@@ -40,6 +41,9 @@ from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 #: From this log version on, a redriven or moved message keeps its `dedup_id` and goes to the end of its group.
 REQUEUE_SINCE = 8
+#: From this log version on, `message_ttl` and the waiting time exclude the initial delay, and `dead_ttl` counts from
+#: the failure. In older versions, all three count from the enqueue.
+AGES_SINCE = 9
 
 
 class QueueContents:
@@ -89,6 +93,8 @@ class QueueContents:
         if not message_id:
             message_id = self.next_id
             self.next_id = message_id + 1
+        if message.due_ms:
+            message = _without_running_ttl(context, queue, message)
         self.messages.put(message_id, message)
         queue.enter(message_id, message)
         size = MESSAGE_OVERHEAD_BYTES + len(message.payload)
@@ -145,6 +151,7 @@ class QueueContents:
                 new, details or (None,) * len(new), strict=True
             )
         ]
+        messages = [_without_running_ttl(context, queue, each) if each.due_ms else each for each in messages]
         ids = range(self.next_id, self.next_id + len(messages))
         self.next_id = ids.stop
         self.messages.put_run(ids, messages)
@@ -269,12 +276,12 @@ class QueueContents:
 
     def redriven_details(self, context: ApplyContext, queue: Queue, message_id: int, dead: Message) -> Details | None:
         """Returns the details of a dead letter after a redrive, and reserves its `dedup_id` again."""
-        if dead.details is None:
-            return None
-        group, dedup_id = dead.details.group, dead.details.dedup_id
+        before = dead.details or NO_DETAILS
+        dedup_id = before.dedup_id
         if dedup_id and context.version < REQUEUE_SINCE and queue.ids.holders_of(dedup_id):
             dedup_id = ""
-        kept = Details(group, dedup_id, headers=dead.details.headers, source=dead.details.source)
+        arrived_ms = context.time_ms if context.version >= AGES_SINCE else 0
+        kept = Details(before.group, dedup_id, headers=before.headers, source=before.source, arrived_ms=arrived_ms)
         if kept.reserved_id:
             queue.ids.reserve_until_done(dedup_id, message_id)
         return self._requeued(context, kept)
@@ -400,3 +407,10 @@ class QueueContents:
         if due_ms:
             self.queue_calendar.set(queue.name, due_ms)
             self.queues_due += 1
+
+
+def _without_running_ttl(context: ApplyContext, queue: Queue, delayed: Message) -> Message:
+    """Returns a new message whose `message_ttl` starts after its delay. At Amazon, retention includes the delay."""
+    if context.version < AGES_SINCE or queue.settings.is_sqs:
+        return delayed
+    return delayed.with_details(arrived_ms=ENDLESS_MS)

@@ -111,7 +111,7 @@ DEDUP_HOLDERS_CHECKED_MAX = 4
 DEAD_MAX_DEFAULT = 100_000
 DEAD_BYTES_MAX_DEFAULT = 64 << 20
 
-#: Default TTL of a dead letter, counted from its enqueue time. 14 days is the longest retention in SQS.
+#: Default TTL of a dead letter, counted from its failure. 14 days is the longest retention in SQS.
 DEAD_TTL_MS_DEFAULT = 14 * 86_400_000
 
 #: An unconfigured queue is deleted when it was empty for `IDLE_MS`. The check runs every `FORGET_EVERY_MS`.

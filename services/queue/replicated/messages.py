@@ -15,6 +15,7 @@ Times are in cluster time (the clock that the leader writes into each log entry)
 from bisect import bisect_left
 from collections.abc import Iterator, Sequence
 from enum import IntEnum
+from typing import Any
 
 import msgspec
 
@@ -126,8 +127,11 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     keeps_position: bool = False
     #: Number of consecutive deliveries that ended by a timeout or disconnect, up to `SUSPECT_UNANSWERED` (below).
     unanswered: int = 0
-    #: When the message was moved to a dead-letter queue, or 0. That queue's `message_ttl` counts from this time.
+    #: The start of the queue's `message_ttl`: the end of the initial delay, a redrive, or the move to a dead-letter
+    #: queue. 0 means the enqueue time, and `ENDLESS_MS` that the initial delay has not ended.
     arrived_ms: int = 0
+    #: The end of the latest delay. For a dead letter, the start of `dead_ttl`. 0 if not set.
+    since_ms: int = 0
 
     @property
     def reserved_id(self) -> str:
@@ -150,6 +154,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
 
 
 NO_DETAILS = Details()
+#: Shared by the delayed messages that have no other details, to save memory.
+NOT_ARRIVED = Details(arrived_ms=ENDLESS_MS)
 #: After this many deliveries in a row that end in a timeout or disconnect, a message is *suspect*: it may be
 #: crashing its consumers. A consumer processes a suspect message alone, without other messages. If this limit were
 #: 1, any crash of a consumer's host would make harmless messages suspect.
@@ -210,6 +216,16 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     def group(self) -> str:
         return "" if self.details is None else self.details.group
 
+    @property
+    def since_ms(self) -> int:
+        return 0 if self.details is None else self.details.since_ms
+
+    @property
+    def ready_ms(self) -> int:
+        """The time since which a ready message has waited for a consumer. A delay is not waiting time."""
+        details = self.details or NO_DETAILS
+        return details.since_ms or details.arrived_ms or self.enqueued_ms
+
     def moved(
         self, state: int, due_ms: int, receipt: int, deliveries: int, consumer: Consumer | None = None
     ) -> "Message":
@@ -229,12 +245,11 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     def with_unanswered(self, count: int) -> "Message":
         if self.details is None or self.details in _ONLY_UNANSWERED:
             return msgspec.structs.replace(self, details=_ONLY_UNANSWERED[count])
-        return msgspec.structs.replace(self, details=msgspec.structs.replace(self.details, unanswered=count))
+        return self.with_details(unanswered=count)
 
-    def failed(self, failure: Failure) -> "Message":
-        return msgspec.structs.replace(
-            self, details=msgspec.structs.replace(self.details or NO_DETAILS, failure=failure)
-        )
+    def with_details(self, **changes: Any) -> "Message":
+        details = msgspec.structs.replace(self.details or NO_DETAILS, **changes)
+        return msgspec.structs.replace(self, details=NOT_ARRIVED if details == NOT_ARRIVED else details)
 
 
 def new_message(

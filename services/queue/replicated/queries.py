@@ -86,19 +86,17 @@ def _oldest_age_s(store: QueueStore, queue: Queue, now_ms: int) -> float | None:
 
 
 def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
-    """Returns the enqueue time of the oldest ready message, or None if no message is ready.
+    """Returns the time since which the oldest ready message has waited, or None if no message is ready.
 
     The result is an estimate: only the first messages of each priority and the first held-up message are checked. An
-    older message may be further back if it was delayed or came from another queue.
+    older message may be further back if it was requeued or belongs to a message group.
     """
     if not queue.ready:
         return None
     heads = [head for lane in queue.lanes for head in lane.heads(store.messages.__contains__)]
     if queue.groups is not None and (waiting := queue.groups.waiting.first()) is not None:
         heads.append(queue.groups.id_at(waiting))
-    oldest = store.messages.get(min(heads))
-    assert oldest is not None, "a head is never stale"
-    return oldest.enqueued_ms
+    return min(message.ready_ms for message in map(store.messages.get, heads) if message is not None)
 
 
 def _described(store: QueueStore, queue: Queue, now_ms: int) -> dict[str, Any]:

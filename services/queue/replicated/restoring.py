@@ -15,7 +15,7 @@ import msgspec
 
 from mufakat_server.services.queue.replicated.fifo import Fifo
 from mufakat_server.services.queue.replicated.limits import MESSAGE_OVERHEAD_BYTES
-from mufakat_server.services.queue.replicated.messages import READY, Details, Failure, Message
+from mufakat_server.services.queue.replicated.messages import NOT_ARRIVED, READY, Details, Failure, Message
 from mufakat_server.services.queue.replicated.state import Queue
 from mufakat_server.services.queue.replicated.store import QueueStore
 
@@ -152,4 +152,5 @@ class Restorer:
 
 
 def _details_of(group: str, dedup_id: str, failure: list[Any] | None = None, *later: Any) -> Details:
-    return Details(group, dedup_id, None if failure is None else Failure(*failure), *later)
+    details = Details(group, dedup_id, None if failure is None else Failure(*failure), *later)
+    return NOT_ARRIVED if details == NOT_ARRIVED else details

@@ -9,6 +9,7 @@ were already at the front. The other messages follow in the order in which they 
 As in SQS FIFO queues, a *message group* delivers one message at a time: its *active* message. The rest are *held up*.
 """
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heappop, heappush
 
@@ -37,6 +38,11 @@ from mufakat_server.services.replicated.limits import text_bytes
 
 #: Maximum number of times that `pause_ms` multiplies the retry delay by `retry_factor`.
 GROWTHS_MAX = 1_000
+
+#: The label of the queues that an SQS client has created.
+SQS_LABEL = "sqs/CreatedTimestamp"
+#: `Queue.dead_by_age` packs a time and a message id into one integer, which is smaller than a tuple.
+_ID_RANGE = 1 << 64
 
 #: Pairs of `(name, value)`, sorted by name.
 Labels = tuple[tuple[str, str], ...]
@@ -69,7 +75,7 @@ class QueueSettings(msgspec.Struct, frozen=True):
     #: Limits for the number and size of dead letters. The oldest are dropped first.
     max_dead: int = DEAD_MAX_DEFAULT
     max_dead_bytes: int = DEAD_BYTES_MAX_DEFAULT
-    #: TTL of a dead letter, counted from its enqueue time. 0 means no TTL.
+    #: TTL of a dead letter, counted from its failure. 0 means no TTL.
     dead_ttl_ms: int = DEAD_TTL_MS_DEFAULT
     #: Delay before the first redelivery. 0 disables the backoff.
     retry_ms: int = 0
@@ -82,6 +88,11 @@ class QueueSettings(msgspec.Struct, frozen=True):
     dead_letter_queue: str = ""
     #: User-defined metadata.
     labels: Labels = ()
+
+    @property
+    def is_sqs(self) -> bool:
+        position = bisect_left(self.labels, (SQS_LABEL, ""))
+        return position < len(self.labels) and self.labels[position][0] == SQS_LABEL
 
     def pause_ms(self, deliveries: int) -> int:
         """Returns the retry backoff after this number of deliveries."""
@@ -170,8 +181,8 @@ def iter_sorted(heap: list[int]) -> Iterator[int]:
 
 class Queue:
     __slots__ = (
-        "bytes", "counters", "dead", "dead_bytes", "dedup", "delayed", "due_ms", "empty_since_ms", "groups",
-        "held_up", "in_flight", "lanes", "name", "ready", "settings", "topic",
+        "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dedup", "delayed", "due_ms", "empty_since_ms",
+        "groups", "held_up", "in_flight", "lanes", "name", "ready", "settings", "topic",
     )  # fmt: skip
 
     def __init__(
@@ -194,6 +205,8 @@ class Queue:
         self.in_flight: set[int] = set()
         self.delayed: SortedSet[int] = SortedSet()
         self.dead: SortedSet[int] = SortedSet()
+        #: The dead letters in the order in which they expire.
+        self.dead_by_age: SortedSet[int] = SortedSet()
         #: The size of all messages, including overhead, and the size of the dead letters among them.
         self.bytes = 0
         self.dead_bytes = 0
@@ -222,14 +235,19 @@ class Queue:
     def expires_ms(self, message: Message) -> int:
         """Returns the time at which a message of this queue expires. 0 means never."""
         if message.state == DEAD:
-            ttl_ms = self.settings.dead_ttl_ms
+            ttl_ms, start_ms = self.settings.dead_ttl_ms, message.since_ms
         elif message.expires_ms:
             return message.expires_ms
         else:
             ttl_ms = self.settings.message_ttl_ms
-            if ttl_ms and message.details is not None and message.details.arrived_ms:
-                return message.details.arrived_ms + ttl_ms
-        return message.enqueued_ms + ttl_ms if ttl_ms else 0
+            start_ms = 0 if message.details is None else message.details.arrived_ms
+        return (start_ms or message.enqueued_ms) + ttl_ms if ttl_ms else 0
+
+    def first_failed(self) -> int:
+        """Returns the id of the dead letter that expires first. The queue must have a dead letter."""
+        first = self.dead_by_age.first()
+        assert first is not None, self.name
+        return first % _ID_RANGE
 
     def lane(self, priority: int) -> Lane:
         position = 0
@@ -262,6 +280,7 @@ class Queue:
         else:
             self.dead_bytes += message.counted_bytes
             self.dead.add(message_id)
+            self.dead_by_age.add(message.since_ms * _ID_RANGE + message_id)
 
     def _enter_group(self, message_id: int, message: Message) -> bool:
         """Registers a message with its message group. Returns False if it has no message group."""
@@ -335,4 +354,5 @@ class Queue:
         else:
             self.dead_bytes -= message.counted_bytes
             self.dead.remove(message_id)
+            self.dead_by_age.remove(message.since_ms * _ID_RANGE + message_id)
         return state == READY and not is_held_up

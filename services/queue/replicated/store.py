@@ -7,10 +7,11 @@ log entries. The `*_SINCE` constants keep the old behavior for entries of older 
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated.contents import REQUEUE_SINCE, QueueContents
+from mufakat_server.services.queue.replicated.contents import AGES_SINCE, REQUEUE_SINCE, QueueContents
 from mufakat_server.services.queue.replicated.messages import (
     DEAD,
     DELAYED,
+    ENDLESS_MS,
     IN_FLIGHT,
     NO_DETAILS,
     READY,
@@ -36,16 +37,19 @@ class QueueStore(QueueContents):
         self.remove(queue, message_id, message)
         queue.counters.purged += 1
 
-    def oldest_dead(self, queue: Queue) -> tuple[int, Message]:
-        """Returns the id and record of the oldest dead letter. The queue must have a dead letter."""
-        message_id = queue.dead.first()
-        assert message_id is not None, queue.name
+    def first_failed(self, queue: Queue) -> tuple[int, Message]:
+        """Returns the id and record of the dead letter that expires first. The queue must have a dead letter."""
+        message_id = queue.first_failed()
         message = self.messages.get(message_id)
         assert message is not None, message_id
         return message_id, message
 
     def drop_oldest_dead(self, queue: Queue) -> None:
-        self.drop(queue, *self.oldest_dead(queue))
+        """Removes the dead letter with the lowest id. The queue must have a dead letter."""
+        message_id = queue.dead.first() or 0
+        message = self.messages.get(message_id)
+        assert message is not None, message_id
+        self.drop(queue, message_id, message)
 
     def take(self, queue: Queue) -> tuple[int, Message] | None:
         """Pops the next ready message and its id. The caller must then pass the message to `move` or `drop`.
@@ -124,7 +128,7 @@ class QueueStore(QueueContents):
             if count != before:
                 back = back.with_unanswered(count)
         if reason:
-            back = back.failed(_failure(context, message, reason, is_late))
+            back = back.with_details(failure=_failure(context, message, reason, is_late))
         self.move(queue, message_id, message, back)
         if delay_ms:
             return "delayed"
@@ -144,7 +148,8 @@ class QueueStore(QueueContents):
         """Makes a message a dead letter, in the `dead_letter_queue` if possible and otherwise in its own queue."""
         dead = message.moved(DEAD, 0, message.receipt, message.deliveries)
         if reason or context.version >= FAILURES_SINCE:
-            dead = dead.failed(_failure(context, message, reason, is_late))
+            since_ms = context.time_ms if context.version >= AGES_SINCE else 0
+            dead = dead.with_details(failure=_failure(context, message, reason, is_late), since_ms=since_ms)
         queue.counters.dead_lettered += 1
         if not self._forward_dead_letter(context, queue, message_id, message, dead):
             self.move(queue, message_id, message, dead)
@@ -188,9 +193,14 @@ class QueueStore(QueueContents):
         if self.is_expired(queue, message):
             self.remove(queue, message_id, message)
             queue.counters.expired += 1
-        else:
-            self.move(queue, message_id, message, message.moved(READY, 0, message.receipt, message.deliveries))
-            self._announce(context, queue, message)
+            return
+        ready = message.moved(READY, 0, message.receipt, message.deliveries)
+        if ready.details is not None and ready.details.arrived_ms == ENDLESS_MS:
+            ready = ready.with_details(arrived_ms=context.time_ms)
+        elif context.version >= AGES_SINCE:
+            ready = ready.with_details(since_ms=context.time_ms)
+        self.move(queue, message_id, message, ready)
+        self._announce(context, queue, message)
 
 
 def _failure(context: ApplyContext, message: Message, reason: str, is_late: bool) -> Failure:

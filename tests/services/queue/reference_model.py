@@ -51,7 +51,7 @@ class ReferenceQueues:
         """Returns the next message to drop: the oldest dead letter if due, or an expired head message."""
         settings = self.settings[queue]
         dead = [m for m in self.messages if m["queue"] == queue and m["state"] == "dead"]
-        dead.sort(key=lambda m: m["id"])
+        dead.sort(key=lambda m: (m["since"], m["id"]))
         size = sum(map(self._bytes, dead))
         if dead and (
             self._is_expired(now_ms, dead[0]) or len(dead) > settings["max_dead"] or size > settings["max_dead_bytes"]
@@ -79,16 +79,16 @@ class ReferenceQueues:
     def oldest_age_s(self, now_ms: int, queue: str) -> float | None:
         held_up = [m for m in self.messages if m["queue"] == queue and m["state"] == "ready" and not m["in_line"]]
         oldest = [*self._heads(queue), *sorted(held_up, key=lambda m: m["position"])[:1]]
-        return (now_ms - min(oldest, key=lambda m: m["id"])["enqueued"]) / 1000 if oldest else None
+        return (now_ms - min(m["since"] for m in oldest)) / 1000 if oldest else None
 
     def next_due_ms(self) -> int | None:
         """Returns the time of the next deadline, or None if there is no deadline."""
         dues = [due_ms for message in self.messages if (due_ms := self._deadline(message))]
         for queue, settings in self.settings.items():
-            oldest_dead = [m for m in self.messages if m["queue"] == queue and m["state"] == "dead"][:1]
-            dues += [dead["enqueued"] + settings["dead_ttl_ms"] for dead in oldest_dead if settings["dead_ttl_ms"]]
+            dead = [m for m in self.messages if m["queue"] == queue and m["state"] == "dead"]
+            dues += [m["since"] + settings["dead_ttl_ms"] for m in dead if settings["dead_ttl_ms"]]
             heads = [head for head in self._heads(queue) if settings["message_ttl_ms"] and not head["expires"]]
-            dues += [max(head["enqueued"], head["arrived"]) + settings["message_ttl_ms"] for head in heads]
+            dues += [head["arrived"] + settings["message_ttl_ms"] for head in heads]
             dues += [since_ms + settings["dedup_window_ms"] for of, _, _, since_ms in self.recent if of == queue]
         return min(dues, default=None)
 
@@ -109,7 +109,8 @@ class ReferenceQueues:
             self.recent.append((command.queue, command.dedup_id, self.next_id, now_ms))
         message = {
             "enqueued": now_ms,
-            "arrived": 0,
+            "arrived": float("inf") if command.delay_ms or command.date_ms else now_ms,
+            "since": now_ms,
             "id": self.next_id,
             "queue": command.queue,
             "payload": command.payload,
@@ -318,6 +319,7 @@ class ReferenceQueues:
         for message in sorted(dead, key=lambda m: m["id"]):
             ttl_ms = self.settings[command.queue]["message_ttl_ms"]
             message.update(receipt=0, deliveries=0, failure=(), expires=now_ms + ttl_ms if ttl_ms else 0, first_ms=0)
+            message.update(arrived=now_ms, since=now_ms)
             self._requeue(message)
         return {"ok": True, "moved": len(dead), "more": False, "before_id": before_id}
 
@@ -340,7 +342,7 @@ class ReferenceQueues:
         return {"ok": True}
 
     def _end_delay(self, now_ms: int, message: dict[str, Any]) -> None:
-        message["date"] = 0
+        message.update(date=0, since=now_ms, arrived=min(message["arrived"], now_ms))
         (self._drop if self._is_expired(now_ms, message) else self._make_ready)(message)
 
     def ids(self, queue: str, state: str) -> list[int]:
@@ -436,7 +438,7 @@ class ReferenceQueues:
 
     def _bury(self, now_ms: int, message: dict[str, Any], reason: str) -> None:
         self._note_failure(message, reason)
-        message.update(state="dead", unanswered=0)
+        message.update(state="dead", unanswered=0, since=now_ms)
         self._note(message)
         queue = message["queue"]
         to = self.settings[queue]["dead_letter_queue"]
@@ -513,8 +515,8 @@ class ReferenceQueues:
         if message["state"] != "dead" and message["expires"]:
             return message["expires"] <= now_ms
         if message["state"] == "dead":
-            return 0 < settings["dead_ttl_ms"] <= now_ms - message["enqueued"]
-        return 0 < settings["message_ttl_ms"] <= now_ms - max(message["enqueued"], message["arrived"])
+            return 0 < settings["dead_ttl_ms"] <= now_ms - message["since"]
+        return 0 < settings["message_ttl_ms"] <= now_ms - message["arrived"]
 
     @staticmethod
     def _deadline(message: dict[str, Any]) -> int:

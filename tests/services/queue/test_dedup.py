@@ -5,6 +5,7 @@ from typing import Any
 import pytest
 
 from mufakat_server.services.queue.replicated.commands import Cancel, Configure, Delete, Dequeue, Enqueue, Nack
+from mufakat_server.services.queue.replicated.state import SQS_LABEL
 
 
 def once(payload: bytes = b"1", *, until_done: bool = True, **more: Any) -> Enqueue:
@@ -15,7 +16,7 @@ def once(payload: bytes = b"1", *, until_done: bool = True, **more: Any) -> Enqu
 @pytest.mark.parametrize("is_with_consumer", [False, True])
 def test_undeliverable_message_releases_its_dedup_id(queue, is_with_consumer, is_restarted):
     """The first message expires while delayed, or is cancelled in flight. The second message must not be lost too."""
-    queue(Configure("q", message_ttl_ms=10_000))
+    queue(Configure("q", message_ttl_ms=10_000, labels=((SQS_LABEL, "1"),)))
     queue(once(b"1", delay_ms=0 if is_with_consumer else 60_000))
     if is_with_consumer:
         queue(Dequeue("q"))

@@ -21,10 +21,6 @@ _RETURNED = """\
         self._announce(context, queue, back)
         return "ready"
 """
-_DELAY_ENDED = """\
-            self.move(queue, message_id, message, message.moved(READY, 0, message.receipt, message.deliveries))
-            self._announce(context, queue, message)
-"""
 
 BUGS = (
     Bug(
@@ -185,8 +181,8 @@ BUGS = (
     Bug(
         "end_of_a_delay_wakes_nobody",
         f"{_STORE}.end_delay",
-        _DELAY_ENDED,
-        _DELAY_ENDED.replace("            self._announce(context, queue, message)\n", ""),
+        "        self._announce(context, queue, message)\n",
+        "",
         group="queue",
         symptom="a consumer sleeps on although a delayed message became ready",
     ),
