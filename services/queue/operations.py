@@ -273,9 +273,11 @@ async def nack(call: Call, body: bodies.NackBody) -> GivenBack | NotCurrent | No
 async def extend(call: Call, body: bodies.ExtendBody) -> Extended | NotExtended | NotKept:
     """Extend the time to process a message, until `visibility` seconds from now.
 
-    The request fails if the message was cancelled.
+    The request fails if the message was cancelled. `last_attempt` is ignored until all nodes support it.
     """
-    command = commands.Extend(bodies.message_id_of(body.msg_id), body.receipt, bodies.milliseconds(body.visibility))
+    is_known = machine_of(call.node()).version >= commands.Extend.FIELDS_SINCE["last_attempt"]
+    message_id, visibility_ms = bodies.message_id_of(body.msg_id), bodies.milliseconds(body.visibility)
+    command = commands.Extend(message_id, body.receipt, visibility_ms, body.last_attempt if is_known else None)
     result = await _tracked(call, command)
     if body.consumed:
         attach_delivery(call, command)

@@ -173,9 +173,13 @@ class Extend(Struct, frozen=True):
     """Keeps a message in flight until `visibility_ms` from now."""
 
     OP: ClassVar[str] = "extend"
+    ADDED: ClassVar[dict[str, Any]] = {"last_attempt": None}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = {"last_attempt": 9}
     msg_id: int
     receipt: str | None = None
     visibility_ms: int = 0
+    #: If true, a timeout or disconnect of this delivery makes the message a dead letter. None changes nothing.
+    last_attempt: bool | None = None
 
 
 class Reject(Struct, frozen=True):

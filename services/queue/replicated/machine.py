@@ -334,7 +334,7 @@ class QueueMachine:
             return {"ok": False, "reason": "message_cancelled"}
         queue = self.store.queues[message.queue]
         visibility_ms = command.visibility_ms or queue.settings.visibility_ms
-        self.store.extend(queue, command.msg_id, message, context.time_ms + visibility_ms)
+        self.store.extend(queue, command.msg_id, message, context.time_ms + visibility_ms, command.last_attempt)
         return {"ok": True, "expires_in_s": visibility_ms / 1000}
 
     def _reject(self, context: ApplyContext, command: commands.Reject) -> Answer:

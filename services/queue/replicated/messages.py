@@ -132,6 +132,8 @@ class Details(msgspec.Struct, frozen=True, gc=False):
     arrived_ms: int = 0
     #: The end of the latest delay. For a dead letter, the start of `dead_ttl`. 0 if not set.
     since_ms: int = 0
+    #: The receipt of the delivery that its consumer marked as the last attempt, or 0.
+    last_attempt_receipt: int = 0
 
     @property
     def reserved_id(self) -> str:
@@ -250,6 +252,11 @@ class Message(msgspec.Struct, frozen=True, gc=False):
     def with_details(self, **changes: Any) -> "Message":
         details = msgspec.structs.replace(self.details or NO_DETAILS, **changes)
         return msgspec.structs.replace(self, details=NOT_ARRIVED if details == NOT_ARRIVED else details)
+
+    @property
+    def is_last_attempt(self) -> bool:
+        """True if the consumer marked the current delivery as the last attempt. The message must be in flight."""
+        return self.details is not None and self.details.last_attempt_receipt == self.receipt
 
 
 def new_message(

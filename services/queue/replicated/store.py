@@ -29,6 +29,8 @@ UNANSWERED_SINCE = 8
 #: From this log version on, changing the TTL of a `dead_letter_queue` also affects the messages that are already in
 #: it. In older versions, a message gets a fixed TTL when it arrives.
 ARRIVAL_SINCE = 8
+#: The reason in a dead letter whose last attempt ended by a timeout or disconnect. Snapshots store it.
+LAST_ATTEMPT_REASON = "the consumer crashed or disconnected during the last attempt"
 
 
 class QueueStore(QueueContents):
@@ -77,9 +79,13 @@ class QueueStore(QueueContents):
                     return None
         return None
 
-    def extend(self, queue: Queue, message_id: int, message: Message, due_ms: int) -> None:
+    def extend(
+        self, queue: Queue, message_id: int, message: Message, due_ms: int, last_attempt: bool | None = None
+    ) -> None:
         """Makes the visibility timeout of an in-flight message end at `due_ms`."""
         extended = message.moved(IN_FLIGHT, due_ms, message.receipt, message.deliveries, message.consumer)
+        if last_attempt is not None:
+            extended = extended.with_details(last_attempt_receipt=message.receipt if last_attempt else 0)
         self.move(queue, message_id, message, extended)
 
     def requeue(
@@ -109,6 +115,9 @@ class QueueStore(QueueContents):
             self.drop(queue, message_id, message)
             queue.counters.expired += 1
             return "expired"
+        if (is_late or is_abandoned) and not unseen and message.is_last_attempt:
+            self.dead_letter(context, queue, message_id, message, reason=LAST_ATTEMPT_REASON, is_late=is_late)
+            return "dead"
         if settings.max_deliveries and deliveries >= settings.max_deliveries:
             self.dead_letter(context, queue, message_id, message, reason=reason, is_late=is_late)
             return "dead"
