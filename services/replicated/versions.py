@@ -44,6 +44,7 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:     9   cache: every leader releases responses in log order (`ORDERED_SINCE`); `SetClocks`; the fields of
 #:         `Commit` from `listed` on; key tags (`KEY_TAGS_SINCE`)
 #:         queue: `Extend.last_attempt`
+#:         schedules: `group` and `dedup_id` of `Schedule`
 KNOWN = 9
 #: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.
 #: Entries of earlier versions are still applied without this bound.

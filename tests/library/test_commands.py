@@ -116,6 +116,8 @@ SESSIONS = {
         queue schedules --prefix K  -> (?s)NAME.*K +jobs-of-K +0 8 1 1 \* Asia/Jakarta .*
         queue schedule K jobs-of-K x --every 3600 -> 20.*Z
         queue schedules --prefix K  -> (?s).* every 1 h .*
+        queue schedule K jobs-of-K x --every 3600 --group g --once d -> 20.*Z
+        queue schedules --prefix K --json -> (?s).*"group": ?"g",\s*"dedup_id": ?"d".*
         queue schedule K jobs-of-K x -> 2! --cron and --every
         queue unschedule K          ->
         queue unschedule K          -> 5! no schedule `K`

@@ -114,11 +114,12 @@ async def test_options_of_a_message_reach_the_cluster():
 
 
 async def test_options_of_a_schedule_reach_the_cluster(mk, key):
-    options = {"every": 3_600, "missed": "all", "delay": 5, "priority": 3, "ttl": 60}
+    options = {"every": 3_600, "missed": "all", "delay": 5, "priority": 3, "ttl": 60, "group": "g", "dedup_id": "d"}
     await mk.queue(key).schedule(key, payload=1, **options)
 
     (schedule,) = (await mk.ask("queue.schedules", {"prefix": key}, changes=False))["schedules"]
     assert {name: schedule[name] for name in options} == options
+    assert [(each.group, each.dedup_id, each.skipped) for each in await mk.queue(key).schedules()] == [("g", "d", 0)]
 
 
 @pytest.mark.parametrize("payload", [object(), "x" * (2 << 20)], ids=["no JSON", "too large"])

@@ -1,5 +1,7 @@
 """Worst-case log entries of the queue's schedules."""
 
+from msgspec.structs import replace
+
 from bench.costs.entries.case import Case, Group, Ready
 from mufakat_server.services.queue.replicated.commands import Configure
 from mufakat_server.services.queue.replicated.machine import QueueMachine
@@ -50,6 +52,14 @@ def fire_each_into_its_queue() -> Ready:
     return firing(full(FIRED_MAX, MINUTE_MS * FIRED_MAX // MESSAGES_MAX))
 
 
+def fire_with_groups_and_ids() -> Ready:
+    group = Group(QueueMachine)
+    for number in range(FIRED_MAX):
+        schedule = schedule_of(number, f"queue-{number}.fifo", MINUTE_MS * FIRED_MAX // MESSAGES_MAX)
+        group.apply(replace(schedule, group="group", dedup_id="id"))
+    return firing(group)
+
+
 def fire_into_full_queues() -> Ready:
     group = full(FIRED_MAX)
     for number in range(FIRED_MAX):
@@ -64,5 +74,6 @@ CASES = (
         is_slow=True,
     ),
     Case("250 schedules put 500 messages into 250 new queues", (Fire,), fire_each_into_its_queue, is_slow=True),
+    Case("250 schedules with a group and a dedup_id are due twice", (Fire,), fire_with_groups_and_ids),
     Case("250 schedules find their queues full", (Fire,), fire_into_full_queues, is_slow=True),
 )

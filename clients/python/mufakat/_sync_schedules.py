@@ -28,11 +28,13 @@ class Scheduling:
         delay: float = 0.0,
         priority: int = 0,
         ttl: float | None = None,
+        group: str | None = None,
+        dedup_id: str | None = None,
     ) -> datetime:
         """Schedules a recurring message, which continues after this program exits. Returns the first due time."""
         scheduling = self._queue.schedule(
             name, payload=payload, cron=cron, zone=zone, every=every, missed=missed, delay=delay, priority=priority,
-            ttl=ttl,
+            ttl=ttl, group=group, dedup_id=dedup_id,
         )  # fmt: skip
         return self._portal.run(scheduling)
 

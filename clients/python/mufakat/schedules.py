@@ -21,10 +21,11 @@ class Schedule:
         cron: the cron expression, in the time zone `zone`. None if the schedule uses the interval `every`.
         next: the next due time.
         last: the last due time.
-        outcome: the result at the last due time: `fired`, `missed` (the cluster was down) or `refused` (the queue
-            was full, and the cluster retries).
+        outcome: the result at the last due time: `fired`, `missed` (the cluster was down), `refused` (the queue
+            was full, and the cluster retries) or `skipped` (a message with the `dedup_id` was unfinished).
         fired: the number of messages sent.
         refused: the number of messages whose first attempt failed because the queue was full.
+        skipped: the number of runs that were skipped because of the `dedup_id`.
     """
 
     name: str
@@ -38,6 +39,9 @@ class Schedule:
     outcome: str | None
     fired: int
     refused: int
+    skipped: int = 0
+    group: str | None = None
+    dedup_id: str | None = None
 
 
 class Scheduling:
@@ -58,6 +62,8 @@ class Scheduling:
         delay: float = 0.0,
         priority: int = 0,
         ttl: float | None = None,
+        group: str | None = None,
+        dedup_id: str | None = None,
     ) -> datetime:
         """Makes the cluster send a recurring message, even while this program is not running::
 
@@ -72,6 +78,8 @@ class Scheduling:
             every: an interval of at least 1 second, instead of `cron`.
             missed: which messages to send late if the cluster was down at their due time: `none`, `last` or `all`.
             payload, delay, priority, ttl: as in `send`, for each message.
+            group: a message group. The runs are then delivered in order, one at a time.
+            dedup_id: a run is skipped while the queue has an unfinished message with this id.
 
         Returns:
             The due time of the first message.
@@ -85,6 +93,10 @@ class Scheduling:
             body["every"] = seconds(every, "every", above=True)
         if ttl is not None:
             body["ttl"] = seconds(ttl, "ttl", above=True)
+        if group is not None:
+            body["group"] = text(group, "group")
+        if dedup_id is not None:
+            body["dedup_id"] = text(dedup_id, "dedup_id")
         body |= {"delay": seconds(delay, "delay"), "priority": priority}
         return datetime.fromisoformat((await self.client.calls.ask("queue.schedule", body))["next_due"])
 
@@ -109,6 +121,8 @@ def _schedule(fields: dict[str, Any]) -> Schedule:
         fields["name"], fields["queue"], fields["payload"], fields["cron"], fields["zone"], fields["every"],
         _moment(fields["next_due"]), _moment(fields["last_due"]), fields["last_outcome"],
         fields["fired_total"], fields["refused_total"],
+        # Older servers do not send these fields.
+        fields.get("skipped_total", 0), fields.get("group"), fields.get("dedup_id"),
     )  # fmt: skip
 
 

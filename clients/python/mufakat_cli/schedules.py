@@ -34,6 +34,8 @@ PAGE_MAX = 100
 @click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
 @click.option("--priority", type=click.IntRange(0, 9), help="0 to 9, higher first.")
 @click.option("--ttl", type=Seconds(above=True), help="Time until each message expires.")
+@click.option("--group", metavar="NAME", help="Message group. The runs are delivered in order, one at a time.")
+@click.option("--once", "dedup_id", metavar="NAME", help="Skip a run if the queue has a message with this name.")
 @with_cluster_and_json
 def schedule_command(cluster: Cluster, name: str, queue: str, value: str, *, is_text: bool, **options: Any) -> None:
     if (options["cron"] is None) == (options["every"] is None):
@@ -73,13 +75,18 @@ def schedules_command(cluster: Cluster, prefix: str, after: str | None, limit: i
                 f"{each['cron']} {each['zone']}" if each["cron"] else f"every {seconds(each['every'])}",
                 each["next_due"] or NONE,
                 each["last_due"] or NONE,
-                each["last_outcome"] or NONE,
+                _outcome(each),
             )
             for each in response["schedules"]
         ]
         print_table(("NAME", "QUEUE", "WHEN", "NEXT", "LAST", "OUTCOME"), rows)
 
     cluster.print_response(response, show)
+
+
+def _outcome(schedule: dict[str, Any]) -> str:
+    outcome, skipped = schedule["last_outcome"] or NONE, schedule.get("skipped_total")
+    return f"{outcome} ({skipped:,} skipped in total)" if skipped else outcome
 
 
 COMMANDS: tuple[click.Command, ...] = (schedule_command, schedules_command, unschedule_command)

@@ -29,6 +29,8 @@ class Schedule(Struct, kw_only=True):
     priority: int
     delay: float
     ttl: float | None
+    group: str | None
+    dedup_id: str | None
     cron: str | None
     zone: str
     #: Interval in seconds.
@@ -36,12 +38,15 @@ class Schedule(Struct, kw_only=True):
     missed: Missed
     next_due: Moment | None
     #: The last due time and its outcome. `refused` means that the queue is full and the leader will retry.
+    #: `skipped` means that an earlier message still reserved the `dedup_id`.
     last_due: Moment | None
     last_outcome: Outcome | None
     #: Number of messages that the schedule has enqueued.
     fired_total: int
     #: Number of due times at which the queue was full. Retries are not counted.
     refused_total: int
+    #: Number of due times that were skipped because of the `dedup_id`.
+    skipped_total: int
 
 
 class Schedules(Answer, kw_only=True):

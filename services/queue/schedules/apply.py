@@ -11,8 +11,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.queue.replicated.arrivals import NewMessages
 from mufakat_server.services.queue.replicated.capacity import Capacity, quota
-from mufakat_server.services.queue.replicated.messages import new_message
 from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule, Unschedule
 from mufakat_server.services.queue.schedules.state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX, Scheduled
@@ -75,22 +75,21 @@ def _fired(
     store: QueueStore, capacity: Capacity, context: ApplyContext, before: Scheduled, firing: Firing, again_ms: int
 ) -> Scheduled:
     spec, revision, fired, refused = before.said, store.schedules.new_revision(), before.fired, before.refused
-    settled_ms, last_ms, outcome = before.settled_ms, before.last_ms, before.outcome
-    context.spend(len(firing.due))
+    settled_ms, last_ms, outcome, skipped = before.settled_ms, before.last_ms, before.outcome, before.skipped
+    fields = (spec.queue, spec.payload, spec.priority, spec.delay_ms, spec.ttl_ms)
     for due_ms in firing.due:
-        if capacity.check_one(spec.queue, len(spec.payload)) is not None:
+        new = NewMessages(context, (fields,), ((spec.group, spec.dedup_id, True, b""),))
+        if new.check(store, capacity) is not None:
             refused += not (outcome == "refused" and last_ms == due_ms)
-            return Scheduled(spec, revision, settled_ms, again_ms, due_ms, "refused", fired, refused)
-        queue = store.queue(spec.queue)
-        message = new_message(
-            queue.name, context.time_ms, spec.payload, spec.priority, spec.delay_ms, spec.ttl_ms
-        )
-        store.add_one(context, queue, message)
+            return Scheduled(spec, revision, settled_ms, again_ms, due_ms, "refused", fired, refused, skipped)
+        if "duplicates" in new.enqueue(store, context):
+            outcome, skipped = "skipped", skipped + 1
+        else:
+            outcome, fired = "fired", fired + 1
         settled_ms = last_ms = due_ms
-        outcome, fired = "fired", fired + 1
     if firing.missed_ms > last_ms:
         last_ms, outcome = firing.missed_ms, "missed"
-    return Scheduled(spec, revision, firing.settled_ms, firing.next_ms, last_ms, outcome, fired, refused)
+    return Scheduled(spec, revision, firing.settled_ms, firing.next_ms, last_ms, outcome, fired, refused, skipped)
 
 
 HANDLERS: dict[type, Callable[[QueueStore, Capacity, ApplyContext, Any], Answer]] = {

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.names import Name, NewName, check_name, check_spelling
-from mufakat_server.services.queue.bodies import Delay, Priority, Ttl, milliseconds, plain_payload
+from mufakat_server.services.queue.bodies import Delay, MessageGroup, Priority, Ttl, milliseconds, plain_payload
 from mufakat_server.services.queue.replicated.limits import DELAY_MS_MAX
 from mufakat_server.services.queue.schedules.commands import Missed, Schedule
 from mufakat_server.services.queue.schedules.due_times import CRON_MAX, BadCron, BadZone, due_times_of, moment_of
@@ -37,6 +37,8 @@ class ScheduleBody(Struct, forbid_unknown_fields=True):
     delay: Delay = 0
     priority: Annotated[Priority, Meta(description="0 to 9, higher first")] = 0
     ttl: Annotated[Ttl | None, Meta(description="must be longer than `delay`")] = None
+    group: MessageGroup = None
+    dedup_id: Annotated[Name | None, Meta(description="skip a run while a message with this id is unfinished")] = None
 
 
 class UnscheduleBody(Struct, forbid_unknown_fields=True):
@@ -62,6 +64,8 @@ def schedule_of(body: ScheduleBody, now_ms: int, *, name_bytes_max: int, value_b
         body.name, body.queue, plain_payload(body.payload, "payload", value_bytes_max), body.priority,
         milliseconds(body.delay), milliseconds(body.ttl), " ".join((body.cron or "").split()), body.zone,
         milliseconds(body.every), body.missed, now_ms, 0,
+        "" if body.group is None else check_name(body.group, "group", name_bytes_max),
+        "" if body.dedup_id is None else check_name(body.dedup_id, "dedup_id", name_bytes_max),
     )  # fmt: skip
     return replace(spec, next_ms=_first_of(spec))
 

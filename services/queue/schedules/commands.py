@@ -4,7 +4,7 @@ The state machine has no wall clock and does not evaluate time zones or cron exp
 computes all due times, as Unix time in milliseconds. The rules in `services.queue.replicated.commands` apply here.
 """
 
-from typing import ClassVar, Literal, NamedTuple
+from typing import Any, ClassVar, Literal, NamedTuple
 
 from msgspec import Struct
 
@@ -17,6 +17,8 @@ class Schedule(Struct, frozen=True):
 
     OP: ClassVar[str] = "schedule"
     SINCE: ClassVar[int] = 7
+    ADDED: ClassVar[dict[str, Any]] = {"group": "", "dedup_id": ""}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = dict.fromkeys(ADDED, 9)
     name: str
     #: The fields of the message; see `Enqueue`.
     queue: str
@@ -32,6 +34,9 @@ class Schedule(Struct, frozen=True):
     #: The start of the schedule, and the first due time after the start.
     since_ms: int
     next_ms: int
+    #: More fields of the message. The `dedup_id` is reserved until the message is done.
+    group: str = ""
+    dedup_id: str = ""
 
 
 class Unschedule(Struct, frozen=True):

@@ -76,6 +76,8 @@ def _shown(known: ScheduleState) -> Schedule:
         priority=spec.priority,
         delay=spec.delay_ms / 1000,
         ttl=spec.ttl_ms / 1000 or None,
+        group=spec.group or None,
+        dedup_id=spec.dedup_id or None,
         cron=spec.cron or None,
         zone=spec.zone,
         every=spec.every_ms / 1000 or None,
@@ -85,6 +87,7 @@ def _shown(known: ScheduleState) -> Schedule:
         last_outcome=known.outcome,
         fired_total=known.fired,
         refused_total=known.refused,
+        skipped_total=known.skipped,
     )
 
 

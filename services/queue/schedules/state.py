@@ -20,7 +20,7 @@ SCHEDULES_BYTES_MAX = 128 << 20
 #: Memory that a schedule needs in addition to its strings and its payload, as measured.
 SCHEDULE_OVERHEAD_BYTES = 850
 
-Outcome = Literal["fired", "missed", "refused"]
+Outcome = Literal["fired", "missed", "refused", "skipped"]
 
 
 class Scheduled(Struct, frozen=True):
@@ -40,11 +40,13 @@ class Scheduled(Struct, frozen=True):
     #: `fired` counts the enqueued messages. `refused` counts the due times at which the queue was full.
     fired: int = 0
     refused: int = 0
+    #: Number of due times at which the `dedup_id` was still reserved.
+    skipped: int = 0
 
     @property
     def counted_bytes(self) -> int:
         said = self.said
-        texts = sum(map(text_bytes, (said.name, said.queue, said.cron, said.zone)))
+        texts = sum(map(text_bytes, (said.name, said.queue, said.cron, said.zone, said.group, said.dedup_id)))
         return SCHEDULE_OVERHEAD_BYTES + texts + len(said.payload)
 
 
@@ -126,7 +128,11 @@ class Schedules:
         yield ["schedules", last_revision]
         for each in schedules:
             said, *fields = astuple(each)
-            yield ["schedule", astuple(said), *fields]
+            if said.group or said.dedup_id or each.skipped:
+                yield ["schedule", astuple(said), *fields]
+            else:
+                # Nodes with log version 8 cannot read these three fields.
+                yield ["schedule", astuple(said)[:-2], *fields[:-1]]
 
     def restore(self, record: list[Any]) -> None:
         match record:

@@ -8,7 +8,9 @@ import { change, to, withoutEmpty } from "./route.js";
 
 const ROWS_MAX = 50;
 /** Labels for a last due time that enqueued no message. */
-const OUTCOMES = { missed: "missed: cluster was down", refused: "refused: the queue is full" };
+const OUTCOMES = {
+  missed: "missed: cluster was down", refused: "refused: the queue is full", skipped: "skipped: previous run unfinished",
+};
 
 export function Schedules({ site, asked }) {
   const { answer, problem, again } = useAnswer(site, "queue.schedules", withoutEmpty({ after: asked.after, limit: ROWS_MAX }));

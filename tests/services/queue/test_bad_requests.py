@@ -50,6 +50,8 @@ ZONE = "`zone` must be a time zone such as `Europe/Berlin`"
         ("schedule", {**SCHEDULE, "every": 0.5}, "`every`"),
         ("schedule", {**SCHEDULE, "every": 5, "zone": "Berlin"}, ZONE),
         ("schedule", {**WEEKLY, "missed": "some"}, "`missed`"),
+        ("schedule", {**WEEKLY, "group": ""}, "`group` is empty"),
+        ("schedule", {**WEEKLY, "dedup_id": LONG}, "`dedup_id`"),
         ("schedule", {**WEEKLY, "name": ""}, "`name` is empty"),
         ("schedule", {**WEEKLY, "queue": " jobs"}, "`queue` begins or ends with a space"),
         ("schedule", {**WEEKLY, "ttl": 5, "delay": 5}, "`ttl` must be longer than `delay`"),

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 from mufakat_server.services.queue.schedules import apply as firing
 from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule, Unschedule
 from mufakat_server.services.queue.schedules.state import Scheduled
+from mufakat_server.services.replicated.versions import since
 from tests.services.queue.driver import Driver
 
 WEEKLY = Schedule("report", "jobs", b'{"n":1}', 5, 0, 0, "0 8 * * MON", "Europe/Berlin", 0, "last", 100, 200)
@@ -53,6 +54,20 @@ def test_declaring_a_schedule_again_keeps_its_progress(queue):
     assert (found(queue).settled_ms, found(queue).next_ms, found(queue).fired) == (200, 300, 1)
     queue(replace(WEEKLY, zone="Asia/Jakarta", since_ms=250, next_ms=999))
     assert (found(queue).settled_ms, found(queue).next_ms, found(queue).fired) == (250, 999, 0)
+
+
+def test_only_a_group_or_a_dedup_id_needs_log_version_9():
+    assert [since(replace(WEEKLY, **more)) for more in ({}, {"group": "g"}, {"dedup_id": "d"})] == [7, 9, 9]
+
+
+def test_snapshot_keeps_the_group_the_dedup_id_and_the_skipped_runs(queue):
+    """The count remains after the `dedup_id` is removed from the schedule."""
+    for more, skipped in (({"group": "g"}, 0), ({"dedup_id": "d"}, 1), ({}, 1)):
+        queue(replace(WEEKLY, **more))
+        fire(queue, 200, 300)
+
+        assert found(queue).skipped == skipped
+        assert found(queue.restored()) == found(queue)
 
 
 def test_number_and_size_of_schedules_are_limited(queue, monkeypatch):

@@ -63,8 +63,33 @@ async def test_cron_schedule_fires_every_monday_at_eight(served):
     assert schedule == {
         **WEEKLY, "priority": 0, "delay": 0, "ttl": None, "every": None, "missed": "last",
         "next_due": "2026-12-28T08:00:00+01:00", "last_due": AT_EIGHT, "last_outcome": "fired",
-        "fired_total": 1, "refused_total": 0,
+        "fired_total": 1, "refused_total": 0, "skipped_total": 0, "group": None, "dedup_id": None,
     }  # fmt: skip
+
+
+@pytest.mark.parametrize("end", ["ack", "reject"])
+async def test_schedule_with_a_dedup_id_skips_runs_until_the_previous_run_ends(served, end):
+    """A skipped run needs no space in the queue, and is not sent later."""
+    await served.ok("config", {"queue": "jobs", "max_messages": 1})
+    await served.ok("schedule", {**TICK, "dedup_id": "tick"})
+
+    assert passed(served, 20_000) == 1
+    running = await served.ok("deq", {"queue": "jobs"})
+    assert passed(served, 30_000) == 0
+    (schedule,) = await shown(served)
+    assert itemgetter("last_outcome", "fired_total", "skipped_total")(schedule) == ("skipped", 1, 2)
+    await served.ok(end, {"msg_id": running["msg_id"]})
+    assert [passed(served, each) for each in (39_999, 40_000)] == [0, 1]
+
+
+async def test_schedule_with_a_group_delivers_its_runs_in_order(served):
+    await served.ok("schedule", {**TICK, "group": "ticks"})
+
+    assert passed(served, 30_000) == 3
+    for msg_id in "123":
+        taken = await served.ok("deq", {"queue": "jobs", "max": 10})
+        assert [each["msg_id"] for each in taken["messages"]] == [msg_id]
+        await served.ok("ack", {"msg_id": msg_id})
 
 
 async def test_interval_schedule_fires_every_ten_seconds(served):
