@@ -92,8 +92,8 @@ class Metrics:
     )
     event_loop_lag_seconds = HistogramFamily("Delay of timers in the event loop")
     mufakat_stalls_total = CounterFamily("Times that this process stalled for too long to remain leader")
-    mufakat_limit = GaugeFamily("Limit that the replicas of a group share", "group", "limit")
-    mufakat_limit_used = GaugeFamily("Current usage of a replicated limit", "group", "limit")
+    mufakat_limit = GaugeFamily("Limit of a group, or of this node in the group", "group", "limit")
+    mufakat_limit_used = GaugeFamily("Current usage of a limit", "group", "limit")
     mufakat_withdrawals_waiting = GaugeFamily(
         "Pending cancellations for clients that have disconnected", "group"
     )

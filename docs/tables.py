@@ -39,6 +39,7 @@ from mufakat_server.services.cache.replicated.directory import STATES, TRANSITIO
 from mufakat_server.services.cache.replicated.directory import Event as OfLine
 from mufakat_server.services.http.openapi.schemas import aliases_in, is_ignored, may_be_left_out
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
+from mufakat_server.services.operations.fixed_limits import FIXED_LIMITS
 from mufakat_server.services.redis.table import COMMANDS
 
 FOLDER = Path(__file__).resolve().parent
@@ -243,6 +244,17 @@ def of_groups() -> Iterator[str]:
         yield f"| {'each' if len(groups) == len(SERVICES) else ', '.join(groups)} | {row} |"
 
 
+def of_fixed() -> Iterator[str]:
+    """Yields the table of limits that cannot be set."""
+    yield "| group | limit | value | when full | what |"
+    yield "|---|---|---|---|---|"
+    for group, limits in FIXED_LIMITS.items():
+        defaults = SERVICES[group].replicated().limits.in_force
+        for limit in limits:
+            (value,) = _sized(limit.name, limit.value(defaults))
+            yield f"| {group} | `{limit.name}` | {value} | {limit.when_full} | {limit.what} |"
+
+
 def of_settings() -> Iterator[str]:
     """Yields the table of ranges for numeric node settings. The defaults are in docs/operations.md."""
     yield "| setting | range |"
@@ -293,6 +305,7 @@ _TABLES: Mapping[str, Callable[[], Iterable[str]]] = {
     **{f"operations that {promise}": _promising(promise) for promise in ("change", "read", "look")},
     "bounds of requests": of_requests,
     "limits of groups": of_groups,
+    "fixed limits": of_fixed,
     "bounds of settings": of_settings,
 }
 

@@ -207,7 +207,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     scrape.watch_host(context)
     scrape.watch_nodes(context.metrics, nodes)
     scrape.watch_idempotency(context.metrics, nodes)
-    watch_limits(context.metrics, nodes)
+    watch_limits(context)
     watch_versions(context.metrics, nodes)
     scrape.watch_requests(context.metrics, OPERATIONS)
     listener = await _listen_to_peers(app, nodes, peers)

@@ -13,10 +13,8 @@ from mufakat_server.common.config import Settings
 from mufakat_server.common.json import LEVELS_MAX
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.services.api.errors import REFUSALS
-from mufakat_server.services.cache.local import changes, filling
 from mufakat_server.services.http.stream import stream
 from mufakat_server.services.operations import maintenance
-from mufakat_server.services.queue.local import waiting
 from mufakat_server.services.redis import tracking
 from mufakat_server.services.replicated import idempotency
 
@@ -51,9 +49,6 @@ def test_the_reference_names_every_metric_with_its_labels():
     "sentence",
     [
         f"| pending requests on one [stream](http-api.md#the-stream) | {stream.REQUESTS_MAX:,} |",
-        f"| consumers that wait for a message | {waiting.WAITING_MAX:,} |",
-        f"| reads that wait for a cache fill | {filling.WAITING_MAX:,} |",
-        f"| clients that watch the cache | {changes.WATCHERS_MAX} |",
         f"| Redis clients that use `BCAST` | {tracking.BROADCASTS_MAX} |",
         f"| backups and hashes at one time | {maintenance.COPIES_MAX} |",
         f"has 1 to {Settings().name_bytes_max} bytes in UTF-8",

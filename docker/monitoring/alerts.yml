@@ -192,7 +192,10 @@ groups:
       - alert: MufakatLimitNear
         expr: |
           max by (cluster, group, limit) (
-            mufakat_limit_used{group=~"lock|queue", limit!~"dead_bytes_max|idempotency_.*"} / mufakat_limit
+            (
+              mufakat_limit_used{group=~"lock|queue", limit!~"dead_bytes_max|idempotency_.*"}
+                or mufakat_limit_used{limit=~"fill_leases_max|pinned_.*|node_.*"}
+            ) / mufakat_limit
           ) > 0.9
         for: 15m
         labels: {severity: warning}
@@ -200,6 +203,14 @@ groups:
           summary: The group {{ $labels.group }} has used most of its limit {{ $labels.limit }}
           description: "{{ $value | humanizePercentage }} is used. At the limit, the group refuses new data."
           runbook_url: docs/monitoring.md#mufakatlimitnear
+
+      - alert: MufakatKeysForgotten
+        expr: max by (cluster, group) (increase(mufakat_idempotency_forgotten_early_total[15m])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The group {{ $labels.group }} forgets idempotency keys early
+          description: A retry with a forgotten key is executed a second time.
+          runbook_url: docs/monitoring.md#mufakatkeysforgotten
 
   - name: mufakat-services
     rules:

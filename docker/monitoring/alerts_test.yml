@@ -270,6 +270,21 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: '{alertname="MufakatLimitNear", group="queue", limit="bytes_max"}', value: 1}]
 
+  - name: one group forgets idempotency keys, and pinned keys fill their quota
+    interval: 1m
+    input_series:
+      - {series: 'up{job="mufakat", instance="a"}', values: 1x60}
+      - {series: 'mufakat_idempotency_forgotten_early_total{instance="a", group="queue"}', values: 0x15 7x5}
+      - {series: 'mufakat_idempotency_forgotten_early_total{instance="a", group="lock"}', values: 7x20}
+      - {series: 'mufakat_limit{instance="a", group="cache", limit="pinned_bytes_max"}', values: 1000x20}
+      - {series: 'mufakat_limit_used{instance="a", group="cache", limit="pinned_bytes_max"}', values: 950x20}
+    promql_expr_test:
+      - expr: count by (alertname, group) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="MufakatKeysForgotten", group="queue"}', value: 1}
+          - {labels: '{alertname="MufakatLimitNear", group="cache"}', value: 1}
+
   - name: a certificate ends in ten days, and another one in a year
     interval: 1m
     input_series:

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from mufakat_server.common.api_error import bad_request
 from mufakat_server.common.tokens import ALL_NAMES, Prefixes, Token
 from mufakat_server.services.replicated.envelope import Command, fingerprint, propose
+from mufakat_server.services.replicated.key_archive import TOKEN_SEPARATOR
 from mufakat_server.services.replicated.machine import machine_of
 
 if TYPE_CHECKING:
@@ -112,8 +113,7 @@ class Call(ABC):
             raise bad_request("Idempotency-Key must be 1 to 128 printable ASCII characters")
         if key is not None and self.token is not None and self.token.is_limited:
             # Two teams, each with its own limited token, could choose the same key. So prepend the token's name.
-            # The separator is not printable, so no key that a client sends can equal the result.
-            return f"{self.token.name}\1{key}"
+            return f"{self.token.name}{TOKEN_SEPARATOR}{key}"
         return key
 
     def node(self, group: str = "") -> "RaftNode":

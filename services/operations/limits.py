@@ -4,24 +4,27 @@ A change is one log entry (`services.replicated.limits`), so all nodes apply it 
 limit to its default. A lower limit removes no data, except cached values and responses kept for idempotent retries.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Collection, Iterator, Mapping
+from functools import partial
 from typing import Annotated
 
 import msgspec
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import bad_request
-from mufakat_server.common.logs import get_logger
-from mufakat_server.common.metric_families import Row
-from mufakat_server.common.metrics import Metrics
-from mufakat_server.raft.node import RaftNode
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.metrics import Sample
+from mufakat_server.raft.errors import NotKnownToAll
 from mufakat_server.services.api.answers import Answer, NotKept, done_of
 from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.errors import READ, WRITE
+from mufakat_server.services.api.errors import LATER, READ, WRITE
 from mufakat_server.services.api.operation import Operations, get, post
+from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.operations.fixed_limits import FIXED_LIMITS
 from mufakat_server.services.operations.groups import GroupName, GroupQuery, requested_groups, single_group
-from mufakat_server.services.replicated.limits import Limit, SetLimits
-from mufakat_server.services.replicated.machine import ReplicatedMachine, machine_of
+from mufakat_server.services.replicated.idempotency import ARCHIVE_FULL_TOPIC
+from mufakat_server.services.replicated.limits import Limit, SetLimits, WhenFull
+from mufakat_server.services.replicated.machine import machine_of
 
 logger = get_logger("services.node.limits")
 operations = Operations()
@@ -32,22 +35,30 @@ class LimitsBody(Struct, forbid_unknown_fields=True):
     group: Annotated[GroupName | None, Meta(description="optional if the node hosts only one group")] = None
 
 
-class ShownLimit(Struct):
-    """One limit. `used` is its current usage, or null if no single number describes the usage."""
+class LimitUsage(Struct):
+    """One limit. `used` is its current usage, or null if no single number describes the usage. At the limit, the
+    group `rejects` requests, `forgets` data early, or `evicts` data as part of its normal operation."""
 
     value: int
+    used: int | None
+    what: str
+    when_full: WhenFull
+
+
+class ShownLimit(LimitUsage):
+    """A limit that can be set, in the range from `least` to `most`."""
+
     default: int
     least: int
     most: int
-    used: int | None
-    what: str
 
 
 class ShownLimits(Answer, kw_only=True):
-    """The limits of each group. A limit has its `value`, its `default`, its range (`least` to `most`) and a
-    description (`what`). `used` is the current usage, or null if no single number describes the usage."""
+    """The limits of each group. Those in `groups` can be set, and those in `fixed` cannot. If a name starts with
+    `node_`, its usage is that of the responding node."""
 
     groups: dict[str, dict[str, ShownLimit]]
+    fixed: dict[str, dict[str, LimitUsage]]
 
 
 class LimitsSet(Answer, kw_only=True):
@@ -57,16 +68,23 @@ class LimitsSet(Answer, kw_only=True):
     group: str
 
 
-def watch_limits(metrics: Metrics, nodes: Mapping[str, RaftNode]) -> None:
-    """Registers metrics for the limits of each group and their usage. Each scrape reads them from `nodes`."""
+def watch_limits(context: NodeContext) -> None:
+    """Registers metrics for the limits of each group and their usage, and logs keys that are forgotten early."""
+    metrics, log = context.metrics, SparseLog(logger)
 
-    def rows(read: Callable[[ReplicatedMachine], Mapping[str, int]]) -> Callable[[], Iterable[Row]]:
-        return lambda: [
-            ((group, name), value) for group, node in nodes.items() for name, value in read(machine_of(node)).items()
-        ]
+    def read(named: Collection[str]) -> Iterator[Sample]:
+        for group in context.nodes:
+            for name, limit in {**_replicated(context, group), **_fixed(context, group)}.items():
+                yield metrics.mufakat_limit, (group, name), limit.value
+                if limit.used is not None:
+                    yield metrics.mufakat_limit_used, (group, name), limit.used
 
-    metrics.mufakat_limit.watch(rows(lambda machine: machine.limits.in_force))
-    metrics.mufakat_limit_used.watch(rows(lambda machine: machine.used()))
+    def warn(group: str, event: None) -> None:
+        log.warning("idempotency keys are forgotten early; raise `idempotency_archive_bytes_max`", group, group=group)
+
+    metrics.watch(read)
+    for group, node in context.nodes.items():
+        node.subscribe(ARCHIVE_FULL_TOPIC, partial(warn, group))
 
 
 @operations.answers(
@@ -77,14 +95,17 @@ async def show_limits(call: Call, body: GroupQuery) -> ShownLimits:
 
     The read is linearizable: it includes every acknowledged change.
     """
-    groups = {name: await _described(call, name) for name in requested_groups(call, body.group)}
-    return ShownLimits(groups=groups)
+    groups, fixed = {}, {}
+    for group in requested_groups(call, body.group):
+        await call.linearizable(group)
+        groups[group], fixed[group] = _replicated(call.context, group), _fixed(call.context, group)
+    return ShownLimits(groups=groups, fixed=fixed)
 
 
 @operations.answers(
     "admin.set_limits",
     post("/admin/limits"),
-    refuses=WRITE,
+    refuses=(*WRITE, *LATER),
     right="admin",
     example={"group": "queue", "limits": {"bytes_max": 536870912, "queues_max": None}},
 )
@@ -92,11 +113,14 @@ async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
     """Change limits of one group atomically."""
     group = single_group(call, body.group)
     await call.context.wait_started(group)
-    declared = machine_of(call.node(group)).limits.declared
+    machine = machine_of(call.node(group))
+    declared = machine.limits.declared
     if not body.limits:
         raise bad_request(f"The field `limits` must name at least one of {', '.join(declared)}.")
     for name, value in body.limits.items():
         _check_limit(declared, group, name, value)
+    if any(declared[name].since > machine.version for name in body.limits):
+        raise NotKnownToAll()
     result = await call.replicate(SetLimits(tuple(sorted(body.limits.items()))), group=group)
     logger.warning("limits were set", group=group, limits=body.limits, asked_from=call.asked_from)
     return done_of({"group": group, **result} if result["ok"] else result, LimitsSet)
@@ -104,6 +128,8 @@ async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
 
 def _check_limit(declared: Mapping[str, Limit], group: str, name: str, value: int | None) -> None:
     """Raises ApiError 400 if the limit does not exist or the value is out of range."""
+    if any(each.name == name for each in FIXED_LIMITS[group]):
+        raise bad_request(f"The limit `{name}` cannot be set. You can set {', '.join(declared)}.")
     limit = declared.get(name)
     if limit is None:
         raise bad_request(f"The group `{group}` has no limit `{name[:60]}`; it has {', '.join(declared)}.")
@@ -111,7 +137,15 @@ def _check_limit(declared: Mapping[str, Limit], group: str, name: str, value: in
         raise bad_request(f"The limit `{name}` must be from {limit.least} to {limit.most}, or null for its default.")
 
 
-async def _described(call: Call, group: str) -> dict[str, ShownLimit]:
-    await call.linearizable(group)
-    machine = machine_of(call.node(group))
-    return msgspec.convert(machine.limits.described(machine.used()), dict[str, ShownLimit])
+def _replicated(context: NodeContext, group: str) -> dict[str, ShownLimit]:
+    machine = machine_of(context.nodes[group])
+    return msgspec.convert(machine.limits.described(machine.used(), machine.version), dict[str, ShownLimit])
+
+
+def _fixed(context: NodeContext, group: str) -> dict[str, LimitUsage]:
+    inner = machine_of(context.nodes[group]).inner
+    in_force = inner.limits.in_force
+    return {
+        each.name: LimitUsage(each.value(in_force), each.used(inner, context.parts), each.what, each.when_full)
+        for each in FIXED_LIMITS[group]
+    }

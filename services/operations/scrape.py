@@ -156,8 +156,8 @@ def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None
 
         family.watch(read)
 
-    watch(metrics.mufakat_idempotency_bytes, lambda table: table.bytes)
-    watch(metrics.mufakat_idempotency_keys, len)
+    watch(metrics.mufakat_idempotency_bytes, lambda table: table.bytes + table.archive.bytes)
+    watch(metrics.mufakat_idempotency_keys, lambda table: len(table) + len(table.archive))
     watch(metrics.mufakat_idempotency_forgotten_early_total, lambda table: table.forgotten_early)
 
 

@@ -5,28 +5,37 @@ final result. If the request is cancelled, its effect is undone, even if it alre
 of a request is undone, its row is removed, so that a retry with the same key runs as a new request.
 
 A response is stored for ten minutes of cluster time (the group's replicated clock) from the first use of its key.
-If the table exceeds its limits, the oldest rows are evicted early; `forgotten_early` counts them.
+If the table exceeds its limits, the oldest rows move to a compact archive (`key_archive`). An archived row is not
+updated when its waiter ends. That is safe, because the service compares a stored response with its current state.
 """
 
 from collections import OrderedDict
 from collections.abc import Iterable, Iterator
+from itertools import chain
 from typing import Any, NamedTuple
 
-from mufakat_server.common.wire import WireError, pack, unpack
+from mufakat_server.common.wire import WireError, pack, pack_known, unpack
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.replicated.key_archive import ARCHIVE_SINCE, KEEP_MS, KeyArchive
 from mufakat_server.services.replicated.limits import Limit, Limits
 
-KEEP_MS = 600_000
 #: Memory use of a row, without its key and its response.
 ROW_OVERHEAD_BYTES = 400
 #: Every group has these limits.
 LIMITS = (
     Limit(
         "idempotency_keys_max", 100_000, 1, 10_000_000,
-        "Number of stored responses. Above this limit, the oldest are evicted.",
+        "Number of recent idempotency keys. Above this limit, the oldest move to the archive.", "evicts",
     ),
     Limit(
         "idempotency_bytes_max", 64 << 20, 6 << 20, 1 << 40,
-        "Bytes of stored responses and their keys, plus 400 for each. Above this limit, the oldest are evicted.",
+        "Bytes of recent idempotency keys and their responses, plus 400 for each. Above this limit, the oldest move "
+        "to the archive.", "evicts",
+    ),
+    Limit(
+        "idempotency_archive_bytes_max", 512 << 20, 0, 1 << 33,
+        "Bytes of archived idempotency keys: the responses, plus 65 for each. Above this limit, keys are forgotten "
+        "early, automatic keys first.", "forgets", ARCHIVE_SINCE,
     ),
 )  # fmt: skip
 #: A larger response is replaced by a placeholder. The largest real response, a popped queue message, fits.
@@ -42,6 +51,10 @@ NOT_DONE = frozenset({"quota", "overloaded"})
 CANCELLED = "cancelled"
 #: Stored instead of a response that is too large. It has `ok` because the command was applied.
 _TOO_LONG = {"ok": True, "answer": "not_kept"}
+#: The archived value of a discarded key. The archive can replace a value, but cannot remove it.
+_DISCARDED = b""
+#: Topic of the event that reports that the archive has evicted a key before its expiry.
+ARCHIVE_FULL_TOPIC = "idempotency.full"
 
 
 class Row(NamedTuple):
@@ -68,7 +81,8 @@ class IdempotencyTable:
         self._waiters: dict[str, dict[str, None]] = {}
         #: The total size of all rows, including overhead.
         self.bytes = 0
-        #: Local counters since this node started: requests with a known key, and rows evicted before their expiry.
+        self.archive = KeyArchive()
+        #: Local counters since this node started: requests with a known key, and keys forgotten before their expiry.
         self.hits = 0
         self.forgotten_early = 0
 
@@ -76,33 +90,59 @@ class IdempotencyTable:
         return len(self._rows)
 
     def __contains__(self, key: str | None) -> bool:
-        """Returns True if the key has a row, even an expired one. Unlike `find`, this never changes the table."""
+        """Returns True if the key has a recent row, even if expired. Unlike `find`, this changes nothing."""
         return key in self._rows
 
     def find(self, key: str, time_ms: int) -> Row | None:
         """Returns the row of the key, or None if the key is new or has expired. Removes an expired row."""
         row = self._rows.get(key)
         if row is None:
-            return None
+            return self._find_archived(key, time_ms) if self.archive.bytes else None
         if time_ms - row.since_ms >= KEEP_MS:
             self.forget(key)
             return None
         return row
 
+    def _find_archived(self, key: str, time_ms: int) -> Row | None:
+        since_ms, value = self.archive.get(key, time_ms) or (0, _DISCARDED)
+        if value == _DISCARDED:
+            return None
+        fingerprint, answer = unpack(value)
+        return Row(fingerprint, answer, since_ms)
+
     def keep(
-        self, key: str, fingerprint: bytes, answer: dict[str, Any], *, waiter: str | None, time_ms: int
+        self, context: ApplyContext, key: str, fingerprint: bytes, answer: dict[str, Any], *, waiter: str | None
     ) -> None:
         """Stores the response for a key, and evicts the oldest rows if the table exceeds its limits."""
-        self._put(key, Row(fingerprint, _packed(answer), time_ms, waiter))
+        self._put(key, Row(fingerprint, _packed(answer), context.time_ms, waiter))
         keys_max, bytes_max = self._limit["idempotency_keys_max"], self._limit["idempotency_bytes_max"]
+        if len(self._rows) > keys_max or self.bytes > bytes_max:
+            self._evict(context, keys_max, bytes_max)
+
+    def _evict(self, context: ApplyContext, keys_max: int, bytes_max: int) -> None:
+        forgotten, archives = 0, context.version >= ARCHIVE_SINCE
         for _ in range(EVICTED_PER_ENTRY_MAX):
             if len(self._rows) <= keys_max and self.bytes <= bytes_max:
-                return
-            self.forget(next(iter(self._rows)))
-            self.forgotten_early += 1
+                break
+            key = next(iter(self._rows))
+            row = self.forget(key)
+            if archives:
+                self.archive.put(key, row.since_ms, pack_known((row.fingerprint, row.answer)), context.time_ms)
+            else:
+                forgotten += 1
+        archive_max = self._limit["idempotency_archive_bytes_max"]
+        if self.archive.bytes > archive_max:
+            forgotten += self.archive.evict(archive_max, context.time_ms, EVICTED_PER_ENTRY_MAX)
+        if forgotten and archives:
+            context.events.append((ARCHIVE_FULL_TOPIC, None))
+        self.forgotten_early += forgotten
 
     def used(self) -> dict[str, int]:
-        return {"idempotency_keys_max": len(self._rows), "idempotency_bytes_max": self.bytes}
+        return {
+            "idempotency_keys_max": len(self._rows),
+            "idempotency_bytes_max": self.bytes,
+            "idempotency_archive_bytes_max": self.archive.bytes,
+        }
 
     def settle(self, waiter: str, answer: dict[str, Any]) -> None:
         """Stores the final result for all keys of a waiter. Removes the keys if the waiter was cancelled."""
@@ -118,7 +158,15 @@ class IdempotencyTable:
         for key in keys:
             self._put(key, self._rows[key]._replace(answer=packed))
 
-    def forget(self, key: str) -> None:
+    def discard(self, key: str, row: Row, time_ms: int) -> None:
+        """Removes a row that `find` has returned, whether it is recent or archived."""
+        if key in self._rows:
+            self.forget(key)
+        else:
+            self.archive.put(key, row.since_ms, _DISCARDED, time_ms)
+
+    def forget(self, key: str) -> Row:
+        """Removes a recent row and returns it."""
         row = self._rows.pop(key)
         self.bytes -= _size(key, row)
         if row.waiter is not None:
@@ -126,6 +174,7 @@ class IdempotencyTable:
             del keys[key]
             if not keys:
                 del self._waiters[row.waiter]
+        return row
 
     def forget_old(self, time_ms: int) -> None:
         """Removes a bounded number of expired rows."""
@@ -138,14 +187,18 @@ class IdempotencyTable:
             self.forget(key)
 
     def snapshot(self) -> tuple[int, Iterator[list[Any]]]:
-        """Returns the number of rows and an iterator over them."""
+        """Returns the number of records and an iterator over them. A record of the archive starts with an integer."""
         # `dict` methods are ten times faster than `OrderedDict`'s. The order is the same, as rows are never moved.
         keys, rows = list(dict.keys(self._rows)), list(dict.values(self._rows))
-        return len(rows), ([key, *row] for key, row in zip(keys, rows, strict=True))
+        archived = self.archive.snapshot()
+        return len(rows) + len(archived), chain(([key, *row] for key, row in zip(keys, rows, strict=True)), archived)
 
     def restore(self, rows: Iterable[list[Any]]) -> None:
         for key, *fields in rows:
-            self._put(key, Row(*fields))
+            if isinstance(key, int):
+                self.archive.restore(key, *fields)
+            else:
+                self._put(key, Row(*fields))
 
     def take_over(self, table: "IdempotencyTable") -> None:
         """Adopts the rows of `table`, which must not be used afterwards. The rows are not copied, because that

@@ -17,9 +17,12 @@ for objects and tables. The overheads were measured, and like the defaults they 
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Literal
 
 from msgspec import Struct
+
+#: What happens at a limit. "forgets" loses something that users expect to stay. "evicts" is normal operation.
+WhenFull = Literal["rejects", "forgets", "evicts"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +35,9 @@ class Limit:
     most: int
     #: A one-sentence description for users.
     what: str
+    when_full: WhenFull = "rejects"
+    #: The log version that introduced the limit. An older node would stop at an entry that sets it.
+    since: int = 0
 
 
 class SetLimits(Struct, frozen=True):
@@ -88,8 +94,8 @@ class Limits:
         """Sets each exceeded limit to twice its current usage, so that no existing data is evicted."""
         self.set((name, 2 * value) for name, value in used.items() if value > self.in_force[name])
 
-    def described(self, used: Mapping[str, int]) -> dict[str, dict[str, Any]]:
-        """Returns the declaration, value and usage of each limit, by name. Limits absent from `used` report None."""
+    def described(self, used: Mapping[str, int], version: int) -> dict[str, dict[str, Any]]:
+        """Returns the declaration, value and usage of each limit of a log version. An unknown usage is None."""
         return {
             name: {
                 "value": self.in_force[name],
@@ -98,8 +104,10 @@ class Limits:
                 "most": limit.most,
                 "used": used.get(name),
                 "what": limit.what,
+                "when_full": limit.when_full,
             }
             for name, limit in self.declared.items()
+            if limit.since <= version
         }
 
     # Snapshots

@@ -144,6 +144,8 @@ class ReplicatedMachine:
             raise UnknownCommand(f"entry {context.index} holds the command {op!r}: {error!r}") from error
         if self.idempotency.bytes:
             self.idempotency.forget_old(context.time_ms)
+        if self.idempotency.archive.bytes and not context.part:
+            self.idempotency.archive.clean_up(context)
         if key is not None:
             if self.version == VERSION_0 and self._version0 is not None:
                 apply_once = self._version0.apply_once
@@ -188,7 +190,7 @@ class ReplicatedMachine:
         answer = stored if type(command) in _COMMANDS else self.inner.repeat(context, command, stored)
         self._settle(context)
         if answer is None:
-            self.idempotency.forget(key)
+            self.idempotency.discard(key, row, context.time_ms)
             return None
         return {**answer, "replayed": True}
 
@@ -200,15 +202,20 @@ class ReplicatedMachine:
             # Nothing was done and a retry may succeed, so leave the key unused.
             return
         stored = self.inner.to_store(answer)
-        self.idempotency.keep(key, fingerprint, stored, waiter=waiter, time_ms=context.time_ms)
+        self.idempotency.keep(context, key, fingerprint, stored, waiter=waiter)
 
     def advance(self, context: ApplyContext) -> None:
         context.version = self.version
         self.inner.advance(context)
         self._settle(context)
+        if self.idempotency.archive.bytes:
+            self.idempotency.archive.clean_up(context)
 
     def next_due_ms(self) -> int | None:
-        return self.inner.next_due_ms()
+        due_ms, archive = self.inner.next_due_ms(), self.idempotency.archive
+        if not archive.bytes:
+            return due_ms
+        return archive.next_due_ms() if due_ms is None else min(due_ms, archive.next_due_ms())
 
     def snapshot(self) -> Iterator[bytes]:
         tables = (self.idempotency.snapshot(), self.inner.snapshot())

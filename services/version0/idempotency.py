@@ -9,14 +9,8 @@ from typing import Any
 
 from mufakat_server.common.wire import pack
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.replicated.idempotency import (
-    CANCELLED,
-    KEEP_MS,
-    NOT_DONE,
-    IdempotencyTable,
-    Row,
-    answer_of,
-)
+from mufakat_server.services.replicated.idempotency import CANCELLED, NOT_DONE, IdempotencyTable, Row, answer_of
+from mufakat_server.services.replicated.key_archive import KEEP_MS
 from mufakat_server.services.replicated.machine import ServiceMachine
 
 KEYS_MAX = 100_000
@@ -37,9 +31,9 @@ class Version0Table(IdempotencyTable):
         """Does nothing. In version 0, `find` removes the expired rows."""
 
     def keep(
-        self, key: str, fingerprint: bytes, answer: dict[str, Any], *, waiter: str | None, time_ms: int
+        self, context: ApplyContext, key: str, fingerprint: bytes, answer: dict[str, Any], *, waiter: str | None
     ) -> None:
-        self._put(key, Row(fingerprint, pack(answer), time_ms, waiter))
+        self._put(key, Row(fingerprint, pack(answer), context.time_ms, waiter))
         if len(self._rows) > KEYS_MAX:
             self.forget(next(iter(self._rows)))
 
@@ -75,7 +69,7 @@ def apply_once(
         settle(context)
         waiter = getattr(command, "waiter", "") if answer.get("waiting") else None
         if answer.get("reason") not in NOT_DONE and waiter != "":
-            table.keep(key, fingerprint, inner.to_store(answer), waiter=waiter, time_ms=context.time_ms)
+            table.keep(context, key, fingerprint, inner.to_store(answer), waiter=waiter)
         return answer
     table.hits += 1
     stored = answer_of(row) if row.waiter is None else {**answer_of(row), "waiter": row.waiter}

@@ -2,6 +2,7 @@
 
 
 from mufakat_server.common.wire import MESSAGE_BYTES_MAX
+from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.replicated.commands import Enqueue, Pop
 from mufakat_server.services.replicated import idempotency
 from mufakat_server.services.replicated.idempotency import KEEP_MS, ROW_OVERHEAD_BYTES, IdempotencyTable, answer_of
@@ -12,7 +13,7 @@ LARGEST = b'"' + b"x" * (4 * 1024 * 1024 - 40) + b'"'
 
 
 def kept(table: IdempotencyTable, key: str, answer: dict, time_ms: int = 0, waiter: str | None = None) -> None:
-    table.keep(key, b"f", answer, waiter=waiter, time_ms=time_ms)
+    table.keep(ApplyContext(1, time_ms), key, b"f", answer, waiter=waiter)
 
 
 def test_a_lowered_limit_is_reached_in_bounded_steps(monkeypatch):

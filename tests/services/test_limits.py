@@ -107,10 +107,16 @@ def test_the_defaults_are_frozen():
             "bytes_max": 1 << 30,
             "dead_bytes_max": 128 << 20,
             "in_flight_per_queue_max": 100_000,
+            "dedup_bytes_max": 384 << 20,
+            "dedup_bytes_per_queue_max": 128 << 20,
         },
         "cache": {"lines_max": 1_000_000, "bytes_max": 256 << 20, "fill_leases_max": 100_000},
     }
-    assert kept == {group: {"idempotency_keys_max": 100_000, "idempotency_bytes_max": 64 << 20} for group in SERVICES}
+    assert kept == {group: {
+        "idempotency_keys_max": 100_000,
+        "idempotency_bytes_max": 64 << 20,
+        "idempotency_archive_bytes_max": 512 << 20,
+    } for group in SERVICES}
 
 
 @pytest.mark.parametrize(("text", "size"), [("", 0), ("abc", 3), ("é", 4), ("abc\U0001f600", 16)])
@@ -125,7 +131,7 @@ def test_text_is_counted_by_its_worst_case_size_in_memory(text, size):
 @pytest.fixture
 async def served() -> AsyncIterator[Queues]:
     async with queues(groups=("queue",)) as served:
-        limit_routes.watch_limits(served.host.metrics, served.host.nodes)
+        limit_routes.watch_limits(served.host)
         yield served
 
 
@@ -145,9 +151,7 @@ async def test_limits_can_be_set_and_read_with_their_usage(served):
     assert {name: shown["bytes_max"][name] for name in ("value", "default", "least", "used")} == {
         "value": 2 << 20, "default": 1 << 30, "least": 1 << 20, "used": 300 + len('{"key":null,"value":1}')
     }  # fmt: skip
-    assert shown["in_flight_per_queue_max"]["used"] is None
-    assert served.host.metrics.mufakat_limit.rows()["queue", "queues_max"] == 10_000
-    assert served.host.metrics.mufakat_limit_used.rows()["queue", "queues_max"] == 1
+    assert shown["in_flight_per_queue_max"]["used"] == 0
 
 
 @pytest.mark.parametrize(
@@ -156,6 +160,7 @@ async def test_limits_can_be_set_and_read_with_their_usage(served):
         ({"limits": {"bytes_max": 1}}, "bytes_max"),
         ({"limits": {"bytes_maximum": 1 << 30}}, "bytes_maximum"),
         ({"limits": {"queues_max": "7"}}, "limits"),
+        ({"limits": {"moves_max": 1}}, "cannot be set"),
         ({"limits": {}}, "limits"),
         ({"limits": {"queues_max": 7}, "group": "lock"}, "group"),
     ],
@@ -177,3 +182,14 @@ async def test_an_error_response_has_no_fields_of_the_success_response(served):
             status, answer = response.status, await response.json()
 
     assert (status, answer.keys()) == (422, {"ok", "reason", "detail"})
+
+
+async def test_a_limit_of_a_later_log_version_is_not_shown_and_cannot_be_set(served):
+    """An older member would stop at the entry."""
+    served.host.nodes["queue"].machine.version = 8
+
+    status, answer = await asked(served, {"limits": {"dedup_bytes_max": None}})
+
+    assert (status, answer["reason"]) == (503, "not_ready")
+    async with served.client.get("/admin/limits") as response:
+        assert "dedup_bytes_max" not in (await response.json())["groups"]["queue"]

@@ -35,6 +35,10 @@ WAIT_SECONDS_MIN = 0.001
 #: A retry of these operations may have a shorter `wait` than the first attempt. For other operations, the cluster
 #: rejects a changed body under the same idempotency key (`idempotency_key_reused`).
 WAIT_MAY_CHANGE = frozenset({"queue.deq", "queue.pop", "cache.get", "cache.read"})
+#: A busy cluster stores a key with this prefix for two minutes instead of ten, and evicts it before other keys.
+AUTOMATIC_PREFIX = "~auto."
+#: `ask` uses that prefix only if its retries end within this time. The rest is a margin for delayed requests.
+AUTOMATIC_SECONDS_MAX = 90.0
 
 #: CLOCK_BOOTTIME on Linux. CLOCK_MONOTONIC_RAW on macOS, where CLOCK_MONOTONIC can step backwards.
 _CLOCK: int | None = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC_RAW", None))
@@ -95,7 +99,7 @@ class Calls:
             MufakatError: any error in `errors` except `LockTimeout` and `LockLost`.
         """
         if changes and key is None:
-            key = next(self._keys)
+            key = (AUTOMATIC_PREFIX if wait + self.seconds <= AUTOMATIC_SECONDS_MAX else "") + next(self._keys)
         group = operation.partition(".")[0]
         until_s = asyncio.get_running_loop().time() + wait + self.seconds
         tried: FailedAttempt | None = None
@@ -125,7 +129,8 @@ class Calls:
     ) -> dict[str, Any]:
         """Retries a call without a time limit. Returns the response, or an empty dict if the client closes.
 
-        All attempts use the same idempotency key, so the operation is executed once.
+        All attempts use the same idempotency key, which may expire. So the body must have a token or a receipt that
+        prevents a second execution.
 
         Args:
             ready: awaited before each attempt.
@@ -133,7 +138,7 @@ class Calls:
         Raises:
             MufakatError: the cluster rejected the request.
         """
-        key = next(self._keys) if key is None else key
+        key = AUTOMATIC_PREFIX + next(self._keys) if key is None else key
         while not self.nodes.is_closed:
             if ready is not None:
                 await ready()

@@ -28,7 +28,9 @@ ELECTIONS_MANY = 5
 ELECTIONS_SECONDS = 600.0
 #: A limit is reported when the usage reaches this fraction of the limit.
 LIMIT_SHARE = 0.8
-#: The limits at which a group rejects requests. At the other limits, it evicts old data.
+#: The consequence of a full table, by `when_full` of its limit. Other tables evict in normal operation.
+WHEN_FULL = {"rejects": "At the limit, requests fail.", "forgets": "At the limit, data is removed early."}
+#: The limits that reject requests, for older nodes that do not report `when_full`.
 REJECTING_LIMITS = {
     "lock": ("holds_max", "waiters_max", "bytes_max"),
     "queue": ("queues_max", "bytes_max"),
@@ -223,13 +225,20 @@ def _disks(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
 
 
 def _limits(responses: NodeResponses) -> Iterator[Finding]:
-    groups = [each["groups"] for each in responses.values() if isinstance(each, dict)]
-    for group, limits in {group: limits for each in groups for group, limits in each.items()}.items():
-        for name in REJECTING_LIMITS.get(group, ()):
-            limit = limits.get(name)
-            if limit and limit["used"] is not None and limit["used"] >= LIMIT_SHARE * limit["value"]:
-                what = f"`{group}` uses {limit['used']} of {limit['value']} (limit `{name}`)."
-                yield Finding(what, "At the limit, requests fail. Remove data, or raise the limit on the web page.")
+    """Yields one finding per limit, although several nodes report it."""
+    high = {
+        (group, name): limit
+        for response in responses.values() if isinstance(response, dict)
+        for group, limits in response["groups"].items()
+        for name, limit in {**limits, **response.get("fixed", {}).get(group, {})}.items()
+        if limit["used"] is not None and limit["used"] >= LIMIT_SHARE * limit["value"]
+    }  # fmt: skip
+    for (group, name), limit in high.items():
+        when_full = "rejects" if name in REJECTING_LIMITS.get(group, ()) else limit.get("when_full")
+        if when_full in WHEN_FULL:
+            what = f"`{group}` uses {limit['used']} of {limit['value']} (limit `{name}`)."
+            other = "raise the limit on the web page" if "default" in limit else "see docs/limits.md"
+            yield Finding(what, f"{WHEN_FULL[when_full]} Reduce the usage, or {other}.")
 
 
 def _full_queues(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:

@@ -20,14 +20,14 @@ RESERVE_DIVISOR = 8
 class PinnedLines:
     def __init__(self) -> None:
         self.by_key: dict[str, Line] = {}
-        self._bytes = 0
+        self.bytes = 0
 
     def add(self, line: Line) -> None:
         self.by_key[line.key] = line
-        self._bytes += _bytes_of(line)
+        self.bytes += _bytes_of(line)
 
     def remove(self, key: str) -> None:
-        self._bytes -= _bytes_of(self.by_key.pop(key))
+        self.bytes -= _bytes_of(self.by_key.pop(key))
 
     def exceeded_limit(
         self, limits: Mapping[str, int], keys: Iterable[str], pinned: Iterable[Line], uses_reserve: bool
@@ -43,7 +43,7 @@ class PinnedLines:
         more_lines = len(written) - len(replaced)
         if more_lines > 0 and len(self.by_key) + more_lines > _quota(limits["lines_max"], uses_reserve):
             return "lines_max"
-        if more_bytes > 0 and self._bytes + more_bytes > _quota(limits["bytes_max"], uses_reserve):
+        if more_bytes > 0 and self.bytes + more_bytes > _quota(limits["bytes_max"], uses_reserve):
             return "bytes_max"
         return None
 

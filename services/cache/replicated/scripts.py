@@ -22,7 +22,7 @@ def digest_of(text: bytes) -> str:
 class Scripts:
     def __init__(self) -> None:
         self._texts: OrderedDict[str, bytes] = OrderedDict()
-        self._bytes = 0
+        self.counted_bytes = 0
 
     def get(self, digest: str) -> bytes | None:
         return self._texts.get(digest)
@@ -31,15 +31,15 @@ class Scripts:
         """Adds a script, or removes all scripts if `text` is `FLUSH`."""
         if text is FLUSH:
             self._texts.clear()
-            self._bytes = 0
+            self.counted_bytes = 0
             return
         digest = digest_of(text)
         if digest not in self._texts:
             self._texts[digest] = text
-            self._bytes += len(text) + OVERHEAD_BYTES
-        while self._bytes > SCRIPTS_BYTES_MAX:
+            self.counted_bytes += len(text) + OVERHEAD_BYTES
+        while self.counted_bytes > SCRIPTS_BYTES_MAX:
             _, removed = self._texts.popitem(last=False)
-            self._bytes -= len(removed) + OVERHEAD_BYTES
+            self.counted_bytes -= len(removed) + OVERHEAD_BYTES
 
     def rows(self) -> Iterator[list[Any]]:
         return (["script", text] for text in tuple(self._texts.values()))

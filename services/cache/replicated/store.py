@@ -470,6 +470,10 @@ class LineStore:
         lines = len(self._lines) + len(self._pinned.by_key)
         return Statistics(lines, counted_bytes, self._evicted, self._expired, tags, leases)
 
+    def pinned_usage(self) -> tuple[int, int]:
+        """Returns the number and the bytes of the pinned lines."""
+        return len(self._pinned.by_key), self._pinned.bytes
+
     def used(self) -> dict[str, int]:
         found = self.statistics()
         return {"lines_max": found.lines, "bytes_max": found.bytes, "fill_leases_max": found.fill_leases}

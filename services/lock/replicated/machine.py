@@ -354,6 +354,10 @@ class LockMachine(MultiLock):
         tables = self._tables
         return LockStatistics(locks_held=len(tables.locks), holds=tables.hold_count, waiters=len(tables.waiters))
 
+    @property
+    def period_bytes(self) -> int:
+        return self._tables.periods.bytes
+
     def used(self) -> dict[str, int]:
         tables = self._tables
         return {"holds_max": tables.hold_count, "waiters_max": len(tables.waiters), "bytes_max": tables.bytes}

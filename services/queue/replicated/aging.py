@@ -88,7 +88,7 @@ def _times_due(store: QueueStore, queue: Queue) -> Iterator[int]:
     for _, message in _heads(store, queue):
         if not message.expires_ms:
             yield queue.expires_ms(message)
-    if queue.dedup is not None and (oldest_ms := queue.dedup.oldest_ms()) is not None:
+    if queue.dedup is not None and (oldest_ms := queue.dedup.window.oldest_ms()) is not None:
         yield oldest_ms + queue.settings.dedup_window_ms
 
 
@@ -123,13 +123,12 @@ def _drop_old(store: QueueStore, queue: Queue, count_max: int) -> int:
 
 
 def _forget_ids(store: QueueStore, queue: Queue, count_max: int) -> int:
-    forgotten = 0
-    while forgotten < count_max and queue.dedup is not None:
-        oldest_ms = queue.dedup.oldest_ms()
-        if oldest_ms is None or oldest_ms + queue.settings.dedup_window_ms > store.time_ms:
-            break
-        store.dedup_bytes -= queue.dedup.forget_oldest()
-        forgotten += 1
+    if queue.dedup is None:
+        return 0
+    window = queue.dedup.window
+    store.dedup_bytes -= window.bytes
+    forgotten = window.remove_until(store.time_ms - queue.settings.dedup_window_ms, count_max)
+    store.dedup_bytes += window.bytes
     return forgotten
 
 

@@ -12,7 +12,6 @@ from typing import Any
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.replicated.capacity import Capacity
 from mufakat_server.services.queue.replicated.commands import More, NewFields
-from mufakat_server.services.queue.replicated.dedup import Recent, dedup_id_bytes
 from mufakat_server.services.queue.replicated.limits import MESSAGE_OVERHEAD_BYTES
 from mufakat_server.services.queue.replicated.messages import Details, new_message
 from mufakat_server.services.queue.replicated.store import QueueStore
@@ -34,6 +33,7 @@ class NewMessages:
     def __init__(self, context: ApplyContext, messages: Sequence[NewFields], more: Sequence[More]) -> None:
         self._messages = messages
         self._more = more
+        self._version = context.version
         self._details = [_details_of(new, each, context.version) for new, each in zip(messages, more, strict=True)]
         #: For each message, the bytes that its optional fields count towards the limits.
         self._details_bytes = [0 if each is None else each.counted_bytes for each in self._details]
@@ -44,7 +44,7 @@ class NewMessages:
     def check(self, store: QueueStore, capacity: Capacity, done_id: int = 0) -> Answer | None:
         """Returns an error result if the messages do not fit. `done_id` is the message that an `AckThen` removes."""
         wanted: dict[str, tuple[int, int]] = {}
-        id_bytes = 0
+        window_ids: dict[str, list[str]] = {}
         rows = zip(self._messages, self._more, self._details_bytes, strict=True)
         for index, (new, (_, dedup_id, until_done, _), details_bytes) in enumerate(rows):
             name = new[0]
@@ -53,7 +53,7 @@ class NewMessages:
                 if first is not None:
                     continue
                 if not until_done:
-                    id_bytes += dedup_id_bytes(dedup_id)
+                    window_ids.setdefault(name, []).append(dedup_id)
             count, size = wanted.get(name, (0, 0))
             wanted[name] = (count + 1, size + len(new[1]) + details_bytes)
         if not wanted:
@@ -63,7 +63,7 @@ class NewMessages:
             # Subtract the acknowledged message. Otherwise, a job in a full queue could never enqueue its follow-up.
             count, size = wanted.get(done.queue, (0, 0))
             wanted[done.queue] = (count - 1, size - (done.counted_bytes - MESSAGE_OVERHEAD_BYTES))
-        return capacity.check(wanted) or capacity.check_dedup_ids(id_bytes)
+        return capacity.check(wanted) or capacity.check_dedup_ids(window_ids, self._version)
 
     def enqueue(self, store: QueueStore, context: ApplyContext) -> Answer:
         """Enqueues the messages and returns their ids in order. A duplicate gets the id of the earlier message."""
@@ -122,7 +122,7 @@ class NewMessages:
             if dedup_id and until_done:
                 queue.ids.reserve_until_done(dedup_id, message_id)
             elif dedup_id:
-                store.reserve_for_window(queue, dedup_id, Recent(message_id, context.time_ms))
+                store.reserve_for_window(context, queue, dedup_id, message_id)
             message_id += 1
         return firsts
 
@@ -146,7 +146,7 @@ def _first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -
     queue = store.queues.get(name)
     if queue is None or queue.dedup is None:
         return None
-    recent_id = queue.dedup.recent_of(dedup_id, store.time_ms - queue.settings.dedup_window_ms)
+    recent_id = queue.dedup.window.find(dedup_id, store.time_ms - queue.settings.dedup_window_ms)
     if recent_id is not None:
         return recent_id
     for holder_id in queue.dedup.holders_of(dedup_id):

@@ -6,15 +6,18 @@ fill a queue with dead letters, and it would reject new messages until an operat
 """
 
 from collections.abc import Iterable, Mapping
+from itertools import chain
 from typing import Any
 
+from mufakat_server.services.queue.replicated.dedup_windows import MESSAGE_ID_BYTES, DedupWindow, text_id_bytes
 from mufakat_server.services.queue.replicated.limits import (
-    DEDUP_BYTES_MAX,
+    HASHED_IDS_SINCE,
     LABEL_BYTES_MAX,
     LABEL_BYTES_PER_QUEUE_MAX,
     LABEL_OVERHEAD_BYTES,
     MESSAGE_OVERHEAD_BYTES,
     SQS_IN_FLIGHT_DEFAULT,
+    TEXT_IDS_BYTES_MAX,
 )
 from mufakat_server.services.queue.replicated.state import Labels, Queue, labels_bytes
 from mufakat_server.services.queue.replicated.store import QueueStore
@@ -57,12 +60,33 @@ class Capacity:
             error = self._full_error(queue, limit)
         return error
 
-    def check_dedup_ids(self, size: int) -> dict[str, Any] | None:
-        """Checks the space for new deduplication ids, which are stored until the queue's `dedup_window` ends."""
-        if not size or self._store.dedup_bytes + size <= DEDUP_BYTES_MAX:
+    def check_dedup_ids(self, ids: Mapping[str, list[str]], version: int) -> dict[str, Any] | None:
+        """Checks the space for new deduplication ids, by queue name. They are stored until `dedup_window` ends."""
+        if not ids:
+            return None
+        if version < HASHED_IDS_SINCE:
+            return self._check_text_ids(chain(*ids.values()))
+        total = self._store.dedup_bytes
+        for name, new in ids.items():
+            queue = self._store.queues.get(name)
+            window = DedupWindow() if queue is None or queue.dedup is None else queue.dedup.window
+            growth = window.hashed.growth(len(new), MESSAGE_ID_BYTES)
+            if window.bytes + growth > self._limit["dedup_bytes_per_queue_max"]:
+                return self._window_error("this queue", "dedup_bytes_per_queue_max")
+            total += growth
+        return self._window_error("all queues", "dedup_bytes_max") if total > self._limit["dedup_bytes_max"] else None
+
+    def _window_error(self, owner: str, limit: str) -> dict[str, Any]:
+        return quota(
+            f"the deduplication ids of {owner} take at most {self._limit[limit]} bytes; retry later, shorten "
+            f"`dedup_window` with /queue/config, or raise `{limit}` with /admin/limits"
+        )
+
+    def _check_text_ids(self, ids: Iterable[str]) -> dict[str, Any] | None:
+        if self._store.dedup_bytes + sum(map(text_id_bytes, ids)) <= TEXT_IDS_BYTES_MAX:
             return None
         return quota(
-            f"all `dedup_id`s that are taken for a window hold at most {DEDUP_BYTES_MAX} bytes; shorten the "
+            f"all `dedup_id`s that are taken for a window hold at most {TEXT_IDS_BYTES_MAX} bytes; shorten the "
             "`dedup_window` of their queues with /queue/config, or take ids until the messages are done"
         )
 

@@ -20,8 +20,11 @@ from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.moves.state import Moves
 from mufakat_server.services.queue.replicated.commands import NewFields
 from mufakat_server.services.queue.replicated.deadlines import DeadlineCalendar
-from mufakat_server.services.queue.replicated.dedup import Recent
-from mufakat_server.services.queue.replicated.limits import DUE_PER_ENTRY_MAX, MESSAGE_OVERHEAD_BYTES
+from mufakat_server.services.queue.replicated.limits import (
+    DUE_PER_ENTRY_MAX,
+    HASHED_IDS_SINCE,
+    MESSAGE_OVERHEAD_BYTES,
+)
 from mufakat_server.services.queue.replicated.messages import (
     DATED_MS,
     DEAD,
@@ -249,15 +252,21 @@ class QueueContents:
 
     # Deduplication and message groups
 
-    def reserve_for_window(self, queue: Queue, dedup_id: str, recent: Recent) -> None:
-        self.dedup_bytes += queue.ids.reserve_for_window(dedup_id, recent)
+    def reserve_for_window(self, context: ApplyContext, queue: Queue, dedup_id: str, message_id: int) -> None:
+        window = queue.ids.window
+        self.dedup_bytes -= window.bytes
+        if context.version >= HASHED_IDS_SINCE:
+            window.add_hashed(dedup_id, message_id, context.time_ms, queue.settings.dedup_window_ms)
+        else:
+            window.add_text(dedup_id, message_id, context.time_ms)
+        self.dedup_bytes += window.bytes
         self.changed_queues[queue] = None
 
     def forget_recent_ids(self, queue: Queue) -> None:
         """Releases the `dedup_id`s that the queue remembers for its deduplication time window."""
         if queue.dedup is not None:
-            self.dedup_bytes -= queue.dedup.bytes
-            self.garbage += queue.dedup.forget_recent()
+            self.dedup_bytes -= queue.dedup.window.bytes
+            self.garbage += queue.dedup.window.clear()
 
     def free(self, queue: Queue, dedup_id: str) -> None:
         """Frees the `dedup_id` of an expired or cancelled message, and removes the message unless it is in flight."""

@@ -20,6 +20,9 @@ DETAILS_OVERHEAD_BYTES = 100
 #: Bytes added to the length of each label (a user-defined name and value on a queue). Measured: 170.
 LABEL_OVERHEAD_BYTES = 200
 
+#: From this log version on, the ids in a deduplication window are stored as hashes.
+HASHED_IDS_SINCE = 9
+
 LIMITS = (
     Limit(
         "queues_max", 10_000, 1, 100_000,
@@ -33,10 +36,21 @@ LIMITS = (
     Limit(
         "dead_bytes_max", 128 << 20, 0, 1 << 40,
         "Bytes of all dead letters, at most half of `bytes_max`. Above this limit, the oldest are dropped.",
+        "forgets",
     ),
     Limit(
         "in_flight_per_queue_max", 100_000, 1, 10_000_000,
         "Messages in flight per queue. Until this limit is set, SQS clients can receive 120,000.",
+    ),
+    Limit(
+        "dedup_bytes_max", 384 << 20, 1 << 20, 1 << 40,
+        "Bytes of the ids in all deduplication windows: 52 for each id, and 160 more for a queue's first 8,192 ids.",
+        since=HASHED_IDS_SINCE,
+    ),
+    Limit(
+        "dedup_bytes_per_queue_max", 128 << 20, 1 << 20, 1 << 33,
+        "The part of `dedup_bytes_max` that one queue may use.",
+        since=HASHED_IDS_SINCE,
     ),
 )  # fmt: skip
 
@@ -83,7 +97,7 @@ DELIVERIES_MAX_MAX = 1_000_000
 #: Maximum size of the headers of a message, as JSON.
 HEADERS_BYTES_MAX = 64 << 10
 
-#: Maximum size of the labels per queue and in total. Not in `LIMITS`: older nodes would halt on an unknown limit.
+#: Maximum size of the labels per queue and in total.
 LABEL_BYTES_PER_QUEUE_MAX = 128 << 10
 LABEL_BYTES_MAX = 64 << 20
 
@@ -95,9 +109,8 @@ RETRY_FACTOR_DEFAULT = 2.0
 RETRY_FACTOR_MAX = 100.0
 RETRY_MS_MAX_DEFAULT = 3_600_000
 
-#: Maximum total size of the `dedup_id`s that are remembered for their `dedup_window`. Each counts as its text plus
-#: 300 bytes. Not in `LIMITS`: older nodes would halt on an unknown limit.
-DEDUP_BYTES_MAX = 64 << 20
+#: Replaces `dedup_bytes_max` before log version `HASHED_IDS_SINCE`. Each id counts as its text plus 300 bytes.
+TEXT_IDS_BYTES_MAX = 64 << 20
 
 #: Default `dedup_window`, as in SQS, and the longest allowed window.
 DEDUP_WINDOW_MS_DEFAULT = 300_000

@@ -176,7 +176,14 @@ class QueueMachine:
 
     def used(self) -> dict[str, int]:
         store = self.store
-        return {"queues_max": len(store.queues), "bytes_max": store.bytes, "dead_bytes_max": store.dead_bytes}
+        return {
+            "queues_max": len(store.queues),
+            "bytes_max": store.bytes,
+            "dead_bytes_max": store.dead_bytes,
+            "in_flight_per_queue_max": max([len(each.in_flight) for each in store.queues.values()], default=0),
+            "dedup_bytes_max": store.dedup_bytes,
+            "dedup_bytes_per_queue_max": max([each.window_bytes for each in store.queues.values()], default=0),
+        }
 
     def snapshot(self) -> Iterator[list[Any]]:
         """Takes a point-in-time copy and returns its records; see `snapshots` for the format."""

@@ -8,7 +8,8 @@ records are then produced lazily while the state machine keeps running.
 |---|---|
 | `["group", next_id, next_receipt, time_ms]` | first record; `true` is appended while idle queues await deletion |
 | `["queue", name, [settings...], [counters...], empty_since_ms]` | every queue, in order of creation |
-| `["dedup", queue, [[id, fields of Recent...]...]]` | the ids in the queue's deduplication window, oldest first |
+| `["hashed", queue, offset, chunk]` | the hashed ids in the queue's deduplication window; see `CompactTable` |
+| `["dedup", queue, [[id, message id, start time]...]]` | the ids that are stored as text, oldest first |
 | `["messages", [[id, fields of Message...]...]]` | every message, in id order |
 | `["order", queue, priority, [id...]]` | ready messages that were never delivered, in delivery order |
 | `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
@@ -25,7 +26,6 @@ from typing import Any
 
 import msgspec
 
-from mufakat_server.services.queue.replicated.dedup import Recent
 from mufakat_server.services.queue.replicated.fifo import FrozenFifo
 from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS
 from mufakat_server.services.queue.replicated.messages import NO_DETAILS, Details, Message, MessageTable
@@ -65,7 +65,8 @@ def records_of(store: QueueStore) -> Iterator[list[Any]]:
         empty_since_ms = 0 if queue.bytes else queue.empty_since_ms
         heads.append(["queue", queue.name, settings, counters, empty_since_ms])
         if queue.dedup is not None:
-            recent.append((queue.name, queue.dedup.recent()))
+            heads += (["hashed", queue.name, *item] for item in queue.dedup.window.hashed.snapshot())
+            recent.append((queue.name, list(queue.dedup.window.texts)))
         orders.extend((queue.name, lane.priority, lane.fresh.copy()) for lane in queue.lanes)
     records = _records(heads, recent, store.messages.copy(), orders)
     return chain(records, store.schedules.records(), store.moves.records())
@@ -156,7 +157,9 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 restorer.restore_messages(batch, stamped)
             case ["dedup", name, taken]:
                 for dedup_id, *fields in taken:
-                    store.reserve_for_window(store.queues[name], dedup_id, Recent(*fields))
+                    store.queues[name].ids.window.add_text(dedup_id, *fields)
+            case ["hashed", name, offset, chunk]:
+                store.queues[name].ids.window.hashed.restore(offset, chunk)
             case ["order", name, priority, ids]:
                 restorer.restore_order(name, priority, ids)
             case ["schedules" | "schedule", *_]:
@@ -165,4 +168,5 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 store.moves.restore(record)
             case _:
                 raise ValueError(f"unknown record in a queue snapshot: {record[:1]!r}")
+    store.dedup_bytes = sum(queue.window_bytes for queue in store.queues.values())
     restorer.finish()

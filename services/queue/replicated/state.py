@@ -307,6 +307,11 @@ class Queue:
             self.dedup = DedupIds()
         return self.dedup
 
+    @property
+    def window_bytes(self) -> int:
+        """The memory of the ids in the deduplication window."""
+        return 0 if self.dedup is None else self.dedup.window.bytes
+
     def activate(self, message_id: int, message: Message) -> None:
         """Moves a held-up message into its lane, because it is now the active message of its message group."""
         self.ready -= 1

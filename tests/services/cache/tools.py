@@ -53,7 +53,7 @@ def observable(machine: CacheMachine) -> dict[str, Any]:
         "snapshot": list(machine.snapshot()),
         "recency": [line.key for line in machine._lines.values()],
         "scan order": sorted(machine.by_checksum.starting_at(0)),
-        "pinned": (list(machine._pinned.by_key), machine._pinned._bytes),
+        "pinned": (list(machine._pinned.by_key), machine._pinned.bytes),
         "buckets": {time: list(keys) for time, keys in deadlines._buckets.items() if keys},
         "late locks": list(machine._late_locks),
         "lease buckets": {time: list(keys) for time, keys in leases.deadlines._buckets.items() if keys},

@@ -149,8 +149,8 @@ BUGS = (
     Bug(
         "restored_queue_forgets_ids",
         "services.queue.replicated.snapshots:read_into",
-        "                    store.reserve_for_window(store.queues[name], dedup_id, Recent(*fields))\n",
-        "                    pass\n",
+        "                store.queues[name].ids.window.hashed.restore(offset, chunk)\n",
+        "                pass\n",
         group="queue",
         symptom="a message is put in twice after a snapshot, in spite of its dedup_id",
     ),

@@ -1,0 +1,134 @@
+"""Lists the bounded tables of the services whose limits cannot be set.
+
+`/admin/limits`, the metrics, `mufakat doctor` and docs/limits.md all show this list. The services enforce the limits.
+"""
+
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from mufakat_server.services.cache.local import changes, coherence, filling
+from mufakat_server.services.cache.replicated import fill_leases, key_changes, last_commits, pinned, removals, scripts
+from mufakat_server.services.lock.local.deadlocks import REMEMBERED_MAX
+from mufakat_server.services.lock.local.waiting import LockWaits
+from mufakat_server.services.lock.replicated.limits import PERIODS_QUOTA
+from mufakat_server.services.queue.local import consuming, waiting
+from mufakat_server.services.queue.moves.state import MOVES_MAX, MOVES_PER_QUEUE_MAX
+from mufakat_server.services.queue.replicated.limits import CONSUMERS_MAX, LABEL_BYTES_MAX, LABEL_BYTES_PER_QUEUE_MAX
+from mufakat_server.services.queue.schedules.state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX
+from mufakat_server.services.replicated.cancellations import PENDING_MAX
+from mufakat_server.services.replicated.limits import WhenFull
+
+
+class FixedLimit(NamedTuple):
+    name: str
+    #: A number, or the name of a replicated limit and a fraction of it.
+    size: int | tuple[str, float]
+    when_full: WhenFull
+    what: str
+    #: Returns the usage. None if the limit applies per item, or if the table is always full.
+    usage: Callable[[Any], int] | None = None
+    #: The class of the node's local state that `usage` reads. By default, it reads the service's state machine.
+    part: type | None = None
+
+    def value(self, in_force: Mapping[str, int]) -> int:
+        return self.size if isinstance(self.size, int) else int(in_force[self.size[0]] * self.size[1])
+
+    def used(self, machine: Any, parts: Mapping[type, Any]) -> int | None:
+        source = machine if self.part is None else parts.get(self.part)
+        return None if self.usage is None or source is None else self.usage(source)
+
+
+def _cancellations(usage: Callable[[Any], int], part: type) -> FixedLimit:
+    what = "Requests of disconnected clients that one node has yet to cancel. Older ones end by their timeout."
+    return FixedLimit("node_cancellations_max", PENDING_MAX, "forgets", what, usage, part)
+
+
+_LOCK = (
+    FixedLimit(
+        "period_bytes_max", ("bytes_max", PERIODS_QUOTA), "rejects",
+        "Bytes of done periods, a quarter of `bytes_max`.", lambda machine: machine.period_bytes,
+    ),
+    FixedLimit("node_deadlocks_max", REMEMBERED_MAX, "evicts", "Recent deadlocks that one node shows."),
+    _cancellations(lambda waits: waits.cancelling, LockWaits),
+)  # fmt: skip
+
+_QUEUE = (
+    FixedLimit("schedules_max", SCHEDULES_MAX, "rejects", "Schedules.", lambda machine: len(machine.store.schedules)),
+    FixedLimit(
+        "schedule_bytes_max", SCHEDULES_BYTES_MAX, "rejects",
+        "Bytes of all schedules and their messages.", lambda machine: machine.store.schedules.bytes,
+    ),
+    FixedLimit(
+        "label_bytes_max", LABEL_BYTES_MAX, "rejects",
+        "Bytes of the labels and SQS attributes of all queues.", lambda machine: machine.store.label_bytes,
+    ),
+    FixedLimit("label_bytes_per_queue_max", LABEL_BYTES_PER_QUEUE_MAX, "rejects", "Bytes of one queue's labels."),
+    FixedLimit(
+        "moves_max", MOVES_MAX, "rejects",
+        "Running moves. Finished moves are listed while there is space.",
+        lambda machine: len([*machine.store.moves.running()]),
+    ),
+    FixedLimit("moves_per_queue_max", MOVES_PER_QUEUE_MAX, "evicts", "Moves that are listed for one queue."),
+    FixedLimit(
+        "consumers_max", CONSUMERS_MAX, "forgets",
+        "Names of consumers with messages in flight. A peek does not show further names.",
+        lambda machine: len(machine.store.consumers),
+    ),
+    FixedLimit(
+        "node_waiting_max", waiting.WAITING_MAX, "rejects",
+        "Consumers that wait at one node.", lambda lists: lists.waiting, waiting.WaitLists,
+    ),
+    _cancellations(len, consuming.UndeliveredMessages),
+)  # fmt: skip
+
+_CACHE = (
+    FixedLimit(
+        "pinned_lines_max", ("lines_max", 1 / pinned.PINNED_QUOTA_DIVISOR), "rejects",
+        "Keys that are never evicted, half of `lines_max`.", lambda machine: machine.pinned_usage()[0],
+    ),
+    FixedLimit(
+        "pinned_bytes_max", ("bytes_max", 1 / pinned.PINNED_QUOTA_DIVISOR), "rejects",
+        "Bytes of keys that are never evicted, half of `bytes_max`.", lambda machine: machine.pinned_usage()[1],
+    ),
+    FixedLimit(
+        "script_bytes_max", scripts.SCRIPTS_BYTES_MAX, "evicts",
+        "Bytes of Lua scripts. A client gets `NOSCRIPT` for an evicted script, and sends it again.",
+        lambda machine: machine.scripts.counted_bytes,
+    ),
+    FixedLimit(
+        "invalidated_tags_max", fill_leases.INVALIDATED_MAX, "evicts",
+        "Recent tag invalidations. A fill lease that is older than all of them cannot store a value with tags.",
+    ),
+    FixedLimit(
+        "removals_max", 2 * removals.GENERATION_KEYS_MAX, "evicts",
+        "Recently removed keys. A Redis transaction that needs an older removal is retried.",
+    ),
+    FixedLimit(
+        "key_changes_max", key_changes.CHANGES_MAX, "evicts",
+        "Recently created or removed keys. A Redis transaction with an older listing of keys is retried.",
+    ),
+    FixedLimit(
+        "commit_senders_max", last_commits.SENDERS_MAX, "evicts",
+        "Senders of Redis writes whose last result is stored for a retry. A node process has about ten.",
+    ),
+    FixedLimit(
+        "node_waiting_max", filling.WAITING_MAX, "rejects",
+        "Reads that wait for a fill at one node.", lambda fills: fills.waiting, filling.FillCoordinator,
+    ),
+    FixedLimit("node_watchers_max", changes.WATCHERS_MAX, "rejects", "Watchers at one node.", len, changes.Changes),
+    FixedLimit(
+        "node_watch_history_max", changes.HISTORY_MAX, "evicts",
+        "Changes from which a watch can resume. An older position gets a `gap` event.",
+    ),
+    FixedLimit(
+        "node_watch_buffer_max", changes.BUFFER_MAX, "evicts",
+        "Unread changes of one watcher. A slower watcher gets a `gap` event.",
+    ),
+    FixedLimit(
+        "node_removals_max", coherence.REMOVED_MAX, "evicts",
+        "Removals that other nodes may not have seen yet. With more, a read of a missing key takes longer.",
+    ),
+    _cancellations(lambda fills: fills.owed, filling.FillCoordinator),
+)  # fmt: skip
+
+FIXED_LIMITS = {"lock": _LOCK, "queue": _QUEUE, "cache": _CACHE}
