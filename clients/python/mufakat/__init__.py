@@ -27,7 +27,8 @@ from mufakat.errors import (
 from mufakat.locks import Held, Leadership, Lock
 from mufakat.messages import Draft, Message
 from mufakat.moves import Move
-from mufakat.queues import DeadLetter, DeadLetters, Queue
+from mufakat.queue_admin import DeadLetter, DeadLetters
+from mufakat.queues import Queue
 from mufakat.schedules import Schedule
 from mufakat.workers import Worker
 

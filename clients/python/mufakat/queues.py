@@ -1,4 +1,4 @@
-"""The queue API: sending, consuming, dead letters and workers. `messages` handles delivered messages.
+"""The queue API: sending, consuming and workers. `messages` handles delivered messages.
 
 A message stays in its queue until it is acknowledged, and no other consumer gets it while a worker function handles
 it. At shutdown, an async worker function is cancelled and its message is requeued immediately. A plain function
@@ -11,7 +11,6 @@ import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from contextvars import copy_context
-from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
 from inspect import isawaitable, iscoroutinefunction
@@ -25,91 +24,20 @@ from mufakat._values import BATCH_MAX, batches
 from mufakat.backoff import Backoff
 from mufakat.messages import END_SECONDS, RETRY, Consumer, Draft, Message, Payload, reason_of
 from mufakat.moves import Moving
+from mufakat.queue_admin import PAGE_MAX as PAGE_MAX
+from mufakat.queue_admin import Administering
+from mufakat.queue_admin import DeadLetter as DeadLetter
+from mufakat.queue_admin import DeadLetters as DeadLetters
 from mufakat.schedules import Scheduling
 
 Arguments = ParamSpec("Arguments")
 #: How long a `dedup_id` blocks duplicates: until the message is done, or for the queue's `dedup_window`.
 Dedup = Literal["until_done", "window"]
 
-#: Maximum page size of `queue.peek`.
-PAGE_MAX = 100
-
 logger: logging.Logger = logging.getLogger("mufakat")
 
 
-@dataclass(frozen=True, slots=True)
-class DeadLetter:
-    """A message that was rejected or failed too often, and is no longer delivered.
-
-    Attributes:
-        age: seconds since the message was sent.
-        reason: the cause of the failure, if one was recorded.
-        consumer: the last consumer that received the message.
-        headers: the headers that were sent with the payload.
-    """
-
-    id: str
-    payload: Any
-    deliveries: int
-    age: float
-    reason: str | None = None
-    consumer: str | None = None
-    headers: Mapping[str, Any] = field(default_factory=dict)
-
-
-def _dead_letter(fields: Mapping[str, Any]) -> DeadLetter:
-    failed = fields.get("failed", {})
-    return DeadLetter(
-        str(fields["msg_id"]),
-        fields["payload"],
-        int(fields["deliveries"]),
-        float(fields["age_s"]),
-        failed.get("reason"),
-        failed.get("consumer"),
-        fields.get("headers", {}),
-    )
-
-
-class DeadLetters:
-    """The dead letters of one queue."""
-
-    def __init__(self, client: ClientBase, queue: str) -> None:
-        self._client = client
-        self._queue = queue
-
-    async def list(self, limit: int = 100, *, after: str = "", contains: str = "") -> list[DeadLetter]:
-        """Returns up to `limit` dead letters, oldest first.
-
-        Args:
-            after: return only dead letters after the one with this id.
-            contains: return only dead letters whose JSON payload contains this text (case-sensitive).
-        """
-        found: list[DeadLetter] = []
-        body: dict[str, Any] = {"queue": self._queue, "state": "dead"}
-        body |= {"contains": contains} if contains else {}
-        while True:
-            body |= {"after": after} if after else {}
-            body["limit"] = min(limit - len(found), PAGE_MAX)
-            page = await self._client.calls.ask("queue.peek", body, changes=False)
-            found += map(_dead_letter, page["messages"])
-            if len(found) >= limit or not page.get("next"):
-                return found
-            after = page["next"]
-
-    async def redrive(self, ids: Iterable[str] | None = None) -> int:
-        """Requeues the dead letters with these ids, or all of them, as if they were new. Returns their number.
-
-        If the cluster uses access tokens, this requires the role `admin`.
-        """
-        body: dict[str, Any] = {"queue": self._queue}
-        if ids is not None:
-            body["msg_ids"] = [*several(ids, "ids")]
-            if not body["msg_ids"]:
-                return 0
-        return int((await self._client.calls.ask("queue.redrive", body))["moved"])
-
-
-class Queue(Scheduling, Moving):
+class Queue(Administering, Scheduling, Moving):
     """A message queue. Use `Client.queue` to create it.
 
     Attributes:
@@ -320,14 +248,6 @@ class Queue(Scheduling, Moving):
             return worker
 
         return make if function is None else make(function)
-
-    async def configure(self, **settings: Any) -> None:
-        """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`."""
-        await self.client.calls.ask("queue.config", {"queue": self.name, **settings})
-
-    async def stats(self) -> dict[str, Any]:
-        """Returns the statistics of the queue: `ready`, `in_flight`, `delayed`, `dead` and more."""
-        return await self.client.calls.ask("queue.stats", {"queue": self.name}, changes=False)
 
 
 def _option_fields(

@@ -25,6 +25,8 @@ from mufakat._arguments import several
 from mufakat._client_base import TIMEOUT_SECONDS
 from mufakat._sync_cache import Cache as Cache
 from mufakat._sync_moves import Moving
+from mufakat._sync_queue_admin import Administering
+from mufakat._sync_queue_admin import DeadLetters as DeadLetters
 from mufakat._sync_schedules import Scheduling
 from mufakat._threads import Portal
 from mufakat.backoff import Backoff
@@ -32,7 +34,8 @@ from mufakat.caches import Change as Change
 from mufakat.errors import LockLost, Unavailable
 from mufakat.locks import lost_error
 from mufakat.messages import RETRY, Draft, Payload
-from mufakat.queues import DeadLetter, Dedup, Worker
+from mufakat.queue_admin import DeadLetter as DeadLetter
+from mufakat.queues import Dedup, Worker
 
 Value = TypeVar("Value")
 Arguments = ParamSpec("Arguments")
@@ -225,23 +228,7 @@ class Message(Generic[Payload]):
             self._portal.run(self._message.end_by(error))
 
 
-class DeadLetters:
-    """The dead letters of one queue; see `mufakat.DeadLetters`."""
-
-    def __init__(self, portal: Portal, dead: mufakat.DeadLetters) -> None:
-        self._portal = portal
-        self._dead = dead
-
-    def list(self, limit: int = 100, *, after: str = "", contains: str = "") -> list[DeadLetter]:
-        """Returns dead letters, oldest first. `after` is an id to start after; `contains` filters by payload text."""
-        return self._portal.run(self._dead.list(limit, after=after, contains=contains))
-
-    def redrive(self, ids: Iterable[str] | None = None) -> int:
-        """Requeues the dead letters with these ids, or all of them, as if they were new. Returns their number."""
-        return self._portal.run(self._dead.redrive(None if ids is None else [*several(ids, "ids")]))
-
-
-class Queue(Scheduling, Moving):
+class Queue(Administering, Scheduling, Moving):
     """A message queue; see `mufakat.Queue`."""
 
     def __init__(self, portal: Portal, queue: mufakat.Queue) -> None:
@@ -368,14 +355,6 @@ class Queue(Scheduling, Moving):
         """Registers a function as a worker of this queue. `Client.run` calls it in a thread for each message."""
         make = self._queue.worker(type=type, retry=retry, concurrency=concurrency)
         return make if function is None else make(function)
-
-    def configure(self, **settings: Any) -> None:
-        """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`."""
-        self._portal.run(self._queue.configure(**settings))
-
-    def stats(self) -> dict[str, Any]:
-        """Returns the statistics of the queue: `ready`, `in_flight`, `delayed`, `dead` and more."""
-        return self._portal.run(self._queue.stats())
 
 
 class Client:

@@ -1,0 +1,42 @@
+"""The settings, statistics and dead letters of `mufakat.sync.Queue`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any
+
+import mufakat
+from mufakat._arguments import several
+from mufakat._threads import Portal
+from mufakat.queue_admin import DeadLetter
+
+
+class DeadLetters:
+    """The dead letters of one queue; see `mufakat.DeadLetters`."""
+
+    def __init__(self, portal: Portal, dead: mufakat.DeadLetters) -> None:
+        self._portal = portal
+        self._dead = dead
+
+    def list(self, limit: int = 100, *, after: str = "", contains: str = "") -> list[DeadLetter]:
+        """Returns dead letters, oldest first. `after` is an id to start after; `contains` filters by payload text."""
+        return self._portal.run(self._dead.list(limit, after=after, contains=contains))
+
+    def redrive(self, ids: Iterable[str] | None = None) -> int:
+        """Requeues the dead letters with these ids, or all of them, as if they were new. Returns their number."""
+        return self._portal.run(self._dead.redrive(None if ids is None else [*several(ids, "ids")]))
+
+
+class Administering:
+    """Mixin for `mufakat.sync.Queue`. The methods of `mufakat.Queue` describe the arguments."""
+
+    _portal: Portal
+    _queue: mufakat.Queue
+
+    def configure(self, **settings: Any) -> None:
+        """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`."""
+        self._portal.run(self._queue.configure(**settings))
+
+    def stats(self) -> dict[str, Any]:
+        """Returns the statistics of the queue: `ready`, `in_flight`, `delayed`, `dead` and more."""
+        return self._portal.run(self._queue.stats())
