@@ -1,14 +1,17 @@
 """Tests `mufakat queue run`, which runs a command for each message and must not lose messages."""
 
 import asyncio
+import os
 import signal
 import subprocess
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 
 import msgspec
 import pytest
 
 import mufakat.sync
-from tests.helpers import eventually
+from tests.helpers import WITHIN_SECONDS, eventually
 from tests.library.adapters import MUFAKAT
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, given, scripted
 
@@ -32,7 +35,9 @@ def test_a_command_is_run_for_each_message(node, key):
         assert (1, 1) == (stats["acknowledged_total"], stats["delayed"] + stats["ready"])
 
 
-@pytest.mark.parametrize("told", [signal.SIGTERM, pytest.param(signal.SIGINT, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize(
+    "told", [signal.SIGTERM, signal.SIGHUP, pytest.param(signal.SIGINT, marks=pytest.mark.nightly)]
+)
 def test_signalled_worker_requeues_its_message(node, key, told):
     """The message is requeued immediately, and the children of the command are ended too."""
     with mufakat.sync.connect(node) as mk:
@@ -74,3 +79,62 @@ async def test_command_continues_if_the_delivering_node_disconnects(tmp_path):
 
         assert b"done\n" == await worker.stdout.read()
         assert (0, 1) == (await worker.wait(), len(node.of("queue.ack")))
+
+
+@asynccontextmanager
+async def worker_of(node: str, *arguments: str) -> AsyncIterator[asyncio.subprocess.Process]:
+    """Runs `queue run` in its own process group, and kills it at the end."""
+    process = await asyncio.create_subprocess_exec(
+        MUFAKAT, "queue", "run", "--node", node, *arguments,
+        stdout=subprocess.PIPE, stderr=subprocess.PIPE, process_group=0,
+    )  # fmt: skip
+    try:
+        async with asyncio.timeout(WITHIN_SECONDS):
+            yield process
+    finally:
+        with suppress(ProcessLookupError):
+            process.kill()
+        await process.wait()
+
+
+async def test_commands_and_their_children_end_with_a_killed_worker(node, other, key):
+    await other.queue(key).send_many(["a", "a"])
+    async with worker_of(node, "--concurrency", "2", key, "--", "sh", "-c", "sleep 100 & cat; wait") as worker:
+        assert b"a\na\n" == await worker.stdout.readexactly(4)
+
+        os.killpg(worker.pid, signal.SIGKILL)
+
+        # A surviving process would keep the pipe open.
+        assert b"" == await worker.stdout.read()
+
+
+@pytest.mark.long
+async def test_killed_guard_ends_only_its_own_command(node, other, key):
+    queue = other.queue(key)
+    await queue.configure(max_deliveries=1)
+    script = 'read -r name; trap "echo $name stopped; exit" TERM; sleep 100 & echo $PPID; wait'
+    async with worker_of(node, "--concurrency", "2", key, "--", "sh", "-c", script) as worker:
+        await queue.send("first")
+        guard = int(await worker.stdout.readline())
+        await queue.send("second")
+        await worker.stdout.readline()
+
+        os.kill(guard, signal.SIGKILL)
+
+        await eventually(queue.dead.list)
+        worker.terminate()
+        assert b"second stopped\n" == await worker.stdout.read()
+
+
+@pytest.mark.long
+async def test_worker_exits_if_its_command_cannot_be_executed(node, other, key, tmp_path):
+    script = tmp_path / "job"
+    script.write_text("#!/no/such/interpreter\n")
+    script.chmod(0o755)
+    await other.queue(key).send_many([1, 2, 3])
+
+    async with worker_of(node, key, "--", str(script)) as worker:
+        assert b"job: No such file or directory" in await worker.stderr.read()
+        assert 1 == await worker.wait()
+
+    assert 1 == (await other.queue(key).stats())["delivered_total"]

@@ -13,7 +13,10 @@ so it keeps running even if the whole group of `lock run` gets a signal. The gua
 
 Each line on the socket is a word and a number. The guard receives `held SECONDS` (the time left on the lock),
 `signal NUMBER` (send this signal to the command) and `remaining NUMBER` (send it to processes that outlive the
-command). The guard sends `started PID` and `expired 0`. It exits with the exit code of the command.
+command). The guard sends `started PID`, `expired 0`, `failed ERRNO` (the command could not be executed) and
+`signalled NUMBER` (this signal ended the command). It exits with the exit code of the command.
+
+`mufakat queue run` starts one guard per message. The message's visibility timeout then has the role of the lock.
 
 This file runs as a script with `python -S`, so it imports only the standard library.
 """
@@ -21,10 +24,9 @@ This file runs as a script with `python -S`, so it imports only the standard lib
 import os
 import select
 import signal
-import subprocess
 import sys
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from typing import NoReturn
 
@@ -72,6 +74,9 @@ def _processes_by_proc() -> list[tuple[int, int, int]]:
 
 def _processes_by_ps() -> list[tuple[int, int, int]]:
     """Like `_processes_by_proc`, for systems without /proc."""
+    # Imported late, because `queue run` waits for the guard's imports once per message.
+    import subprocess
+
     words = ["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat="]
     with subprocess.Popen(words, stdout=subprocess.PIPE, text=True) as ps:
         rows = [line.split() for line in ps.communicate()[0].splitlines()]
@@ -128,7 +133,7 @@ def _is_in_group(pid: int, group: int) -> bool:
         return False
 
 
-def _execute(words: Sequence[str], permission: int) -> NoReturn:
+def _execute(words: Sequence[str], permission: int, report: Callable[[str, int], None]) -> NoReturn:
     """Runs in the forked child: waits for a byte on the pipe `permission`, and then executes the command."""
     code = NOT_EXECUTABLE
     try:
@@ -141,6 +146,7 @@ def _execute(words: Sequence[str], permission: int) -> NoReturn:
             os.execvp(words[0], list(words))
     except (OSError, ValueError) as error:
         code = NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_EXECUTABLE
+        report("failed", getattr(error, "errno", 0))
         # Ignore SIGTTOU. Otherwise, printing from a background process group could suspend this process.
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)
         print(f"{words[0]}: {getattr(error, 'strerror', error)}", file=sys.stderr, flush=True)
@@ -190,6 +196,8 @@ class Guard:
             # Kill the command by its id, because the process table may not list it (a chroot with an empty /proc).
             _signal_all({self._pid}, signal.SIGKILL)
             self._wait(POLL_SECONDS)
+        if self._code < 0:
+            self._report("signalled", -self._code)
         return self._code if self._code >= 0 else 128 - self._code
 
     def _start(self, words: Sequence[str]) -> None:
@@ -203,7 +211,7 @@ class Guard:
         self._pid = os.fork()
         if not self._pid:
             os.close(writer)
-            _execute(words, permission)
+            _execute(words, permission, self._report)
         self._group = self._pid if self._leads_a_group else os.getpgrp()
         if self._leads_a_group:
             with suppress(ProcessLookupError):

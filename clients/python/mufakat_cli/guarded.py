@@ -1,6 +1,6 @@
-"""Starts and controls the *guard*, a child process that runs the command of `mufakat lock run`.
+"""Starts and controls the *guard*, a child process that runs a command of `lock run` or `queue run`.
 
-The guard stops the command when the lock expires or this process dies. The module `guard` describes the protocol.
+The guard stops the command when its time is up or this process dies. The module `guard` describes the protocol.
 """
 
 import asyncio
@@ -8,16 +8,29 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing, suppress
+from dataclasses import dataclass
 
-from mufakat import Held
-from mufakat.locks import lost_error
 from mufakat_cli import guard
 
-#: The guard gets regular updates of the time left on the lock. With 8 s left, the next update follows after 2 s.
+#: The guard gets regular updates of the time left. With 8 s left, the next update follows after 2 s.
 REFRESH_FRACTION = 1 / 4
 REFRESH_SECONDS_MIN = 0.01
+
+
+@dataclass(frozen=True, slots=True)
+class Exit:
+    """How a command ended."""
+
+    #: The exit code, as a shell reports it.
+    code: int
+    #: The signal that ended the command, or 0.
+    signal: int
+    #: The system's error number if the command could not be started, or 0.
+    errno: int
+    #: True if the guard stopped the command because its time was up.
+    has_expired: bool
 
 
 class Guarded:
@@ -26,9 +39,14 @@ class Guarded:
     Args:
         leads_a_group: the command gets a new process group. Otherwise it joins the group of this process.
         grace_s: time between SIGTERM and SIGKILL.
+        has_siblings: this process also runs other commands. Requires `leads_a_group`.
     """
 
-    def __init__(self, words: Sequence[str], *, leads_a_group: bool, grace_s: float) -> None:
+    def __init__(
+        self, words: Sequence[str], *, leads_a_group: bool, grace_s: float, has_siblings: bool = False
+    ) -> None:
+        assert leads_a_group or not has_siblings
+        self._has_siblings = has_siblings
         self._words = words
         self._leads_a_group = leads_a_group
         self._grace_s = grace_s
@@ -49,57 +67,75 @@ class Guarded:
         """Sends SIGTERM to the processes that outlive the command. Does nothing while the command runs."""
         self._send("remaining", int(signal.SIGTERM))
 
-    async def run(self, held: Held) -> int:
-        """Runs the command and returns its exit code. If this task is cancelled, the command is stopped first.
+    async def run(
+        self, time_left_s: Callable[[], float], environ: Mapping[str, str], *, stdin: bytes | None = None
+    ) -> Exit:
+        """Runs the command. If this task is cancelled, the command is stopped first.
 
-        Raises:
-            LockLost: the guard ended the command because the lock expired.
+        Args:
+            time_left_s: returns how long the command may still run if the guard gets no further update.
+            environ: additional environment variables.
+            stdin: the input of the command. With None, the command inherits standard input.
         """
-        guard.adopt_orphans()
-        # Never kill existing children. They were inherited from a shell that started this process by `exec`.
-        spared = guard.descendants()
+        spared: set[int] = set()
+        if not self._has_siblings:
+            guard.adopt_orphans()
+            # Never kill existing children. They were inherited from a shell that started this process by `exec`.
+            spared = guard.descendants()
         with closing(self._channel):
-            process = await self._start(held)
+            process = await self._start(time_left_s(), environ, has_input=stdin is not None)
+            exiting = asyncio.create_task(process.communicate(stdin))
             try:
-                await self._refresh_until_exit(process, held)
+                while process.returncode is None:
+                    self._send("held", left_s := time_left_s())
+                    await asyncio.wait({exiting}, timeout=max(left_s * REFRESH_FRACTION, REFRESH_SECONDS_MIN))
             except asyncio.CancelledError:
                 self._send("held", 0)
                 await process.wait()
                 raise
             finally:
+                exiting.cancel()
                 reports = self._reports()
                 if process.returncode is not None and process.returncode < 0 and b"started" in reports:
-                    # The guard itself was killed, so kill the command and its descendants from here.
-                    pid = int(reports[b"started"])
-                    guard.kill_descendants({pid}, group=pid if self._leads_a_group else 0, spared=spared)
-        if b"expired" in reports:
-            raise lost_error(held.key)
-        code = await process.wait()
-        return code if code >= 0 else 128 - code
+                    self._kill_unguarded(int(reports[b"started"]), spared)
+        code = process.returncode
+        return Exit(
+            code=code if code >= 0 else 128 - code,
+            signal=int(reports.get(b"signalled", max(-code, 0))),
+            errno=int(reports.get(b"failed", 0)),
+            has_expired=b"expired" in reports,
+        )
 
-    async def _start(self, held: Held) -> asyncio.subprocess.Process:
+    def _kill_unguarded(self, pid: int, spared: set[int]) -> None:
+        """Kills the command and its descendants after the guard itself was killed."""
+        if self._has_siblings:
+            # Only the process group shows which processes belong to this command.
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(pid, signal.SIGKILL)
+        else:
+            guard.kill_descendants({pid}, group=pid if self._leads_a_group else 0, spared=spared)
+
+    async def _start(
+        self, left_s: float, environ: Mapping[str, str], *, has_input: bool
+    ) -> asyncio.subprocess.Process:
         channel = self._guard_end.fileno()
-        settings = (channel, os.getpid(), self._leads_a_group, held.expires_in, self._grace_s)
+        settings = (channel, os.getpid(), self._leads_a_group, left_s, self._grace_s)
         # Block SIGINT while the guard starts. The guard inherits the signal mask and unblocks SIGINT when ready.
-        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
             return await asyncio.create_subprocess_exec(
                 *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *self._words),
-                env={**os.environ, "MUFAKAT_LOCK_TOKEN": str(held.token)},
+                env={**os.environ, **environ},
+                stdin=asyncio.subprocess.PIPE if has_input else None,
                 pass_fds=(channel,),
                 # With None, the guard starts in our process group, so the command inherits that group. To join it
                 # later, the command would need the group's id, which may be invisible inside a PID namespace.
                 process_group=0 if self._leads_a_group else None,
             )
         finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
+            # Do not restore the previous mask: it blocks SIGINT if another guard was starting at the same time.
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
             self._guard_end.close()
-
-    async def _refresh_until_exit(self, process: asyncio.subprocess.Process, held: Held) -> None:
-        exiting = asyncio.create_task(process.wait())
-        while not exiting.done():
-            self._send("held", held.expires_in)
-            await asyncio.wait({exiting}, timeout=max(held.expires_in * REFRESH_FRACTION, REFRESH_SECONDS_MIN))
 
     def _send(self, word: str, number: float) -> None:
         # The guard may have exited.

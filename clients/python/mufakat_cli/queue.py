@@ -184,7 +184,7 @@ def run_command(
         is_there = os.path.dirname(words[0]) and os.path.exists(words[0])
         raise click.UsageError(f"`{words[0]}` cannot be run." if is_there else f"There is no command `{words[0]}`.")
     # Imported late, so that `--help` stays fast.
-    from mufakat_cli.running import Worker
+    from mufakat_cli.queue_worker import Worker
 
     sys.exit(cluster.run(lambda client: Worker(words, concurrency, idle).run(client, queue)))
 
