@@ -11,7 +11,7 @@ import pytest
 
 import mufakat
 import mufakat.sync
-from mufakat import _subscription, messages
+from mufakat import _consumer, _subscription
 from tests.helpers import eventually
 from tests.library.scripted import (
     NO_LEADER,
@@ -279,7 +279,7 @@ async def test_huge_number_in_a_payload_does_not_break_the_connection(text, valu
 @pytest.mark.parametrize("kind", ["asyncio", "sync"])
 async def test_loop_that_never_settles_messages_gets_a_warning(kind, monkeypatch, caplog):
     """Regression: the loop hung silently forever."""
-    monkeypatch.setattr(messages, "FORGOTTEN_SECONDS", 0.1)
+    monkeypatch.setattr(_consumer, "FORGOTTEN_SECONDS", 0.1)
 
     async def read() -> None:
         async for message in client.queue("q").consume():

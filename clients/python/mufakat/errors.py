@@ -12,7 +12,8 @@
     ├── Overloaded         not executed, because of load or a limit: send less, or free some space
     └── Refused            not executed, because the request is invalid or not allowed: correct it
 
-The class of an error always shows whether the request may have been executed.
+The class of an error always shows whether the request may have been executed. One exception prevents repeated
+work: the client keeps retrying a `nack`, a `reject`, and an `ack` without follow-up messages; see `Message.ack`.
 """
 
 from __future__ import annotations
