@@ -14,6 +14,7 @@ import mufakat.sync
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.library.adapters import MUFAKAT
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, given, scripted
+from tests.library.test_queue_settings import due_in_s
 
 
 def test_a_command_is_run_for_each_message(node, key):
@@ -138,3 +139,44 @@ async def test_worker_exits_if_its_command_cannot_be_executed(node, other, key, 
         assert 1 == await worker.wait()
 
     assert 1 == (await other.queue(key).stats())["delivered_total"]
+
+
+@pytest.mark.parametrize(
+    ("script", "failure"), [("exit 3", "exit code 3"), pytest.param("kill -9 $$", "signal 9", marks=pytest.mark.long)]
+)
+async def test_last_attempt_is_reported_and_stores_its_reason(node, other, key, script, failure):
+    queue = other.queue(key)
+    await queue.configure(max_deliveries=1)
+    sent = await queue.send(1)
+
+    async with worker_of(node, key, "--", "sh", "-c", script) as worker:
+        line = (await worker.stderr.readline()).decode()
+
+    assert f"Message {sent} failed with {failure}. That was its last attempt, so it is now a dead letter.\n" == line
+    assert [f"the command failed with {failure}"] == [each.reason for each in await queue.dead.list()]
+
+
+async def test_worker_can_follow_the_backoff_of_the_queue(node, other, key):
+    await other.queue(key).configure(retry_delay=200)
+    await other.queue(key).send(1)
+
+    async with worker_of(node, "--follow-queue", key, "--", "false") as worker:
+        assert b"redelivered after the queue's retry delay" in await worker.stderr.readline()
+
+    assert 100 < await due_in_s(other.queue(key), "delayed")
+
+
+@pytest.mark.long
+async def test_command_of_a_suspended_worker_is_stopped_and_not_acknowledged(node, other, key):
+    queue = other.queue(key)
+    await queue.configure(visibility=3, max_deliveries=1)
+    await queue.send("begun")
+    script = "trap 'echo stopped; exit 0' TERM; sleep 100 & cat; wait"
+    async with worker_of(node, "--follow-queue", key, "--", "sh", "-c", script) as worker:
+        assert b"begun\n" == await worker.stdout.readline()
+
+        worker.send_signal(signal.SIGSTOP)
+
+        assert b"stopped\n" == await worker.stdout.readline()
+        worker.send_signal(signal.SIGCONT)
+        await eventually(queue.dead.list)

@@ -19,7 +19,7 @@ WITH_ASYNCIO = {
     "Client": {"calls", "see_through"},
     "Lock": {"for_leading"},
     "Held": {"guard", "on_closed", "on_lost"},
-    "Message": {"end_by", "on_entered", "on_lost"},
+    "Message": {"end_by", "on_entered", "on_lost", "renew"},
 }
 
 SHARED = ("Client", "Lock", "Held", "Queue", "Message", "DeadLetters", "Cache")

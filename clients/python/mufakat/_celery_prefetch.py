@@ -75,7 +75,7 @@ class Poll(NamedTuple):
 class Prefetcher:
     """Fetches messages from the queues of one channel. Calls `notify` whenever a request finishes."""
 
-    def __init__(self, site: sync.Client, visibility: float, notify: Callable[[], None]) -> None:
+    def __init__(self, site: sync.Client, visibility: float | None, notify: Callable[[], None]) -> None:
         self._site = site
         self._visibility = visibility
         self._notify = notify
@@ -161,5 +161,6 @@ class Prefetcher:
 
     def _consumer(self, queue: str, client: mufakat.Client) -> Consumer:
         if queue not in self._consumers or self._consumers[queue].calls is not client.calls:
-            self._consumers[queue] = Consumer(client, queue, seconds(self._visibility, "visibility", above=True), 0)
+            visibility = None if self._visibility is None else seconds(self._visibility, "visibility", above=True)
+            self._consumers[queue] = Consumer(client, queue, visibility, 0)
         return self._consumers[queue]

@@ -8,6 +8,7 @@ import sys
 from collections import deque
 from collections.abc import Mapping
 from functools import partial
+from math import inf
 from typing import Any
 from weakref import WeakSet
 
@@ -17,12 +18,16 @@ from mufakat._calls import Calls
 from mufakat._client_base import ClientBase, Holder
 from mufakat._isolation import Isolation
 from mufakat._link import deliveries_in
-from mufakat._message import Message
+from mufakat._message import RETRY, Message
 from mufakat._subscription import Subscription
 from mufakat._values import as_type
+from mufakat.backoff import Backoff
 
 #: Fraction of the visibility timeout after which a message is extended.
 EXTENDED_SHARE = 1 / 3
+#: A delivery does not report the queue's visibility timeout, but an extension does. So a consumer that follows the
+#: queue extends each message within this time, and checks at this interval whether further extensions are due.
+FOLLOW_SECONDS = 0.1
 #: Maximum number of concurrent extensions. It is high, so that thousands of messages are extended in time.
 EXTENDED_MAX = 500
 #: Warn after `Consumer.next` has blocked this long because the program has not settled its earlier messages.
@@ -32,9 +37,16 @@ logger: logging.Logger = logging.getLogger("mufakat")
 
 
 class Consumer(Holder):
-    """One subscription to a queue, and the messages that it has delivered."""
+    """One subscription to a queue, and the messages that it has delivered.
 
-    def __init__(self, client: ClientBase, queue: str, visibility: float, concurrency: int) -> None:
+    If `visibility` or `retry` is None, the queue's setting applies.
+    """
+
+    def __init__(
+        self, client: ClientBase, queue: str, visibility: float | None, concurrency: int,
+        retry: Backoff | None = RETRY,
+    ) -> None:  # fmt: skip
+        self.retry = retry
         self.client = client
         #: Sends requests. The client replaces its `calls` in a new event loop or after a fork; this is the original.
         self.calls: Calls = client.calls
@@ -101,7 +113,7 @@ class Consumer(Holder):
         """Waits until the suspect can run alone. Returns False if it was cancelled or requeued in the meantime."""
         self.is_nested = False
         try:
-            await self.isolation.prepare(suspect, partial(suspect.extend, self.visibility))
+            await self.isolation.prepare(suspect, suspect.renew)
         except BaseException:
             self._return(suspect)
             raise
@@ -239,9 +251,12 @@ class Consumer(Holder):
         return message
 
     def _extend_later(self) -> None:
-        self._timer = self._loop.call_later(self.visibility * EXTENDED_SHARE, self._extend_all)
+        if self.visibility is None:
+            self._timer = self._loop.call_later(FOLLOW_SECONDS, partial(self._extend_all, only_due=True))
+        else:
+            self._timer = self._loop.call_later(self.visibility * EXTENDED_SHARE, self._extend_all)
 
-    def _extend_all(self) -> None:
+    def _extend_all(self, *, only_due: bool = False) -> None:
         """Extends the visibility timeout of all buffered messages and all messages in progress."""
         self._end_timer()
         if self.calls.nodes.is_closed:
@@ -249,8 +264,11 @@ class Consumer(Holder):
         if not self._is_awaited:
             self._waiting.extend(map(self._receive, self._subscription.drain()))
         kept = [each for each in (*self.working, *self._waiting) if each.is_held]
-        if kept:
-            self.client.background.start(self._extend(kept), f"mufakat extends messages of {self._queue!r}")
+        now_s = self._loop.time()
+        if due := [each for each in kept if not only_due or each.renew_at_s <= now_s]:
+            for each in due:
+                each.renew_at_s = inf
+            self.client.background.start(self._extend(due), f"mufakat extends messages of {self._queue!r}")
         if kept or (self._takes_more and not self._is_awaited):
             # Keep the timer running. Messages that arrive while the program is busy must be extended, too.
             self._extend_later()
@@ -274,10 +292,17 @@ class Consumer(Holder):
         errors: list[BaseException] = []
         for first in range(0, len(messages), EXTENDED_MAX):
             batch = (each for each in messages[first : first + EXTENDED_MAX] if each.is_held)
-            ends = await asyncio.gather(*(each.extend(self.visibility) for each in batch), return_exceptions=True)
+            ends = await asyncio.gather(*(self._renew(each) for each in batch), return_exceptions=True)
             errors += filter(None, ends)
         if errors:
             raise errors[0]
+
+    async def _renew(self, message: Message[Any]) -> None:
+        began_s = self._loop.time()
+        try:
+            await message.renew()
+        finally:
+            message.renew_at_s = began_s + (message.visibility or 0.0) * EXTENDED_SHARE
 
 
 def _convert_payload(message: Message[Any], kind: Any) -> str | None:

@@ -23,6 +23,7 @@ from contextvars import ContextVar
 from typing import Any, Protocol, TypeVar
 from weakref import WeakKeyDictionary, WeakSet, ref
 
+from mufakat._last_attempt import LastAttempt
 from mufakat.errors import MufakatError
 
 #: Each of the two waits lasts at most this time multiplied by the suspect's delivery count. The limit grows so that a
@@ -74,6 +75,7 @@ class Isolation:
 
     def __init__(self) -> None:
         self.members: WeakKeyDictionary[Member, None] = WeakKeyDictionary()
+        self.last_attempt = LastAttempt()
         #: Tasks that are requeueing messages.
         self.returning: WeakSet[asyncio.Task[Any]] = WeakSet()
         #: One timeout for each consumer that is waiting for messages. A new suspect makes them expire at once.
@@ -94,6 +96,11 @@ class Isolation:
             return False
         # A suspect that was just delivered counts as running, because its `with` block is about to start.
         return _is_running(suspect) or age_s < POLL_SECONDS
+
+    def is_alone(self, message: Work) -> bool:
+        """Returns True if the application has no other unsettled message."""
+        working = (each for member in self.members for each in member.working)
+        return all(each is message or each.has_ended or each.lost for each in working)
 
     def enter(self, message: Work) -> None:
         """Marks the current task or thread as the handler of the message, until the message ends."""

@@ -19,11 +19,13 @@ from mufakat.errors import OutcomeUnknown, Overloaded, Refused, Unavailable
 
 #: Leaving a `with` block waits at most this long for the ack or nack. A slower request continues in the background.
 END_SECONDS = 2.0
+#: The visibility timeout of a queue whose settings are unchanged.
+VISIBILITY_SECONDS = 30.0
 #: Delay before a message is redelivered after its handler failed.
 RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
 #: Request fields that nodes of older releases reject. `unseen` tells the node not to count a delivery as an attempt.
 #: `consumed` ties a message to this connection: if the process dies, it is requeued before its visibility timeout.
-LATER_FIELDS = frozenset({"unseen", "consumed", "reason"})
+LATER_FIELDS = frozenset({"unseen", "consumed", "reason", "last_attempt"})
 #: Maximum length of a failure reason, in characters.
 REASON_MAX = 1_000
 
@@ -60,7 +62,8 @@ class Receiver(Protocol):
     client: ClientBase
     isolation: Isolation
     is_subscribed: bool
-    visibility: float
+    visibility: float | None
+    retry: Backoff | None
 
     def on_ended(self) -> None: ...
 
@@ -93,6 +96,12 @@ class Message(Generic[Payload]):
         self._lost = False
         #: True while the consumer extends the message and counts it towards its concurrency.
         self.is_held: bool = True
+        #: The visibility timeout. If the queue's setting applies, it is None until the first extension.
+        self.visibility: float | None = consumer.visibility
+        #: The event loop time of the next extension. Used only if the queue's visibility timeout applies.
+        self.renew_at_s: float = 0.0
+        #: The state that the cluster reported after a nack, such as `delayed` or `dead`. Empty if unknown.
+        self.state_after_nack: str = ""
         #: The latest request to settle the message.
         self._settling: Settling | None = None
         self._body: Body | None = None
@@ -128,7 +137,8 @@ class Message(Generic[Payload]):
         return await self._end("queue.ack", {"then": drafts} if drafts else {})
 
     async def nack(self, delay: float = 0.0, *, reason: str | None = None) -> bool:
-        """Requeues the message for redelivery after `delay` seconds. `reason` is stored for operators."""
+        """Requeues the message for redelivery after `delay` seconds. With 0, the queue's `retry_delay` applies.
+        `reason` is stored for operators."""
         return await self._end("queue.nack", {"delay": seconds(delay, "delay"), **_reason_field(reason)})
 
     async def give_back(self) -> bool:
@@ -174,7 +184,10 @@ class Message(Generic[Payload]):
         await self._consumer.client.see_through(end, END_SECONDS)
 
     async def _fail(self, reason: str) -> bool:
-        return await self.nack(RETRY.delay(self.delivery), reason=reason)
+        retry = self._consumer.retry
+        if retry is not None and retry.is_last(self.delivery):
+            return await self.reject(reason=reason)
+        return await self.nack(0.0 if retry is None else retry.delay(self.delivery), reason=reason)
 
     def __del__(self) -> None:
         if self.is_held:
@@ -207,7 +220,7 @@ class Message(Generic[Payload]):
         except (asyncio.CancelledError, Unavailable, Overloaded, OutcomeUnknown) as error:
             if then and isinstance(error, Unavailable | Overloaded):
                 self._has_ended, settling.obstacle = False, reason_of(error)
-                asyncio.get_running_loop().call_later(self._consumer.visibility, self._give_up, settling)
+                asyncio.get_running_loop().call_later(self.visibility or VISIBILITY_SECONDS, self._give_up, settling)
             else:
                 # Retry in the background. Otherwise another consumer would repeat the work.
                 retrying = _ask_compatibly(client.calls.ask_until_answered, operation, body)
@@ -222,6 +235,7 @@ class Message(Generic[Payload]):
                 self._release()
         if "warning" in answer:
             logger.warning("follow-up messages of %r: %s", self, answer["warning"])
+        self.state_after_nack = answer.get("state", "")
         settling.has_failed = not answer["ok"]
         return not settling.has_failed
 
@@ -232,12 +246,23 @@ class Message(Generic[Payload]):
 
     async def extend(self, visibility: float) -> None:
         """Hides the message for another `visibility` seconds. Consumers call this automatically."""
-        body = {"msg_id": self.id, "receipt": self._receipt, "visibility": seconds(visibility, "visibility")}
+        await self._extend({"visibility": seconds(visibility, "visibility")})
+
+    async def renew(self, *, last_attempt: bool | None = None) -> None:
+        """Restarts the consumer's visibility timeout. `_last_attempt` explains the argument."""
+        fields = {"visibility": self._consumer.visibility, "last_attempt": last_attempt}
+        answer = await self._extend({name: value for name, value in fields.items() if value is not None})
+        if "expires_in_s" in answer:
+            self.visibility = float(answer["expires_in_s"])
+
+    async def _extend(self, fields: Mapping[str, Any]) -> dict[str, Any]:
+        body = {"msg_id": self.id, "receipt": self._receipt, **fields}
         if self._consumer.is_subscribed:
             body["consumed"] = True
         answer = await _ask_compatibly(partial(self._consumer.client.calls.ask, changes=False), "queue.extend", body)
         if not answer["ok"]:
             self.on_lost()
+        return answer
 
     def on_lost(self, *, is_closed: bool = False) -> None:
         """Stops the handler, because the message was cancelled or requeued, or because the client was closed."""

@@ -279,7 +279,9 @@ class Transport(virtual.Transport):
         # Move the token into `password`, because kombu and Celery print all other attributes of a connection.
         client.hostname, client.password = self._address, self._token or None
         client.transport_options = {name: value for name, value in more.items() if name != "token"}
-        self.visibility: float = float(more.get("visibility_timeout", VISIBILITY_SECONDS))
+        visibility = more.get("visibility_timeout", VISIBILITY_SECONDS)
+        #: With None, the setting of each queue applies.
+        self.visibility: float | None = None if visibility is None else float(visibility)
         self.prefix: str = more.get("name_prefix", "")
         #: Unacknowledged messages by delivery tag.
         self.taken: dict[str, Taken] = {}

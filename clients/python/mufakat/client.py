@@ -7,8 +7,10 @@ import os
 from collections.abc import Sequence
 
 from mufakat._client_base import TIMEOUT_SECONDS, ClientBase
+from mufakat.backoff import Backoff
 from mufakat.caches import Cache
 from mufakat.locks import Lock
+from mufakat.messages import RETRY
 from mufakat.queues import Queue
 
 
@@ -67,14 +69,16 @@ class Client(ClientBase):
             raise ValueError("`locks` requires at least one key.")
         return Lock(self, *keys, ttl=ttl, wait=wait, shared=shared)
 
-    def queue(self, name: str, *, visibility: float = 30.0) -> Queue:
+    def queue(self, name: str, *, visibility: float | None = 30.0, retry: Backoff | None = RETRY) -> Queue:
         """Returns the queue with this name.
 
         Args:
             visibility: seconds after which a received message is redelivered if this process dies. The timeout is
-                extended automatically while the process works on the message.
+                extended automatically while the process works on the message. With None, the queue's setting applies.
+            retry: the redelivery delays and the maximum number of attempts, for workers and `with message` blocks.
+                With None, the queue's settings apply.
         """
-        return Queue(self, name, visibility=visibility)
+        return Queue(self, name, visibility=visibility, retry=retry)
 
     def cache(self, *, prefix: str = "") -> Cache:
         """Returns the cache. `prefix` is prepended to every key."""

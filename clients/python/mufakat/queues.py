@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from contextlib import suppress
 from contextvars import copy_context
 from datetime import UTC, datetime
 from functools import partial
@@ -22,6 +23,7 @@ from mufakat._tasks import is_stopped_by
 from mufakat._threads import Threads
 from mufakat._values import BATCH_MAX, batches
 from mufakat.backoff import Backoff
+from mufakat.errors import MufakatError
 from mufakat.messages import END_SECONDS, RETRY, Consumer, Draft, Message, Payload, reason_of
 from mufakat.moves import Moving
 from mufakat.queue_admin import PAGE_MAX as PAGE_MAX
@@ -46,11 +48,14 @@ class Queue(Administering, Scheduling, Moving):
         dead: the dead letters, which are messages that were rejected or failed too often.
     """
 
-    def __init__(self, client: ClientBase, name: str, *, visibility: float) -> None:
+    def __init__(
+        self, client: ClientBase, name: str, *, visibility: float | None, retry: Backoff | None = RETRY
+    ) -> None:
         self.name: str = text(name, "name")
         self.dead: DeadLetters = DeadLetters(client, name)
         self.client = client
-        self._visibility = seconds(visibility, "visibility", above=True)
+        self._visibility = None if visibility is None else seconds(visibility, "visibility", above=True)
+        self._retry = _retry_of(retry)
         self._taking: Consumer | None = None
 
     async def send(
@@ -173,7 +178,7 @@ class Queue(Administering, Scheduling, Moving):
         return self._consume(type, concurrency_of(concurrency))
 
     async def _consume(self, type: Any, concurrency: int) -> AsyncGenerator[Message[Any], None]:
-        consumer = Consumer(self.client, self.name, self._visibility, concurrency)
+        consumer = Consumer(self.client, self.name, self._visibility, concurrency, self._retry)
         try:
             while True:
                 yield await consumer.next(type)
@@ -212,7 +217,7 @@ class Queue(Administering, Scheduling, Moving):
         """Like `take`, but returns up to `count` messages as soon as at least one is available."""
         wait = seconds(wait, "wait")
         if self._taking is None or self._taking.calls is not self.client.calls:
-            self._taking = Consumer(self.client, self.name, self._visibility, 0)
+            self._taking = Consumer(self.client, self.name, self._visibility, 0, self._retry)
         return await self._taking.take(type, count, wait)
 
     @overload
@@ -220,11 +225,11 @@ class Queue(Administering, Scheduling, Moving):
 
     @overload
     def worker(
-        self, function: None = None, /, *, type: Any = Any, retry: Backoff = RETRY, concurrency: int = 8
+        self, function: None = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
     ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
 
     def worker(
-        self, function: Any = None, /, *, type: Any = Any, retry: Backoff = RETRY, concurrency: int = 8
+        self, function: Any = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
     ) -> Any:
         """Registers a function as a worker of this queue::
 
@@ -237,10 +242,12 @@ class Queue(Administering, Scheduling, Moving):
 
         Args:
             type: the type to convert each payload to.
-            retry: the redelivery delays and the maximum number of attempts, if the function raises.
+            retry: the redelivery delays and the maximum number of attempts. With None, the queue's settings apply.
+                The default is the `retry` of `Client.queue`.
             concurrency: the maximum number of concurrent calls.
         """
         concurrency_of(concurrency)
+        retry = self._retry if retry is RETRY else _retry_of(retry)
 
         def make(function: Callable[Arguments, Any]) -> Worker[Arguments]:
             worker = Worker(self, function, type, retry, concurrency)
@@ -248,6 +255,12 @@ class Queue(Administering, Scheduling, Moving):
             return worker
 
         return make if function is None else make(function)
+
+
+def _retry_of(retry: Backoff | None) -> Backoff | None:
+    if isinstance(retry, int | float | str):
+        raise TypeError(f"`retry` is {retry!r}, but must be None or a backoff such as `Backoff(max_attempts=5)`.")
+    return retry
 
 
 def _option_fields(
@@ -304,14 +317,15 @@ class Worker(Generic[Arguments]):
     """
 
     def __init__(
-        self, queue: Queue, function: Callable[Arguments, Any], type: Any, retry: Backoff, concurrency: int
+        self, queue: Queue, function: Callable[Arguments, Any], type: Any, retry: Backoff | None, concurrency: int
     ) -> None:
         self.queue = queue
         self.__name__: str = getattr(function, "__name__", "worker")
         self.__doc__ = function.__doc__
         self._function = function
         self._type = type
-        self._retry = retry
+        # A nack without a delay uses the backoff of the queue.
+        self._retry = Backoff(first=0.0) if retry is None else retry
         self._concurrency = concurrency
 
     def __call__(self, *args: Arguments.args, **options: Arguments.kwargs) -> Any:
@@ -329,6 +343,7 @@ class Worker(Generic[Arguments]):
         threads = Threads(self._concurrency, self.__name__)
         try:
             async with asyncio.TaskGroup() as group:
+                group.create_task(self._warn_of_lower_limit())
                 async for message in self.queue.consume(type=self._type, concurrency=self._concurrency):
                     group.create_task(self._work(message, threads), name=f"{self.__name__} {message.id}")
         except ExceptionGroup as errors:
@@ -336,6 +351,18 @@ class Worker(Generic[Arguments]):
             raise errors.exceptions[0] from None
         finally:
             threads.close()
+
+    async def _warn_of_lower_limit(self) -> None:
+        if self._retry.max_attempts is None:
+            return
+        # `consume` reports an unreachable cluster or a missing permission.
+        with suppress(MufakatError):
+            limit = (await self.queue.stats())["settings"]["max_deliveries"]
+            if 0 < limit < self._retry.max_attempts:
+                logger.warning(
+                    "%s has max_attempts=%d, but queue %r allows only %d deliveries: raise its `max_deliveries`",
+                    self.__name__, self._retry.max_attempts, self.queue.name, limit,
+                )  # fmt: skip
 
     async def _call(self, payload: Any, threads: Threads) -> None:
         # Widen the type, because the type checker cannot know that the function takes one argument.
@@ -377,18 +404,34 @@ class Worker(Generic[Arguments]):
         return ending.result()
 
     async def _work(self, message: Message[Any], threads: Threads) -> None:
-        async with message:
-            try:
-                await self._call(message.payload, threads)
-            except (Exception, asyncio.CancelledError) as error:
-                if is_stopped_by(error):
+        isolation = self.queue.client.isolation
+        is_last = self._retry.is_last(message.delivery)
+        try:
+            async with message:
+                marks = is_last and (message.is_suspect or isolation.is_alone(message))
+                try:
+                    await isolation.last_attempt.before_start(message, marks=marks)
+                except asyncio.CancelledError:
+                    await self.queue.client.see_through(message.give_back(), END_SECONDS)
                     raise
-                is_last = self._retry.is_last(message.delivery)
-                logger.exception("%s failed on %r%s", self.__name__, message, " for the last time" * is_last)
-                reason = reason_of(error)
-                delay = self._retry.delay(message.delivery)
-                end = message.reject(reason=reason) if is_last else message.nack(delay, reason=reason)
-                await self.queue.client.see_through(end, END_SECONDS)
+                if not message.lost:
+                    await self._attempt(message, threads, is_last=is_last)
+        finally:
+            isolation.last_attempt.after_end(message)
+
+    async def _attempt(self, message: Message[Any], threads: Threads, *, is_last: bool) -> None:
+        try:
+            await self._call(message.payload, threads)
+        except (Exception, asyncio.CancelledError) as error:
+            if is_stopped_by(error):
+                raise
+            logger.exception("%s failed on %r%s", self.__name__, message, " for the last time" * is_last)
+            reason = reason_of(error)
+            delay = self._retry.delay(message.delivery)
+            end = message.reject(reason=reason) if is_last else message.nack(delay, reason=reason)
+            await self.queue.client.see_through(end, END_SECONDS)
+            if message.state_after_nack == "dead":
+                logger.warning("%r has reached the queue's `max_deliveries`, and is now a dead letter", message)
 
 
 def _call(function: Callable[..., Any], payload: Any) -> Any:

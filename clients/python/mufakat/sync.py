@@ -346,11 +346,11 @@ class Queue(Administering, Scheduling, Moving):
 
     @overload
     def worker(
-        self, function: None = None, /, *, type: Any = Any, retry: Backoff = RETRY, concurrency: int = 8
+        self, function: None = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
     ) -> Callable[[Callable[Arguments, Any]], Worker[Arguments]]: ...
 
     def worker(
-        self, function: Any = None, /, *, type: Any = Any, retry: Backoff = RETRY, concurrency: int = 8
+        self, function: Any = None, /, *, type: Any = Any, retry: Backoff | None = RETRY, concurrency: int = 8
     ) -> Any:
         """Registers a function as a worker of this queue. `Client.run` calls it in a thread for each message."""
         make = self._queue.worker(type=type, retry=retry, concurrency=concurrency)
@@ -396,9 +396,9 @@ class Client:
         """Returns several locks that a `with` acquires atomically."""
         return Lock(self._portal, self._client.locks(*keys, ttl=ttl, wait=wait, shared=shared))
 
-    def queue(self, name: str, *, visibility: float = 30.0) -> Queue:
+    def queue(self, name: str, *, visibility: float | None = 30.0, retry: Backoff | None = RETRY) -> Queue:
         """Returns the queue with this name."""
-        return Queue(self._portal, self._client.queue(name, visibility=visibility))
+        return Queue(self._portal, self._client.queue(name, visibility=visibility, retry=retry))
 
     def cache(self, *, prefix: str = "") -> Cache:
         """Returns the cache. `prefix` is prepended to every key."""

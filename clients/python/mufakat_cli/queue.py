@@ -170,9 +170,10 @@ def receive_command(
 @click.argument("words", metavar="-- COMMAND [ARGS]...", nargs=-1, type=click.UNPROCESSED)
 @click.option("--concurrency", type=click.IntRange(1), default=1, show_default=True, help="Parallel commands.")
 @click.option("--idle", type=Seconds(), help="Exit after this time without work. Default: never.")
+@click.option("--follow-queue", "follows_queue", is_flag=True, help="Use the visibility and retry delays of QUEUE.")
 @with_cluster
 def run_command(
-    cluster: Cluster, queue: str, words: tuple[str, ...], concurrency: int, idle: float | None
+    cluster: Cluster, queue: str, words: tuple[str, ...], concurrency: int, idle: float | None, *, follows_queue: bool
 ) -> None:
     """Run COMMAND for each message of QUEUE.
 
@@ -186,7 +187,8 @@ def run_command(
     # Imported late, so that `--help` stays fast.
     from mufakat_cli.queue_worker import Worker
 
-    sys.exit(cluster.run(lambda client: Worker(words, concurrency, idle).run(client, queue)))
+    worker = Worker(words, concurrency, idle, follows_queue=follows_queue)
+    sys.exit(cluster.run(lambda client: worker.run(client, queue)))
 
 
 @command.command("ack")

@@ -41,9 +41,13 @@ class Worker:
         words: the command and its arguments.
         concurrency: maximum number of commands that run at the same time.
         idle_s: the worker exits after this time without work; None means never.
+        follows_queue: use the queue's visibility timeout and backoff instead of the library's defaults.
     """
 
-    def __init__(self, words: Sequence[str], concurrency: int, idle_s: float | None) -> None:
+    def __init__(self, words: Sequence[str], concurrency: int, idle_s: float | None, *, follows_queue: bool) -> None:
+        self._follows_queue = follows_queue
+        #: The queue's visibility timeout when the worker started.
+        self._queue_visibility_s = 0.0
         self._words = words
         self._concurrency = concurrency
         self._idle_s = idle_s
@@ -64,11 +68,14 @@ class Worker:
             OSError: the command cannot be run.
         """
         self._end_by_signals()
-        work = client.queue(queue)
+        work = client.queue(queue, visibility=None, retry=None) if self._follows_queue else client.queue(queue)
         try:
             async with client:
                 # Fail early on a wrong address, because a request for a message may wait for a long time.
-                if not (await work.stats())["exists"]:
+                stats = await work.stats()
+                if self._follows_queue:
+                    self._queue_visibility_s = float(stats["settings"]["visibility"])
+                if not stats["exists"]:
                     note(f"There is no queue `{queue}` yet; waiting for messages.")
                 async with asyncio.TaskGroup() as group:
                     while (message := await self._next(work)) is not None:
@@ -140,10 +147,10 @@ class Worker:
             if failure:
                 if self._idle_s is not None:
                     self._failed.add(message.id)
-                delay_s = RETRY.delay(message.delivery)
+                delay_s = 0.0 if self._follows_queue else RETRY.delay(message.delivery)
                 # Send the nack in the background, so that its failure does not stop the other commands.
-                await client.see_through(message.nack(delay_s), END_SECONDS)
-                notice = f"Message {message.id} {failure}. It will be redelivered in {seconds(delay_s)}."
+                await client.see_through(message.nack(delay_s, reason=f"the command {failure}"), END_SECONDS)
+                notice = f"Message {message.id} {failure}. {_consequence(message.state_after_nack, delay_s)}"
                 click.echo(visible(notice), err=True)
             else:
                 self._failed.discard(message.id)
@@ -158,7 +165,7 @@ class Worker:
     async def _call(self, message: Message[Any]) -> Exit:
         def time_left_s() -> float:
             # If this process is suspended just before an extension, the message stays hidden only for this time.
-            return 30.0 * (1 - EXTENDED_SHARE)
+            return (message.visibility or self._queue_visibility_s) * (1 - EXTENDED_SHARE)
 
         environ = {"MUFAKAT_MESSAGE": message.id, "MUFAKAT_DELIVERY": str(message.delivery)}
         guarded = Guarded(self._words, leads_a_group=True, grace_s=KILL_SECONDS, has_siblings=True)
@@ -185,3 +192,15 @@ def _failure(ended: Exit) -> str:
     if ended.signal:
         return f"failed with signal {ended.signal}"
     return f"failed with exit code {ended.code}" if ended.code else ""
+
+
+def _consequence(state: str, delay_s: float) -> str:
+    """Describes what happens to a message that has this state after its nack."""
+    when = f"in {seconds(delay_s)}" if delay_s else "after the queue's retry delay"
+    return {
+        "delayed": f"It will be redelivered {when}.",
+        "ready": "It will be redelivered at once.",
+        "dead": "That was its last attempt, so it is now a dead letter.",
+        "expired": "It has expired, and will not be redelivered.",
+        "cancelled": "It was cancelled, and will not be redelivered.",
+    }.get(state, "It will be redelivered if it has attempts left.")
