@@ -51,7 +51,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
-.PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade
+.PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
 .PHONY: base-image release lock clean
 
 help:  ## show this list
@@ -210,6 +210,9 @@ chaos-operator: $(DEV)  ## run random commands on a local cluster for ten minute
 
 chaos-upgrade: $(DEV)  ## restart every node three times and check that no client program is affected: ROUNDS=n SEED=n
 	@$(BIN)/python -m tests.chaos.upgrade --rounds $(or $(ROUNDS),3) $(if $(SEED),--seed $(SEED))
+
+soak: $(DEV)  ## load the queues for twelve minutes, and check memory, throttling and keys: SECONDS=n ONLY=library|sqs
+	@$(BIN)/python -m bench.soak $(if $(SECONDS),--seconds $(SECONDS)) $(if $(ONLY),--only "$(ONLY)")
 
 base-image: $(WHEELS)  ## prepare a base image and wheels for builds where Docker reaches neither the base image nor PyPI
 	@docker/base-image.sh

@@ -51,8 +51,8 @@ def commands(group: str, count: int) -> Iterator[tuple[object, int]]:
             yield Put(key, b"1234567890", "node1"), SIZE_BYTES + 10
 
 
-def resident_bytes() -> int:
-    pages = int(Path("/proc/self/statm").read_text().split()[1])
+def resident_bytes(process: int | str = "self") -> int:
+    pages = int(Path(f"/proc/{process}/statm").read_text().split()[1])
     return pages * os.sysconf("SC_PAGE_SIZE")
 
 
