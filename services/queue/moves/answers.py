@@ -44,12 +44,14 @@ class Move(Struct, kw_only=True):
     to: str | None
     per_second: int | None
     began: Moment
-    #: Number of ready messages at the start of the move.
+    #: Number of ready messages at the start of the move, plus those that have overtaken one of them.
     count: int
     moved: int
     state: MoveState
     #: Why the move failed, if it did.
     trouble: FailureReason | UnsetType = UNSET
+    #: True while a running move waits for a message group whose first message is in flight or delayed.
+    blocked: bool | UnsetType = UNSET
 
 
 class Moves(Answer, kw_only=True):

@@ -5,6 +5,9 @@ leaders propose the same step, it runs only once.
 
 A moved message keeps its id, its `dedup_id` and its own TTL. Its delivery count is reset, and the `message_ttl` of
 the target queue starts from the move. Messages are moved in delivery order, so message groups stay in order.
+
+A move waits for a message group that is blocked by a message in flight. It can take only the head of the queue, so
+it also moves the messages that get ahead of that message group in the meantime.
 """
 
 from collections.abc import Callable
@@ -23,6 +26,9 @@ from mufakat_server.services.queue.replicated.store import QueueStore
 
 Answer = dict[str, Any]
 
+#: From this log version on, a new move waits for blocked message groups. An older move ends when it reaches them.
+WAITING_SINCE = 9
+
 
 def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Move) -> Answer:
     """Starts a move, unless a move from the same queue is running. Creates the target queue if necessary."""
@@ -40,6 +46,8 @@ def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: 
     queue = store.queues.get(command.queue)
     count = 0 if queue is None else queue.ready
     begun = MoveRecord(command, moves.new_id(), count, state="running" if count else "completed")
+    if context.version >= WAITING_SINCE:
+        begun = replace(begun, before_position=store.next_id)
     moves.put(begun)
     return {"ok": True, "move_id": str(begun.id), "count": count}
 
@@ -66,11 +74,16 @@ def move_on(store: QueueStore, capacity: Capacity, context: ApplyContext, comman
 def _run_step(store: QueueStore, context: ApplyContext, before: MoveRecord, count_max: int) -> MoveRecord:
     """Runs one step and returns the updated move. Expired messages are dropped, as in a dequeue."""
     queue = store.queues.get(before.said.queue)
-    after = before
-    for _ in range(min(count_max, before.count - before.moved)):
-        found = None if queue is None else _next(store, context, queue)
-        if queue is None or found is None:
-            return replace(after, state="completed")
+    if queue is None:
+        return replace(before, state="completed")
+    after = _recounted(queue, before) if _held_up(queue, before) else before
+    for _ in range(min(count_max, after.count - after.moved)):
+        if queue.ready == queue.held_up:
+            # All ready messages are blocked by message group order. Unblock those that are now first in their group.
+            after = _activate(store, context, queue, after)
+        found = _next(store, queue)
+        if found is None:
+            return after if after.before_position and is_blocked(store, after) else replace(after, state="completed")
         context.spend(1)
         lane, message_id, message = found
         if store.is_expired(queue, message):
@@ -86,14 +99,38 @@ def _run_step(store: QueueStore, context: ApplyContext, before: MoveRecord, coun
         ttl_ms = message.expires_ms - context.time_ms if message.expires_ms else 0
         store.transfer(context, queue, message_id, fresh, to, _kept(context, message, to), ttl_ms)
         after = replace(after, moved=after.moved + 1)
+    if after.before_position:
+        after = _activate(store, context, queue, after)
     return replace(after, state="completed") if after.moved == after.count else after
 
 
-def _next(store: QueueStore, context: ApplyContext, queue: Queue) -> tuple[Lane, int, Message] | None:
+def is_blocked(store: QueueStore, move: MoveRecord) -> bool:
+    """Returns True if a running move cannot continue until a message group of its queue is free."""
+    queue = store.queues.get(move.said.queue)
+    if move.state != "running" or queue is None or queue.ready > queue.held_up:
+        return False
+    return bool(_held_up(queue, move) if move.before_position else queue.held_up)
+
+
+def _held_up(queue: Queue, move: MoveRecord) -> int:
+    """Returns the number of messages from before the start of the move that wait for their message group."""
+    return 0 if queue.groups is None else queue.groups.waiting.rank(move.before_position)
+
+
+def _recounted(queue: Queue, move: MoveRecord) -> MoveRecord:
+    """Raises `count` so that it covers the held-up messages of the move and all messages ahead of them."""
+    return replace(move, count=max(move.count, move.moved + queue.ready - queue.held_up + _held_up(queue, move)))
+
+
+def _activate(store: QueueStore, context: ApplyContext, queue: Queue, move: MoveRecord) -> MoveRecord:
+    """Activates the next message of each free message group. Newer messages may get ahead, so this recounts."""
+    may_be_overtaken = move.moved + queue.ready > move.count and _held_up(queue, move)
+    store.activate_groups(context)
+    return _recounted(queue, move) if may_be_overtaken else move
+
+
+def _next(store: QueueStore, queue: Queue) -> tuple[Lane, int, Message] | None:
     """Returns `(lane, id, message)` of the next message to deliver. A lane lists the ready ids of one priority."""
-    if queue.ready == queue.held_up:
-        # All ready messages are blocked by message group order. Unblock those that are now first in their group.
-        store.activate_groups(context)
     for lane in queue.lanes:
         for message_id in lane.heads(store.messages.__contains__):
             message = store.messages.get(message_id)

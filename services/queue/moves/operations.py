@@ -11,8 +11,10 @@ from mufakat_server.services.queue.bodies import message_id_of
 from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.moves import bodies
 from mufakat_server.services.queue.moves.answers import Move, MoveBegun, MoveCancelled, Moves, NotRunning, UnderWay
+from mufakat_server.services.queue.moves.apply import is_blocked
 from mufakat_server.services.queue.moves.commands import CancelMove
 from mufakat_server.services.queue.moves.state import MoveRecord
+from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.queue.schedules.due_times import moment_of
 from mufakat_server.services.queue.schedules.operations import queue as queue
 
@@ -23,7 +25,8 @@ _BACK = {"queue": "letters", "to": "jobs", "per_second": 50}
 async def move(call: Call, body: bodies.MoveBody) -> MoveBegun | UnderWay | NotKept:
     """Start moving the ready messages of a queue to another queue.
 
-    The move runs in the background. Messages that are enqueued later are not moved.
+    The move runs in the background. It waits for blocked message groups. Later messages are moved only if they
+    get ahead of the earlier ones.
     """
     environment, name_bytes_max = call.context.environment, call.context.settings.name_bytes_max
     command = bodies.move_of(body, environment.wall_ms(), store_of(call.node()).queues, name_bytes_max)
@@ -35,7 +38,7 @@ async def moves(call: Call, body: bodies.MovesQuery) -> Moves:
     """List the recent moves from a queue, with their progress."""
     check_name(body.queue, "queue", call.context.settings.name_bytes_max, is_new=False)
     machine = await call.linearizable()
-    return Moves(moves=[_shown(each) for each in machine.store.moves.of(body.queue)])
+    return Moves(moves=[_shown(machine.store, each) for each in machine.store.moves.of(body.queue)])
 
 
 @queue.answers(
@@ -49,7 +52,7 @@ async def cancel_move(call: Call, body: bodies.CancelMoveBody) -> MoveCancelled 
     return to_answer(await call.replicate(CancelMove(message_id_of(body.move_id))), MoveCancelled, NotRunning)
 
 
-def _shown(known: MoveRecord) -> Move:
+def _shown(store: QueueStore, known: MoveRecord) -> Move:
     spec = known.said
     return Move(
         move_id=str(known.id),
@@ -61,4 +64,5 @@ def _shown(known: MoveRecord) -> Move:
         moved=known.moved,
         state=known.state,
         trouble=known.trouble or UNSET,
+        blocked=is_blocked(store, known) or UNSET,
     )

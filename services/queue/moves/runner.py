@@ -12,6 +12,7 @@ from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.queue.moves.apply import is_blocked
 from mufakat_server.services.queue.moves.commands import MoveOn, Step
 from mufakat_server.services.queue.moves.state import MoveRecord
 from mufakat_server.services.replicated.envelope import propose
@@ -20,7 +21,7 @@ from mufakat_server.services.replicated.envelope import propose
 COUNT_MAX = 250
 #: Target interval between the steps of a rate-limited move. A step moves at least one message.
 STEP_S = 0.1
-#: How often a node checks whether it is the leader and has new moves to run.
+#: How often a node checks whether it is the leader and has new or unblocked moves to run.
 POLL_S = 0.5
 
 
@@ -29,7 +30,8 @@ async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
     pace = RateLimiter()
     clock = asyncio.get_running_loop().time
     while True:
-        running = [*store_of(node).moves.running()] if node.leads else []
+        store = store_of(node)
+        running = [each for each in store.moves.running() if not is_blocked(store, each)] if node.leads else []
         steps = pace.steps(running, clock())
         if steps:
             with suppress(RaftError):

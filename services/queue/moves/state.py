@@ -29,11 +29,14 @@ class MoveRecord(Struct, frozen=True):
     said: Move
     id: int
     #: Number of messages to move: those that were ready at the start. Without this limit, a dead letter that fails
-    #: again in the target queue would come back and be moved forever.
+    #: again in the target queue would come back and be moved forever. The number grows if other messages get
+    #: ahead of a counted message that waits for its message group.
     count: int
     moved: int = 0
     state: MoveState = "running"
     trouble: FailureReason | None = None
+    #: Messages that joined their message group before the start have a lower position. 0 in older log versions.
+    before_position: int = 0
 
 
 class Moves:
@@ -96,7 +99,8 @@ class Moves:
     def _records(last_id: int, moves: list[MoveRecord]) -> Iterator[list[Any]]:
         yield ["moves", last_id]
         for each in moves:
-            said, *fields = astuple(each)
+            # Older releases must be able to read the moves of their log versions.
+            said, *fields = astuple(each) if each.before_position else astuple(each)[:-1]
             yield ["move", astuple(said), *fields]
 
     def restore(self, record: list[Any]) -> None:

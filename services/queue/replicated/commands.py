@@ -253,13 +253,15 @@ class Redrive(Struct, frozen=True):
     """Requeues a limited number of dead letters as if they were new messages."""
 
     OP: ClassVar[str] = "redrive"
-    ADDED: ClassVar[dict[str, Any]] = {"ids": ()}
-    FIELDS_SINCE: ClassVar[dict[str, int]] = {"ids": 3}
+    ADDED: ClassVar[dict[str, Any]] = {"ids": (), "after_id": 0}
+    FIELDS_SINCE: ClassVar[dict[str, int]] = {"ids": 3, "after_id": 9}
     queue: str
     #: Only messages with a lower id are affected. 0 means all current messages.
     before_id: int = 0
     #: If not empty, only these messages are affected. Give no more ids than one log entry can requeue.
     ids: tuple[int, ...] = ()
+    #: Earlier entries have requeued the dead letters up to this id. If one of them fails again, it stays dead.
+    after_id: int = 0
 
 
 class Purge(Struct, frozen=True):

@@ -28,24 +28,34 @@ Answer = dict[str, Any]
 #: Scanning this many messages counts as one unit of work. After enough units, the node lets other tasks run.
 SCANNED_PER_WORK = 8
 
+#: From this log version on, a redrive respects the limits of the queue, and requeues each dead letter at most once.
+LIMITED_REDRIVE_SINCE = 9
+
 ALL_STATES = (READY, DELAYED, IN_FLIGHT, DEAD)
 
 
 def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answer:
-    """Requeues dead letters at the end of the queue, in id order. `more` is true if another step is needed."""
+    """Requeues dead letters at the end of the queue, in id order. `more` is true if another step is needed.
+
+    If the next dead letter does not fit into the queue, the redrive ends, and `limit` names the exceeded setting.
+    """
     queue = store.queues.get(command.queue)
     before_id = command.before_id or store.next_id
     if queue is None:
         return {"ok": True, "moved": 0, "more": False, "before_id": before_id}
     ttl_ms = queue.settings.message_ttl_ms
-    ids = [each for each in sorted(set(command.ids)) if each in queue.dead] if command.ids else queue.dead
-    moved = list(islice(takewhile(before_id.__gt__, ids), _most(context)))
+    is_limited = context.version >= LIMITED_REDRIVE_SINCE
+    chosen = (each for each in sorted(set(command.ids)) if each in queue.dead)
+    ids = chosen if command.ids else queue.dead.after(command.after_id)
+    moved, after_id, limit = 0, command.after_id, None
     #: Number of requeued messages that are in no FIFO message group. This function wakes one consumer for each.
     #: For messages in a group, the state machine wakes consumers later, when it finishes applying the log entry.
     alone = 0
-    for message_id in moved:
+    for message_id in list(islice(takewhile(before_id.__gt__, ids), _most(context))):
         dead = store.messages.get(message_id)
         assert dead is not None, message_id
+        if is_limited and (limit := queue.exceeded_limit(1, _redriven_bytes(dead))):
+            break
         expires_ms = context.time_ms + ttl_ms if ttl_ms else 0
         fresh = msgspec.structs.replace(
             dead,
@@ -57,11 +67,26 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
         )
         store.move(queue, message_id, dead, fresh)
         alone += not fresh.group
-    context.spend(len(moved))
+        moved, after_id = moved + 1, message_id
+    context.spend(moved)
     if alone:
         store.announce_ready(context, queue, alone)
-    more = not command.ids and _has_dead(queue, before_id)
-    return {"ok": True, "moved": len(moved), "more": more, "before_id": before_id}
+    answer = {"ok": True, "moved": moved, "more": False, "before_id": before_id}
+    if limit:
+        return {**answer, "limit": limit}
+    if command.ids:
+        return answer
+    if not is_limited:
+        return {**answer, "more": _has_dead(queue, before_id)}
+    more = next(queue.dead.after(after_id), before_id) < before_id
+    return {**answer, "more": True, "after_id": after_id} if more else answer
+
+
+def _redriven_bytes(dead: Message) -> int:
+    """Returns the size of a dead letter without the records of its deliveries, which a redrive removes."""
+    if dead.details is None:
+        return len(dead.payload)
+    return len(dead.payload) + msgspec.structs.replace(dead.details, failure=None, first_ms=0).counted_bytes
 
 
 def purge(store: QueueStore, context: ApplyContext, command: Purge) -> Answer:

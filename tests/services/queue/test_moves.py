@@ -91,14 +91,15 @@ def test_message_that_cannot_be_moved_keeps_its_position(queue):
 
 
 def test_move_keeps_the_order_of_message_groups(queue):
-    """One step can move whole message groups, alternating between them. Messages behind an in-flight message stay."""
+    """One step can move whole message groups, alternating between them. Messages behind an in-flight message wait."""
     put(queue, "dead", b"1", b"2", b"3", group="g")
     put(queue, "dead", b"4", b"5", group="h")
     (delivery,) = queue(commands.Dequeue("dead"))["messages"]
+    move_id = begin(queue, to="a")
 
-    assert go_on(queue, begin(queue, to="a")) == ("completed", 2, None)
+    assert go_on(queue, move_id) == ("running", 2, None)
     queue(commands.Nack(int(delivery["msg_id"])))
-    assert go_on(queue, begin(queue, to="a")) == ("completed", 3, None)
+    assert go_on(queue, move_id) == ("completed", 5, None)
 
     assert ready(queue.restored(), "a") == [b"4", b"1", b"5", b"2", b"3"]
 
@@ -184,3 +185,43 @@ def test_moves_share_an_entry():
     assert pace.steps([moving(1, 0), moving(2, 10, 8)], 5.05) == (Step(1, 0, COUNT_MAX),)
     many = [moving(number, 0) for number in range(2 * COUNT_MAX)]
     assert sum(step.count_max for step in pace.steps(many, 6)) == COUNT_MAX
+
+
+def blocked_move(queue: Driver) -> int:
+    """Starts a move of two messages that wait for message 1, which is in flight."""
+    put(queue, "dead", b"1", b"2", b"3", group="g")
+    queue(commands.Dequeue("dead"))
+    return begin(queue, to="to")
+
+
+@pytest.mark.parametrize(("end", "moved"), [(commands.Ack, [b"2", b"3"]), (commands.Nack, [b"1", b"2", b"3"])])
+def test_move_waits_for_a_blocked_message_group(queue, end, moved):
+    move_id = blocked_move(queue)
+    assert go_on(queue, move_id) == ("running", 0, None)
+
+    queue = queue.restored()
+    queue(end(1))
+    put(queue, "dead", b"newer", group="g")
+
+    assert go_on(queue, move_id) == ("completed", len(moved), None)
+    assert (ready(queue, "to"), ready(queue, "dead")) == (moved, [b"newer"])
+
+
+@pytest.mark.parametrize("group", ["", "other"])
+@pytest.mark.parametrize("count_max", [1, 100])
+def test_newer_messages_do_not_replace_the_blocked_messages_of_a_move(queue, group, count_max):
+    move_id = blocked_move(queue)
+    put(queue, "dead", *[b"newer"] * 9, group=group)
+    assert [go_on(queue, move_id, count_max)[0] for _ in range(3)] == ["running"] * 3
+
+    queue(commands.Ack(1))
+
+    assert "completed" in [go_on(queue, move_id, count_max)[0] for _ in range(12)]
+    assert [each for each in ready(queue, "to") if each != b"newer"] == [b"2", b"3"]
+
+
+def test_move_of_log_version_8_ends_at_a_blocked_message_group(queue):
+    queue.version = 8
+
+    assert go_on(queue, blocked_move(queue)) == ("completed", 0, None)
+    assert queue.state()[-1][2:] == [1, 2, 0, "completed", None]
