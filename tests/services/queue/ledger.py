@@ -1,0 +1,314 @@
+"""Follows each accepted message through the queue state machine, and records every broken promise.
+
+The reference model predicts exact results, so it repeats a wrong rule of the implementation. The ledger predicts
+nothing. After each log entry, it asks whether the documentation allows what happened to each message.
+"""
+
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import Any
+
+from mufakat_server.services.queue.moves.commands import Move, MoveOn
+from mufakat_server.services.queue.replicated import commands, queries
+from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, NO_DETAILS, READY, Message
+from mufakat_server.services.queue.replicated.state import QueueSettings
+from mufakat_server.services.queue.replicated.store import QueueStore
+from mufakat_server.services.queue.schedules.commands import Fire
+from tests.services.queue.driver import Driver
+
+#: The counters of removed messages.
+REMOVALS = ("acknowledged", "purged", "expired", "dead_dropped", "moved")
+#: No message of the workload counts more bytes than this.
+MESSAGE_BYTES_MAX = 1_000
+
+
+@dataclass
+class Account:
+    """The history of one message. The ledger measures these times itself."""
+
+    id: int
+    sent: commands.Enqueue
+    #: The state machine's record after the previous entry.
+    record: Message
+    #: The sort key within the message group. Messages with equal keys may come in any order.
+    order: tuple[int, ...]
+    #: The end of the planned delay, or 0 if the message no longer waits for it.
+    planned_ms: int
+    #: The start of the queue's `message_ttl`, or of `dead_ttl` for a dead letter.
+    since_ms: int
+    #: The end of the message's own TTL, or 0.
+    expires_ms: int
+    may_be_overtaken: bool
+    is_cancelled: bool = False
+    #: The features that had an effect on this message.
+    features: set[str] = field(default_factory=set)
+
+
+class Ledger:
+    def __init__(self, driver: Driver) -> None:
+        self.driver = driver
+        self.accepted: list[Account] = []
+        self.present: dict[int, Account] = {}
+        #: The first violation of each promise.
+        self.broken: dict[str, str] = {}
+        self._removed: Counter[tuple[str, str]] = Counter()
+        #: The holder and the end of each deduplication window, by queue and `dedup_id`.
+        self._windows: dict[tuple[str, str], tuple[Account, int]] = {}
+        #: For each running move, the messages that have been ready in its queue since it began.
+        self._owed: dict[int, set[int]] = {}
+        self._sizes: dict[str, tuple[int, int]] = {}
+        self._command: Any = None
+
+    @property
+    def store(self) -> QueueStore:
+        return self.driver.machine.store
+
+    def expect(self, holds: object, promise: str, subject: object) -> None:
+        if not holds and promise not in self.broken:
+            self.broken[promise] = f"entry {self.driver.index} at {self.driver.time_ms}, {self._command}: {subject}"
+
+    def advance(self, after_ms: int) -> None:
+        """Handles all deadlines, so that the next entry shows only the effect of its command."""
+        self._command = None
+        while after_ms or 0 < (self.driver.machine.next_due_ms() or 0) <= self.driver.time_ms:
+            self.driver.advance(after_ms)
+            self._audit({})
+            after_ms = 0
+
+    def apply(self, command: Any) -> None:
+        self._command = command
+        self._audit(self.driver(command))
+        self.advance(0)
+
+    def restore(self) -> None:
+        """Continues with a state machine that was restored from a snapshot."""
+        before = self.driver.state(), self.driver.machine.used()
+        self.driver = self.driver.restored()
+        self.expect((self.driver.state(), self.driver.machine.used()) == before, "snapshot", before)
+
+    def _audit(self, answer: dict[str, Any]) -> None:
+        records = dict(self.store.messages.items())
+        changed = [each for each in self.present.values() if records.get(each.id) != each.record]
+        left = {each.id for each in changed if each.record.state == READY}
+        moved = sum(records[each.id].queue != each.record.queue for each in changed if each.id in records)
+        for account in changed:
+            if account.id in left and account.id in records:
+                self._check_order(account, left)
+        for account in changed:
+            if account.id in records:
+                self._on_changed(account, records[account.id])
+        for account in changed:
+            if account.id not in records:
+                self._removed[account.record.queue, self._reason(account, answer, records)] += 1
+                del self.present[account.id]
+        self._check_command(answer, records)
+        self._check_moves(answer, left, moved)
+        self.expect(records.keys() == self.present.keys(), "only accepted messages", records)
+        for name in self.store.queues:
+            self._check_queue(name)
+
+    def _in(self, queue: str, *states: int) -> list[Account]:
+        return [each for each in self.present.values() if each.record.queue == queue and each.record.state in states]
+
+    def _settings(self, account: Account) -> QueueSettings:
+        return self.store.queues[account.record.queue].settings
+
+    # Changed and removed messages
+
+    def _on_changed(self, account: Account, new: Message) -> None:
+        old, now_ms, index = account.record, self.driver.time_ms, self.driver.index
+        self.expect((new.payload, new.group) == (old.payload, old.group), "content", account)
+        self._removed[old.queue, "moved"] += new.queue != old.queue
+        if account.planned_ms:
+            self.expect(account.planned_ms <= now_ms, "delay", account)
+            account.features.add("delays")
+            account.planned_ms = 0
+            if not self._settings(account).is_sqs:
+                account.since_ms = now_ms
+        elif old.state == READY and new.queue != old.queue:
+            account.features.add("moves")
+            account.since_ms, account.order = now_ms, (index, *(() if account.may_be_overtaken else account.order))
+        elif new.state == DEAD or new.queue != old.queue:
+            self.expect(self._has_failed(account), "dead letter", account)
+            account.features.add("dead_letters")
+            account.since_ms, account.expires_ms, account.order = now_ms, 0, (index,)
+        elif old.state == DEAD:
+            self.expect(isinstance(self._command, commands.Redrive), "dead letter", account)
+            self.expect(not new.expires_ms, "ttl after redrive", new)
+            account.since_ms, account.expires_ms, account.order = now_ms, new.expires_ms, (index, account.id)
+        elif old.state == READY:
+            self.expect(not self._is_expired(account) and not account.is_cancelled, "delivery", account)
+        account.record = new
+
+    def _is_named(self, account: Account, *kinds: type) -> bool:
+        return isinstance(self._command, kinds) and self._command.msg_id == account.id
+
+    def _has_returned(self, account: Account) -> bool:
+        """Returns True if this entry ends a delivery of the message without an ack."""
+        is_late = account.record.due_ms <= self.driver.time_ms
+        is_refused = self._is_named(account, commands.Nack, commands.Reject)
+        return account.record.state == IN_FLIGHT and (is_late or is_refused)
+
+    def _has_failed(self, account: Account) -> bool:
+        is_last = 0 < self._settings(account).max_deliveries <= account.record.deliveries
+        return self._has_returned(account) and (is_last or self._is_named(account, commands.Reject))
+
+    def _is_expired(self, account: Account) -> bool:
+        settings = self._settings(account)
+        if account.expires_ms:
+            return account.expires_ms <= self.driver.time_ms
+        if account.planned_ms and not settings.is_sqs:
+            return False
+        ttl_ms = settings.dead_ttl_ms if account.record.state == DEAD else settings.message_ttl_ms
+        return 0 < ttl_ms <= self.driver.time_ms - account.since_ms
+
+    def _reason(self, account: Account, answer: dict[str, Any], records: dict[int, Message]) -> str:
+        """Returns the counter that must include a message that has disappeared."""
+        command, queue, state = self._command, account.record.queue, account.record.state
+        if self._is_named(account, commands.Ack, commands.AckThen) and answer["ok"]:
+            if isinstance(command, commands.AckThen):
+                account.features.add("then")
+            return "acknowledged"
+        if (
+            (isinstance(command, commands.Purge) and command.queue == queue and state in command.states)
+            or (isinstance(command, commands.Cancel) and account.id in command.msg_ids and state in (READY, DELAYED))
+            or (account.is_cancelled and self._has_returned(account))
+        ):
+            return "purged"
+        if self._is_expired(account) and (state != IN_FLIGHT or self._has_returned(account)):
+            return "expired"
+        if state == DEAD or self._has_failed(account):
+            failed_ms = account.since_ms if state == DEAD else self.driver.time_ms
+            kept = [each.since_ms for each in self._in(queue, DEAD) if each.id in records]
+            if len(kept) < self._settings(account).max_dead:
+                self.expect(False, "dead_ttl", account)
+            else:
+                self.expect(failed_ms <= min(kept), "max_dead", account)
+            return "dead_dropped"
+        self.expect(False, "no loss", account)
+        return "lost"
+
+    def _check_order(self, account: Account, left: set[int]) -> None:
+        """Checks a message that is delivered or moved. `left` has the ready messages that this entry has taken."""
+        for other in self._in(account.record.queue, READY, DELAYED, IN_FLIGHT) if account.sent.group else ():
+            if other.sent.group != account.sent.group or other is account or self._is_expired(other):
+                continue
+            if other.id in left:
+                self.expect(isinstance(self._command, MoveOn) or self._command.several, "group order", other)
+                continue
+            is_running = other.record.state != READY and not other.planned_ms
+            is_earlier = other.order < account.order and not other.may_be_overtaken
+            self.expect(not is_running and not is_earlier, "group order", (account, other))
+            # The other message has to wait for this message.
+            account.features.add("groups")
+            other.features.add("groups")
+
+    # Commands
+
+    def _check_command(self, answer: dict[str, Any], records: dict[int, Message]) -> None:
+        command = self._command
+        if isinstance(command, commands.Ack | commands.AckThen):
+            self.expect(answer["ok"] == (command.msg_id not in records), "ack", answer)
+        match command:
+            case commands.Enqueue():
+                self._on_sent(command, int(answer.get("msg_id", 0)), "duplicate" in answer)
+            case commands.AckThen(messages=[fields], more=[more], dates_ms=[date_ms]):
+                sent = commands.Enqueue(*fields, *more, date_ms)
+                self._on_sent(sent, int(answer.get("msg_ids", [0])[0]), "duplicates" in answer, "then")
+            case Fire(firings=[firing]):
+                schedule = self.store.schedules.get(firing.name)
+                spec, id = schedule.said, self.store.next_id - 1 if schedule.outcome == "fired" else 0
+                fields = spec.queue, spec.payload, spec.priority, spec.delay_ms, spec.ttl_ms
+                sent = commands.Enqueue(*fields, spec.group, spec.dedup_id, until_done=True)
+                self._on_sent(sent, id, schedule.outcome == "skipped", "schedules")
+            case commands.Cancel(msg_ids=[id]) if answer["results"][0]["state"] == "in_flight":
+                self.present[id].is_cancelled = True
+            case commands.Purge():
+                self.expect(not self._in(command.queue, *command.states), "purge", answer)
+            case commands.Redrive():
+                self.expect(not self._in(command.queue, DEAD) or self._is_full(command.queue), "redrive", answer)
+
+    def _on_sent(self, sent: commands.Enqueue, id: int, is_duplicate: bool, *features: str) -> None:
+        """Checks the result of a send. `id` is 0 if the result names no message."""
+        now_ms, holders = self.driver.time_ms, self._holders(sent) if sent.dedup_id else []
+        if is_duplicate:
+            self.expect(any(id in (0, each.id) for each in holders), "deduplication", holders)
+            for each in holders:
+                each.features.add("deduplication")
+            return
+        if not id:
+            self.expect(self._is_full(sent.queue), "rejection", sent)
+            for each in self._in(sent.queue, READY, DELAYED, IN_FLIGHT):
+                each.features.add("full_queues")
+            return
+        self.expect(not holders, "deduplication", holders)
+        record = self.store.messages.get(id)
+        assert record is not None and id not in self.present, (id, sent)
+        planned_ms = sent.date_ms or (sent.delay_ms and now_ms + sent.delay_ms)
+        stored = record.queue, record.payload, record.group, (record.details or NO_DETAILS).dedup_id
+        self.expect(stored == (sent.queue, sent.payload, sent.group, sent.dedup_id * sent.until_done), "content", id)
+        self.expect(record.state == (DELAYED if planned_ms else READY), "delay", record)
+        account = self.present[id] = Account(
+            id, sent, record, (self.driver.index,), planned_ms, now_ms, sent.ttl_ms and now_ms + sent.ttl_ms,
+            may_be_overtaken=bool(planned_ms) and not sent.queue.endswith(".fifo"), features={*features},
+        )  # fmt: skip
+        self.accepted.append(account)
+        if sent.dedup_id and not sent.until_done:
+            self._windows[sent.queue, sent.dedup_id] = account, now_ms + self._settings(account).dedup_window_ms
+
+    def _holders(self, sent: commands.Enqueue) -> list[Account]:
+        """Returns the messages that make `sent` a duplicate."""
+        first, end_ms = self._windows.get((sent.queue, sent.dedup_id), (None, 0))
+        if end_ms > self.driver.time_ms:
+            return [first]
+        return [
+            each
+            for each in self._in(sent.queue, READY, DELAYED, IN_FLIGHT)
+            if (each.record.details or NO_DETAILS).reserved_id == sent.dedup_id
+            and not each.is_cancelled
+            and not self._is_expired(each)
+        ]
+
+    def _check_moves(self, answer: dict[str, Any], left: set[int], moved: int) -> None:
+        if isinstance(self._command, Move) and answer["ok"]:
+            self._owed[int(answer["move_id"])] = {each.id for each in self._in(self._command.queue, READY)}
+        if isinstance(self._command, MoveOn):
+            (step,) = self._command.steps
+            self.expect(self.store.moves.get(step.move_id).moved == step.moved + moved, "move progress", moved)
+        for id, owed in list(self._owed.items()):
+            owed -= left
+            move = self.store.moves.get(id)
+            if move.state == "completed":
+                remaining = [each for each in owed if not self._is_expired(self.present[each])]
+                is_overtaken = move.moved == move.count
+                self.expect(not remaining, "move overtaken" if is_overtaken else "move completed", (move, remaining))
+            elif move.state == "failed":
+                ready = self._in(move.said.queue, READY)
+                targets = {move.said.to or (each.record.details or NO_DETAILS).source for each in ready}
+                holds = {"no_source": "" in targets, "queue_full": any(map(self._is_full, targets - {""}))}
+                self.expect(holds.get(move.trouble), "move failed", move)
+            if move.state != "running":
+                del self._owed[id]
+
+    # Queues
+
+    def _size(self, name: str) -> tuple[int, int]:
+        live = self._in(name, READY, DELAYED, IN_FLIGHT)
+        return len(live), sum(each.record.counted_bytes for each in live)
+
+    def _is_full(self, name: str) -> bool:
+        settings, (count, size) = self.store.queues[name].settings, self._size(name)
+        return count >= settings.max_messages or size + MESSAGE_BYTES_MAX > settings.max_bytes
+
+    def _check_queue(self, name: str) -> None:
+        queue, now_ms = self.store.queues[name], self.driver.time_ms
+        counted = {each: getattr(queue.counters, each) for each in REMOVALS}
+        self.expect(counted == {each: self._removed[name, each] for each in REMOVALS}, "counters", (name, counted))
+        self.expect(queue.counters.enqueued == len(queue) + sum(counted.values()), "counters", (name, counted))
+        # A queue may be above a limit that was lowered, but it must not grow then.
+        count_before, size_before = self._sizes.get(name, (0, 0))
+        count, size = self._sizes[name] = self._size(name)
+        self.expect(count <= max(count_before, queue.settings.max_messages), "max_messages", (name, count))
+        self.expect(size <= max(size_before, queue.settings.max_bytes), "max_bytes", (name, size))
+        since_ms = min((each.since_ms for each in self._in(name, READY)), default=now_ms)
+        self.expect(queries.oldest_ready_s(self.store, name, now_ms) <= (now_ms - since_ms) / 1000, "age", name)

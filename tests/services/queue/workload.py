@@ -1,0 +1,154 @@
+"""Generates random queue commands that use only selected features. The wall clock equals the cluster time."""
+
+import random
+from collections.abc import Collection
+
+from msgspec.structs import astuple, replace
+
+from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
+from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.replicated.messages import IN_FLIGHT, State
+from mufakat_server.services.queue.replicated.state import SQS_LABEL
+from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule
+from mufakat_server.services.replicated.versions import KNOWN
+from tests.services.queue.driver import Driver
+from tests.services.queue.ledger import Ledger
+
+FEATURES = ("groups", "delays", "deduplication", "dead_letters", "moves", "full_queues", "then", "schedules")
+SQS = "sqs.fifo"
+QUEUES = ("jobs", SQS)
+STEPS = 400
+#: The longest delay exceeds `message_ttl` and `dead_ttl`.
+TTL_MS, DELAYS_MS = 6_000, (300, 1_000, 7_000)
+
+
+class Workload:
+    def __init__(self, features: Collection[str], seed: int, version: int = KNOWN) -> None:
+        self._features = features
+        self._rng = random.Random(f"{sorted(features)} {seed}")
+        self._ledger = Ledger(Driver())
+        self._ledger.driver.version = version
+        self._apply = self._ledger.apply
+
+    def run(self) -> Ledger:
+        """Applies random commands, and then consumes all remaining messages."""
+        weights = {self._send: 24, self._receive: 16, self._settle: 22, self._wait: 10, self._remove: 2}
+        weights[self._ledger.restore] = 3
+        extra = {
+            "dead_letters": {self._redrive: 2, self._route_dead_letters: 1},
+            "moves": {self._move: 10},
+            "full_queues": {self._limit: 3},
+            "schedules": {self._fire: 14},
+        }
+        for feature in self._features:
+            weights |= extra.get(feature, {})
+        for queue in QUEUES:
+            self._configure(queue)
+        for action in self._rng.choices([*weights], [*weights.values()], k=STEPS):
+            action()
+        self._drain()
+        return self._ledger
+
+    def _uses(self, feature: str, chance: float) -> bool:
+        return feature in self._features and self._rng.random() < chance
+
+    def _configure(self, queue: str) -> None:
+        self._apply(commands.Configure(
+            queue, visibility_ms=2_000, max_deliveries=2 if "dead_letters" in self._features else 0,
+            message_ttl_ms=self._rng.choice((0, TTL_MS)), dead_ttl_ms=TTL_MS, max_dead=self._rng.choice((2, 50)),
+            dedup_window_ms=2_000, labels=((SQS_LABEL, "1"),) if queue == SQS else (),
+        ))  # fmt: skip
+
+    def _message(self) -> commands.Enqueue:
+        choice, driver = self._rng.choice, self._ledger.driver
+        new = commands.Enqueue(choice(QUEUES), b"%d" % driver.index, choice((0, 0, 0, 5)))
+        if self._uses("groups", 0.7):
+            new = replace(new, group=choice("abc"))
+        if self._uses("deduplication", 0.6):
+            new = replace(new, dedup_id=choice("xyz"), until_done=choice((True, True, False)))
+        delay_ms = choice(DELAYS_MS) if self._uses("delays", 0.5) else 0
+        new = replace(new, delay_ms=delay_ms, ttl_ms=choice((0, 0, 0, 0, delay_ms + 2_500)))
+        return replace(new, date_ms=driver.time_ms + delay_ms) if delay_ms and choice((True, False)) else new
+
+    def _send(self) -> None:
+        self._apply(self._message())
+
+    def _receive(self) -> None:
+        queue = self._rng.choice(QUEUES)
+        kind = commands.Receive if queue == SQS else commands.Dequeue
+        self._apply(kind(queue, self._rng.randint(1, 3), several=self._rng.random() < 0.3))
+
+    def _in_flight(self) -> list[int]:
+        return [id for id, each in self._ledger.present.items() if each.record.state == IN_FLIGHT]
+
+    def _settle(self) -> None:
+        if not (ids := self._in_flight()):
+            return
+        id = self._rng.choice(ids)
+        if self._uses("dead_letters", 0.4):
+            self._apply(commands.Reject(id))
+        elif self._uses("then", 0.5):
+            fields = astuple(self._message())
+            self._apply(commands.AckThen(id, None, (fields[:5],), (fields[5:9],), (fields[9],)))
+        elif self._rng.random() < 0.25:
+            self._apply(commands.Nack(id, delay_ms=700 if self._uses("delays", 0.5) else 0))
+        else:
+            self._apply(commands.Ack(id))
+
+    def _wait(self, after_ms: int = 0) -> None:
+        self._ledger.advance(after_ms or self._rng.choice((1, 300, 700, 2_000)))
+        if "delays" in self._features:
+            self._apply(commands.ReachDate(self._ledger.driver.time_ms))
+
+    def _remove(self) -> None:
+        if self._ledger.present and self._rng.random() < 0.7:
+            self._apply(commands.Cancel((self._rng.choice([*self._ledger.present]),)))
+        else:
+            self._apply(commands.Purge(self._rng.choice(QUEUES), (self._rng.choice([*State]),)))
+
+    def _redrive(self) -> None:
+        self._apply(commands.Redrive(self._rng.choice(QUEUES)))
+
+    def _route_dead_letters(self) -> None:
+        queue, other = self._rng.sample(QUEUES, 2)
+        self._apply(commands.Configure(queue, dead_letter_queue=self._rng.choice(("", other))))
+
+    def _limit(self) -> None:
+        count, size = self._rng.choice(((3, 1 << 20), (6, 1 << 20), (100, 2_000)))
+        self._apply(commands.Configure(self._rng.choice(QUEUES), max_messages=count, max_bytes=size))
+
+    def _move(self) -> None:
+        running = [*self._ledger.store.moves.running()]
+        if not running or self._rng.random() < 0.1:
+            queue, to = self._rng.sample(QUEUES, 2)
+            self._apply(Move(queue, "" if self._uses("dead_letters", 0.2) else to, 0, self._ledger.driver.time_ms))
+        elif self._rng.random() < 0.05:
+            self._apply(CancelMove(running[0].id))
+        else:
+            move = self._rng.choice(running)
+            self._apply(MoveOn((Step(move.id, move.moved, self._rng.choice((1, 3, 250))),)))
+
+    def _fire(self) -> None:
+        name, now_ms, schedules = self._rng.choice("st"), self._ledger.driver.time_ms, self._ledger.store.schedules
+        if schedules.get(name) is None or self._rng.random() < 0.3:
+            new, timing = self._message(), ("", "UTC", 1_000, "last", now_ms, now_ms)
+            self._apply(Schedule(name, *astuple(new)[:5], *timing, new.group, new.dedup_id))
+        firing = Firing(name, schedules.get(name).revision, (now_ms,), 0, now_ms, now_ms + 1_000)
+        self._apply(Fire((firing,), now_ms + 1_000))
+
+    def _drain(self) -> None:
+        """Checks that every move ends without help from consumers, and that no message is stuck."""
+        ledger = self._ledger
+        self._wait(max(DELAYS_MS))
+        for _ in range(len(ledger.present) + 1):
+            for move in [*ledger.store.moves.running()]:
+                self._apply(MoveOn((Step(move.id, move.moved, 250),)))
+        running = [*ledger.store.moves.running()]
+        ledger.expect(not running, "moves end", running)
+        for queue in QUEUES:
+            self._apply(commands.Dequeue(queue, 1_000, several=True))
+            while ids := self._in_flight():
+                self._apply(commands.Ack(ids[0]))
+                self._apply(commands.Dequeue(queue, 1_000, several=True))
+        self._wait(TTL_MS)
+        ledger.expect(not ledger.present, "queues drain", ledger.present)
