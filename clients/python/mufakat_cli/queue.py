@@ -19,8 +19,9 @@ from mufakat_cli.errors import Conflict, NotFound, paused
 from mufakat_cli.moves import MOVES
 from mufakat_cli.output import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible
 from mufakat_cli.queue_admin import ADMINISTRATION, STATES, absent, stats_of
+from mufakat_cli.queue_lines import send_lines
 from mufakat_cli.schedules import COMMANDS
-from mufakat_cli.values import HELP, Seconds, command_of, value_of
+from mufakat_cli.values import HELP, Seconds, command_of, lines_of, looks_like_json_lines, value_of
 
 #: Maximum number of messages in one `queue.peek` request.
 PEEK_MAX = 100
@@ -73,6 +74,7 @@ for _each in (*ADMINISTRATION, *COMMANDS, *MOVES):
 @click.argument("queue")
 @click.argument("value")
 @click.option("--text", "is_text", is_flag=True, help="Treat VALUE as text, even if it looks like JSON.")
+@click.option("--lines", "has_lines", is_flag=True, help="Send each line as a message: JSON, or text with --text.")
 @click.option("--delay", type=Seconds(most=DELAY_SECONDS_MAX), help="Delay before delivery.")
 @click.option("--at", type=Moment(), help="Earliest delivery time: 08:00, or 2026-12-21T08:00:00+01:00.")
 @click.option("--priority", type=click.IntRange(0, 9), help="0 to 9, higher first.")
@@ -96,12 +98,22 @@ def send_command(
     key: str | None,
     *,
     is_text: bool,
+    has_lines: bool,
 ) -> None:
     if at is not None and delay is not None:
         raise click.UsageError("--at and --delay cannot be combined: both set the delivery time.")
-    message: dict[str, Any] = {"payload": value_of(value, is_text=is_text), "delay": delay, "priority": priority}
-    message |= {"group": group, "dedup_id": dedup_id, "headers": dict(map(_header, headers)) or None}
-    response = cluster.ask("queue.push", idempotency_key=key, queue=queue, ttl=ttl, not_before=at, **message)
+    options: dict[str, Any] = {"delay": delay, "not_before": at, "priority": priority, "ttl": ttl, "group": group}
+    options["headers"] = dict(map(_header, headers)) or None
+    if has_lines:
+        if dedup_id is not None:
+            raise click.UsageError("--once and --lines cannot be combined: only one line would be sent. Use --key.")
+        send_lines(cluster, queue, lines_of(value, is_text=is_text), options, key)
+        return
+    payload = value_of(value, is_text=is_text)
+    if not is_text and looks_like_json_lines(value, payload):
+        click.echo("Warning: all lines form one message. Use --lines for one message per line, or --text.", err=True)
+    options |= {"payload": payload, "dedup_id": dedup_id}
+    response = cluster.ask("queue.push", idempotency_key=key, queue=queue, **options)
     if "warning" in response:
         click.echo(visible(f"Warning: {response['warning']}"), err=True)
     if response.get("duplicate"):

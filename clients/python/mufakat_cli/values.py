@@ -18,6 +18,10 @@ if TYPE_CHECKING:
 
 #: Maximum input size. The cluster accepts 1 MiB, but formatted JSON can be much larger because of whitespace.
 BYTES_MAX = 8 << 20
+#: Maximum size of an input with one value per line. It is read and validated completely before any value is used.
+LINES_BYTES_MAX = 256 << 20
+#: File name endings of JSON Lines.
+LINES_SUFFIXES = (".jsonl", ".ndjson", ".jsonlines")
 
 HELP = "VALUE is JSON, or else text. @FILE reads it from a file, and - from standard input."
 
@@ -48,6 +52,8 @@ _BEGUN_AS_JSON = re.compile(
 #: Matches trailing text that makes a JSON value a mistake: extra commas or closing brackets, or a comment. With
 #: other trailing text, such as a second JSON value, the whole input is stored as text.
 _LEFT_OVER = re.compile(rb"[\s,\]}]*+(?:\Z|//|/\*|#)")
+#: Matches a line break. `str.splitlines` would also split at characters that JSON allows in a string, such as U+2028.
+_LINE_BREAK = re.compile(r"\r\n|\r|\n")
 _MALFORMED = re.compile(r"JSON is malformed: (.*) \(byte (\d+)\)")
 
 
@@ -105,7 +111,7 @@ def value_of(given: str, *, is_text: bool = False) -> "str | Raw":
         wrong = _json_mistake(text, str(error), is_json_file=is_json_file)
         if not wrong:
             return text
-        name = "Standard input" if given == "-" else given[1:] if given.startswith("@") else "The value"
+        name = _name_of(given)
         if isinstance(error, msgspec.ValidationError):
             message = f"{name} has a number that is out of range. Put the number in double quotes, or use --text."
             raise click.BadParameter(message) from None
@@ -114,6 +120,55 @@ def value_of(given: str, *, is_text: bool = False) -> "str | Raw":
     except RecursionError:
         raise click.BadParameter("The value is JSON that is nested too deeply.") from None
     return msgspec.Raw(text.encode())
+
+
+def lines_of(given: str, *, is_text: bool = False) -> "dict[int, str | Raw]":
+    """Reads an argument with one value per line. Returns the values by line number, without blank lines.
+
+    Raises:
+        click.BadParameter: the input cannot be read, or a line is not JSON and `is_text` is false.
+    """
+    import msgspec
+
+    values: dict[int, str | Raw] = {}
+    text = _read(given, LINES_BYTES_MAX, "divide it, for example with `split`")
+    for number, written in enumerate(_LINE_BREAK.split(text), 1):
+        # Concatenated files can have a byte order mark at the start of any line.
+        line = written.removeprefix("\ufeff")
+        if not line.strip():
+            continue
+        if not is_text and (error := _json_error(line)):
+            raise click.BadParameter(
+                f"{_name_of(given)}, line {number}: {error}. Each line must be one JSON value; for text, use --text."
+            )
+        values[number] = line if is_text else msgspec.Raw(line.strip().encode())
+    return values
+
+
+def looks_like_json_lines(given: str, value: "str | Raw") -> bool:
+    """Returns True if `value`, the result of `value_of(given)`, was probably meant as one value per line."""
+    if not isinstance(value, str):
+        return False
+    lines = [line for line in _LINE_BREAK.split(value) if line.strip()]
+    is_named = given.startswith("@") and given.lower().endswith(LINES_SUFFIXES)
+    return is_named or (len(lines) > 1 and not any(map(_json_error, lines)))
+
+
+def _json_error(text: str) -> str:
+    """Returns why the text is not JSON, or an empty string if it is JSON."""
+    import msgspec
+
+    try:
+        msgspec.json.decode(text)
+    except msgspec.DecodeError as error:
+        return str(error)
+    except RecursionError:
+        return "JSON is nested too deeply"
+    return ""
+
+
+def _name_of(given: str) -> str:
+    return "Standard input" if given == "-" else given[1:] if given.startswith("@") else "The value"
 
 
 def _json_mistake(text: str, error: str, *, is_json_file: bool) -> str:
@@ -135,28 +190,28 @@ def _json_mistake(text: str, error: str, *, is_json_file: bool) -> str:
     return wrong if is_meant else ""
 
 
-def _read(given: str) -> str:
+def _read(given: str, bytes_max: int = BYTES_MAX, advice: str = "the limit for a value is 1 MiB") -> str:
     if given == "-":
         try:
-            return _text_of(sys.stdin.buffer, "standard input")
+            return _text_of(sys.stdin.buffer, "standard input", bytes_max, advice)
         except OSError as error:
             raise click.BadParameter(f"Standard input cannot be read: {error.strerror}.") from None
     if not given.startswith("@"):
         return given
     try:
         with open(given[1:], "rb") as file:
-            return _text_of(file, given[1:])
+            return _text_of(file, given[1:], bytes_max, advice)
     except OSError as error:
         raise click.BadParameter(
             f'{given[1:]}: {error.strerror}. (To pass a text that begins with @, write it as JSON: \'"{given}"\'.)'
         ) from None
 
 
-def _text_of(file: IO[bytes], name: str) -> str:
+def _text_of(file: IO[bytes], name: str, bytes_max: int, advice: str) -> str:
     """Returns the text of a file. Removes one trailing newline, similar to $(...) in a shell."""
-    data = file.read(BYTES_MAX + 1)
-    if len(data) > BYTES_MAX:
-        raise click.BadParameter(f"{name} has more than {BYTES_MAX >> 20} MiB; the limit for a value is 1 MiB.")
+    data = file.read(bytes_max + 1)
+    if len(data) > bytes_max:
+        raise click.BadParameter(f"{name} has more than {bytes_max >> 20} MiB; {advice}.")
     # PowerShell 5.1 writes UTF-16 with `>`, and adds a byte order mark to UTF-8.
     encoding = "utf-16" if data.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8-sig"
     try:
