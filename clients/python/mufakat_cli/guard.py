@@ -166,7 +166,10 @@ class Guard:
     """
 
     def __init__(self, channel: int, parent: int, leads_a_group: bool, held_s: float, grace_s: float) -> None:
-        self._channel = channel
+        # `select` accepts only low descriptors, and a parent with many commands passes high ones. The duplicate gets
+        # the lowest free number, and the command does not inherit it.
+        self._channel = os.dup(channel)
+        os.close(channel)
         self._parent = parent
         self._leads_a_group = leads_a_group
         self._held_until_s = time.monotonic() + held_s
@@ -205,7 +208,6 @@ class Guard:
         if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
             signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
-        os.set_inheritable(self._channel, False)
         signal.signal(signal.SIGCHLD, lambda *_: None)
         permission, writer = os.pipe()
         self._pid = os.fork()
