@@ -20,8 +20,8 @@ from mufakat_server.services.operations.connections import operations as connect
 from mufakat_server.services.operations.item_history import operations as item_history_operations
 from mufakat_server.services.queue import operations as queue_operations
 from mufakat_server.services.queue.local.leader_tasks import run_leader_tasks
-from mufakat_server.services.queue.moves.operations import queue as queue_table
 from mufakat_server.services.queue.replicated.machine import QueueMachine
+from mufakat_server.services.queue.sweeps.operations import queue as queue_table
 from mufakat_server.services.replicated.machine import (
     ReplicatedMachine,
     ServiceMachine,

@@ -15,6 +15,7 @@ from mufakat_server.services.queue.local import consuming, waiting
 from mufakat_server.services.queue.moves.state import MOVES_MAX, MOVES_PER_QUEUE_MAX
 from mufakat_server.services.queue.replicated.limits import CONSUMERS_MAX, LABEL_BYTES_MAX, LABEL_BYTES_PER_QUEUE_MAX
 from mufakat_server.services.queue.schedules.state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX
+from mufakat_server.services.queue.sweeps.state import SWEEPS_MAX
 from mufakat_server.services.replicated.cancellations import PENDING_MAX
 from mufakat_server.services.replicated.limits import WhenFull
 
@@ -69,6 +70,11 @@ _QUEUE = (
         lambda machine: len([*machine.store.moves.running()]),
     ),
     FixedLimit("moves_per_queue_max", MOVES_PER_QUEUE_MAX, "evicts", "Moves that are listed for one queue."),
+    FixedLimit(
+        "sweeps_max", SWEEPS_MAX, "rejects",
+        "Running purges, redrives and deletes. The same number of finished ones is remembered.",
+        lambda machine: len(machine.store.sweeps.running),
+    ),
     FixedLimit(
         "consumers_max", CONSUMERS_MAX, "forgets",
         "Names of consumers with messages in flight. A peek does not show further names.",

@@ -61,7 +61,7 @@ _NAMES: dict[str, Read] = {
     "lock.history": _lock,
     "lock.acquire_many": lambda body: (name for each in body.locks for name in _lock(each)),
     **_rules(_queue, "queue.enq queue.push queue.deq queue.consume queue.pop queue.stats queue.moves"),
-    **_rules(_queue, "queue.redrive queue.purge queue.delete queue.history"),
+    **_rules(_queue, "queue.redrive queue.purge queue.delete queue.sweeps queue.history"),
     "queue.enq_batch": lambda body: (body.queue if each.queue is None else each.queue for each in body.messages),
     "queue.ack": lambda body: (QUEUE_DEFAULT if each.queue is None else each.queue for each in body.then or ()),
     "queue.config": lambda body: (body.queue, body.dead_letter_queue or None),

@@ -151,35 +151,22 @@ class Cancelled(Answer, kw_only=True):
     results: list[Outcome]
 
 
+class Removals(Struct):
+    """The effect of new settings on the existing messages. `messages` and `dead` count the messages and the dead
+    letters that are lost immediately. `expiring` counts the others that will expire earlier than before."""
+
+    messages: int = 0
+    dead: int = 0
+    expiring: int = 0
+
+    def __bool__(self) -> bool:
+        return bool(self.messages or self.dead or self.expiring)
+
+
 class Configured(Answer, kw_only=True):
-    """The settings are in effect."""
+    """The settings are in effect, unless `dry_run` was set. `removes` is present if they affect existing messages."""
 
-
-class Moved(Answer, kw_only=True):
-    """`moved` is the number of dead letters that were requeued, and `dead` is the number that remain."""
-
-    moved: int
-    dead: int
-
-
-class Purged(Answer, kw_only=True):
-    """`purged` is the number of removed messages."""
-
-    purged: int
-
-
-class Deleted(Answer, kw_only=True):
-    """`deleted` is false if the queue did not exist."""
-
-    deleted: bool
-    purged: int
-
-
-class InFlight(NotDone, kw_only=True):
-    """The queue has messages in flight, and `force` was not set."""
-
-    reason: Literal["in_flight"]
-    in_flight: int
+    removes: Removals | UnsetType = UNSET
 
 
 class Settings(Struct):

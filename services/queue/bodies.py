@@ -229,16 +229,21 @@ class CancelBody(Struct, forbid_unknown_fields=True):
     msg_ids: Annotated[list[MsgId], Meta(min_length=1, max_length=BATCH_MAX, description="up to 1,000")]
 
 
+InBackground = Annotated[bool, Meta(description="respond after the first step; `queue.sweeps` shows the progress")]
+
+
 class PurgeBody(Struct, forbid_unknown_fields=True):
     """Without `state`, all messages that are not in flight are removed."""
 
     queue: Name
     state: Annotated[State | None, Meta(description="`ready`, `in_flight`, `delayed` or `dead`")] = None
+    background: InBackground = False
 
 
 class DeleteBody(Struct, forbid_unknown_fields=True):
     queue: Name
     force: Annotated[bool, Meta(description="delete even if messages are in flight")] = False
+    background: InBackground = False
 
 
 class RedriveBody(Struct, forbid_unknown_fields=True):
@@ -249,6 +254,12 @@ class RedriveBody(Struct, forbid_unknown_fields=True):
         ]
         | None
     ) = None
+    background: InBackground = False
+
+
+class SweepsQuery(Struct, forbid_unknown_fields=True):
+    queue: Name
+    sweep_id: Annotated[str | None, Meta(description="only the sweep with this id")] = None
 
 
 class StatsQuery(Struct, forbid_unknown_fields=True):

@@ -47,6 +47,7 @@ class ConfigBody(Struct, forbid_unknown_fields=True):
         Annotated[dict[Name, str | None], Meta(description="user-defined metadata; null removes a label")]
         | None
     ) = None
+    dry_run: Annotated[bool, Meta(description="change nothing, and only report `removes`")] = False
 
 
 def configure_of(body: ConfigBody, queues: Container[str], name_bytes_max: int) -> Configure:

@@ -9,9 +9,8 @@ from contextlib import aclosing
 from typing import Any, TypeVar
 
 import msgspec
-from msgspec import Raw
+from msgspec import UNSET, Raw
 
-from mufakat_server.common.logs import get_logger
 from mufakat_server.common.metrics import Sample
 from mufakat_server.common.names import check_name
 from mufakat_server.raft.node import RaftNode
@@ -26,7 +25,6 @@ from mufakat_server.services.queue.answers import (
     AcknowledgedMany,
     Cancelled,
     Configured,
-    Deleted,
     Delivered,
     DeliveredMany,
     Empty,
@@ -34,17 +32,14 @@ from mufakat_server.services.queue.answers import (
     EnqueuedMany,
     Extended,
     GivenBack,
-    InFlight,
     Listed,
     Message,
-    Moved,
     NotAllCurrent,
     NotCurrent,
     NotExtended,
     NothingDelivered,
     Peeked,
     Popped,
-    Purged,
     Rejected,
     Stats,
     deliveries_of,
@@ -55,13 +50,13 @@ from mufakat_server.services.queue.local.consuming import UndeliveredMessages, c
 from mufakat_server.services.queue.local.dates import replicate_dated
 from mufakat_server.services.queue.local.history import QueueHistory
 from mufakat_server.services.queue.local.metrics import Deliveries, count_deliveries, count_enqueued, measure
+from mufakat_server.services.queue.local.retention import configure_audited, preview
 from mufakat_server.services.queue.local.subscribing import (
     AbandonedDeliveries,
     attach_delivery,
     subscribe,
     update_unacked,
 )
-from mufakat_server.services.queue.local.sweeping import run_sweep
 from mufakat_server.services.queue.local.waiting import WaitLists
 from mufakat_server.services.queue.replicated import commands, queries
 from mufakat_server.services.replicated.machine import machine_of
@@ -72,7 +67,6 @@ _ONE = {"msg_id": "17", "receipt": "4"}
 
 Done = TypeVar("Done")
 
-logger = get_logger("services.queue")
 queue = Operations(GROUP)
 
 
@@ -211,7 +205,7 @@ async def pop(call: Call, body: bodies.PopBody) -> Popped | Empty | NotKept:
     If the response does not reach the client, the message is lost. Only a retry with the same `Idempotency-Key` can
     still get it.
     """
-    _check_queue(call, body.queue)
+    check_queue_name(call, body.queue)
     result = await consume(call, commands.Pop(body.queue, waits=body.wait > 0), body.wait)
     if "waiting" in result:
         return Empty()
@@ -222,7 +216,7 @@ async def pop(call: Call, body: bodies.PopBody) -> Popped | Empty | NotKept:
 
 
 def _check_consumer(call: Call, body: bodies.DeqBody | bodies.ConsumeBody) -> None:
-    _check_queue(call, body.queue)
+    check_queue_name(call, body.queue)
     if body.consumer is not None:
         check_name(body.consumer, "consumer", call.context.settings.name_bytes_max)
 
@@ -330,52 +324,14 @@ async def cancel(call: Call, body: bodies.CancelBody) -> Cancelled | NotKept:
 async def config(call: Call, body: ConfigBody) -> Configured | NotKept:
     """Change the settings of a queue.
 
-    Omitted settings do not change.
+    Omitted settings do not change. A lower TTL or dead-letter limit also applies to existing messages, and `removes`
+    counts them.
     """
     command = configure_of(body, store_of(call.node()).queues, call.context.settings.name_bytes_max)
-    return done_of(await call.replicate(command), Configured)
-
-
-@queue.answers("queue.redrive", post("/queue/redrive"), refuses=WRITE, right="admin", example={"queue": "jobs"})
-async def redrive(call: Call, body: bodies.RedriveBody) -> Moved | NotKept:
-    """Requeue all dead letters of a queue, or only those in `msg_ids`.
-
-    A large redrive takes several log entries. A retry moves only the remaining dead letters. With an
-    `Idempotency-Key`, the count in the response includes the earlier attempts.
-    """
-    _check_queue(call, body.queue)
-    ids = tuple(map(bodies.message_id_of, body.msg_ids or ()))
-    result = await run_sweep(call, commands.Redrive(body.queue, ids=ids), "moved")
-    if result["ok"]:
-        left = store_of(call.node()).queues.get(body.queue)
-        result["dead"] = 0 if left is None else len(left.dead)
-    return done_of(result, Moved)
-
-
-@queue.answers(
-    "queue.purge", post("/queue/purge"), refuses=WRITE, right="admin", example={"queue": "jobs", "state": "dead"}
-)
-async def purge(call: Call, body: bodies.PurgeBody) -> Purged | NotKept:
-    """Remove all ready, delayed and dead messages, or the messages in one state.
-
-    The client's address is logged. Retries work as for a redrive.
-    """
-    command = bodies.purge_of(body, name_bytes_max=call.context.settings.name_bytes_max)
-    result = await run_sweep(call, command, "purged")
-    logger.warning("queue purged", queue=body.queue, state=body.state, asked_from=call.asked_from, result=result)
-    return done_of(result, Purged)
-
-
-@queue.answers("queue.delete", post("/queue/delete"), refuses=WRITE, right="admin", example={"queue": "jobs"})
-async def delete(call: Call, body: bodies.DeleteBody) -> Deleted | InFlight | NotKept:
-    """Delete a queue with its messages, settings and counters.
-
-    The client's address is logged. Retries work as for a redrive.
-    """
-    _check_queue(call, body.queue)
-    result = await run_sweep(call, commands.Delete(body.queue, body.force), "purged")
-    logger.warning("queue deleted", queue=body.queue, force=body.force, asked_from=call.asked_from, result=result)
-    return to_answer(result, Deleted, InFlight)
+    if body.dry_run:
+        return Configured(removes=await preview(call, command) or UNSET)
+    result = await configure_audited(call, command, call.replicate, "queue.config", body)
+    return done_of(result, Configured)
 
 
 # Queries
@@ -387,7 +343,7 @@ async def stats(call: Call, body: bodies.StatsQuery) -> Stats:
 
     The response has message counts by state, sizes in bytes, counters and settings.
     """
-    _check_queue(call, body.queue)
+    check_queue_name(call, body.queue)
     machine = await call.linearizable()
     return msgspec.convert(queries.describe(machine.store, body.queue, call.node().cluster_time_ms()), Stats)
 
@@ -404,7 +360,7 @@ async def peek(call: Call, body: bodies.PeekQuery) -> Peeked:
 
     You can page through a state, search the payloads for a text, or look up one message by its id.
     """
-    _check_queue(call, body.queue)
+    check_queue_name(call, body.queue)
     after = bodies.cursor_after(body)
     machine = await call.linearizable()
     now_ms, wall_ms = call.node().cluster_time_ms(), call.context.environment.wall_ms()
@@ -419,6 +375,6 @@ async def peek(call: Call, body: bodies.PeekQuery) -> Peeked:
     return msgspec.convert({**result, "messages": with_raw_payloads(result["messages"])}, Peeked)
 
 
-def _check_queue(call: Call, name: str) -> None:
+def check_queue_name(call: Call, name: str) -> None:
     """Validates the name without the stricter rules for new names, so that every existing queue stays usable."""
     check_name(name, "queue", call.context.settings.name_bytes_max, is_new=False)

@@ -45,6 +45,7 @@ from mufakat_server.raft.state_machine import VERSION_0
 #:         `Commit` from `listed` on; key tags (`KEY_TAGS_SINCE`)
 #:         queue: `Extend.last_attempt`
 #:         schedules: `group` and `dedup_id` of `Schedule`
+#:         queue: `StartSweep`, `ContinueSweep`; the rules `WAITING_SINCE` (moves) and `LIMITED_REDRIVE_SINCE`
 KNOWN = 9
 #: From this version on, applying one entry does a bounded amount of work, and later entries continue what is left.
 #: Entries of earlier versions are still applied without this bound.

@@ -7,11 +7,12 @@ from typing import Any
 from mufakat_server.common.tokens import narrowed
 from mufakat_server.services.api.answers import check
 from mufakat_server.services.queue.local.consuming import store_of
-from mufakat_server.services.queue.local.sweeping import run_sweep
+from mufakat_server.services.queue.local.retention import configure_audited
 from mufakat_server.services.queue.replicated.arrivals import FIFO
 from mufakat_server.services.queue.replicated.commands import ChangeDelay, Configure, Delete, Purge
 from mufakat_server.services.queue.replicated.messages import DELAYED, IN_FLIGHT, READY
 from mufakat_server.services.queue.replicated.state import Queue
+from mufakat_server.services.queue.sweeps.runner import run_sweep
 from mufakat_server.services.replicated.machine import machine_of
 from mufakat_server.services.sqs import shapes
 from mufakat_server.services.sqs.addresses import queue_of_url, url_of
@@ -33,6 +34,7 @@ from mufakat_server.services.sqs.redrive import policy_of, target_and_count
 PAGE_MAX = 1_000
 TAGS_MAX = 50
 
+_ABOVE_ALL_IDS = (1 << 63) - 1
 _NAME = re.compile(r"[A-Za-z0-9_-]{1,80}")
 _FIFO_NAME = re.compile(r"[A-Za-z0-9_-]{1,75}\.fifo")
 
@@ -109,23 +111,25 @@ def _is_same(attribute: str, has: str, wanted: str) -> bool:
 
 async def delete_queue(call: SqsCall, params: shapes.DeleteQueue) -> None:
     name = queue_of_url(params.queue_url)
-    command = Delete(name, force=True)
-    result = await run_sweep(call, command, "purged")
+    call.fingerprinted = Delete(name, force=True)
+    # Also remove the messages that arrive during the delete. Otherwise the queue would survive with them.
+    command = Delete(name, force=True, before_id=_ABOVE_ALL_IDS)
+    result = await run_sweep(call, command)
     check(result)
     if not result["deleted"]:
         raise no_such_queue()
-    # Deleting a large queue takes several log entries. If a message arrives between them, the queue survives, so
+    # A message that is moved here keeps its old id, so the delete can miss it. The queue then survives, so
     # repeat until it is gone. With the idempotency key, each repeat would only get the stored first result.
     # If `result` is marked "replayed", the client has retried a completed request, which must not delete again.
     call.key = None
     while "replayed" not in result and name in store_of(call.node()).queues:
-        result = await run_sweep(call, command, "purged")
+        result = await run_sweep(call, command)
         check(result)
 
 
 async def purge_queue(call: SqsCall, params: shapes.PurgeQueue) -> None:
     queue = await find_queue(call, params.queue_url)
-    check(await run_sweep(call, Purge(queue.name, (READY, DELAYED, IN_FLIGHT)), "purged"))
+    check(await run_sweep(call, Purge(queue.name, (READY, DELAYED, IN_FLIGHT))))
 
 
 async def get_queue_url(call: SqsCall, params: shapes.GetQueueUrl) -> shapes.GetQueueUrlResult:
@@ -174,11 +178,13 @@ async def set_queue_attributes(call: SqsCall, params: shapes.SetQueueAttributes)
     queue = await read_queue(call, queue_of_url(params.queue_url))
     old_s = number_of(queue, "DelaySeconds")
     attributes = read_attributes(params.attributes)
-    await configure(call, configure_of(queue.name, attributes, store_of(call.node()).queues, call.now_s))
+    command = configure_of(queue.name, attributes, store_of(call.node()).queues, call.now_s)
+    result = await configure_audited(call, command, call.replicate_without_key, "SetQueueAttributes", params)
+    check_queue_result(result)
     new_s = int(params.attributes.get("DelaySeconds", old_s))
     # Amazon applies the new delay of a FIFO queue to the messages that are already in it.
     if new_s != old_s and queue.name.endswith(FIFO) and machine_of(call.node()).version >= ChangeDelay.SINCE:
-        check(await run_sweep(call, ChangeDelay(queue.name, old_s * 1_000, new_s * 1_000), "changed"))
+        check(await run_sweep(call, ChangeDelay(queue.name, old_s * 1_000, new_s * 1_000)))
 
 
 async def configure(call: SqsCall, command: Configure) -> None:

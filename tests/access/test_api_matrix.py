@@ -74,6 +74,7 @@ REQUESTS = {
     "queue.unschedule": ("client", {"name": "@daily"}),
     "queue.schedules": ("reader", {}),
     "queue.move": ("admin", {"queue": "@empty", "to": "@q"}),
+    "queue.sweeps": ("reader", {"queue": "@q"}),
     "queue.moves": ("reader", {"queue": "@q"}),
     "queue.cancel_move": ("admin", {"move_id": "#move"}),
     "cache.put": ("client", ITEM),

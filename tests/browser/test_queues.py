@@ -180,3 +180,31 @@ def test_queue_list_links_to_the_dead_letter_queue(page, site):
 
     expect(page.get_by_text("No such customer.")).to_be_visible()
     expect(page.get_by_role("searchbox", name="Name contains")).to_have_value("orders")
+
+
+def test_administration_reports_its_effects(page, site):
+    queue, name = site.port("queue1"), "administered"
+    reject(queue, name, 3, "no such address")
+    for _ in range(3):
+        ask(queue, "/queue/enq_batch", {"queue": name, "messages": [{"payload": 1}] * 1_000})
+    ask(queue, "/queue/config", {"queue": name, "max_messages": 1})
+    ask(queue, "/queue/schedule", {"name": "refill", "queue": name, "every": 3600, "payload": 1})
+
+    page.goto(f"/#/queues?queue={name}&state=ready")
+    press(page, "Purge ready")
+    expect(page.get_by_text(re.compile("3,?000 messages dropped"))).to_be_visible()
+
+    page.goto(f"/#/queues?queue={name}&state=dead")
+    press(page, "Send back all 3", "Send back")
+    expect(page.get_by_text("3 before, 2 now. The queue is full (max_messages).")).to_be_visible()
+
+    page.goto(f"/#/queues?queue={name}&state=settings")
+    page.get_by_role("spinbutton", name=re.compile("^Dead letters")).fill("0")
+    page.get_by_role("button", name="Change settings").click()
+    expect(page.get_by_role("dialog")).to_contain_text("Dead letters lost: 2.")
+    page.get_by_role("dialog").get_by_role("button", name="Change").click()
+    expect(page.get_by_text("The settings are changed. Dead letters lost: 2.")).to_be_visible()
+
+    press(page, "Delete queue")
+    expect(page.get_by_text("These schedules will recreate it: refill.")).to_be_visible()
+    ask(queue, "/queue/unschedule", {"name": "refill"})

@@ -33,6 +33,7 @@ from mufakat_server.services.queue.replicated.commands import (
 from mufakat_server.services.queue.replicated.limits import BATCH_MAX, DEDUP_HOLDERS_CHECKED_MAX
 from mufakat_server.services.queue.replicated.machine import QueueMachine
 from mufakat_server.services.queue.replicated.messages import DEAD, DELAYED, IN_FLIGHT, READY
+from mufakat_server.services.queue.sweeps.commands import ContinueSweep, StartSweep
 from mufakat_server.services.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
 
 #: Messages per queue. This exceeds the work limit of one entry, so a larger queue would cost no more.
@@ -335,6 +336,16 @@ def move_one_group_on() -> Ready:
     return Ready(group, (MoveOn((Step(move_id, 0, MOVED),)),))
 
 
+def start_sweep() -> Ready:
+    return Ready(filled(own_group), (StartSweep(Purge.OP, ("q", ALL_STATES)),), key="key")
+
+
+def continue_sweep() -> Ready:
+    group = filled(own_group)
+    started = group.apply(StartSweep(Purge.OP, ("q", ALL_STATES)))
+    return Ready(group, (ContinueSweep(int(started["sweep_id"])),))
+
+
 def cancel_move() -> Ready:
     group, move_id = moving()
     return Ready(group, (CancelMove(move_id),))
@@ -405,6 +416,8 @@ CASES = (
     Case("purge one message behind 5,000 of another queue", (Purge,), purge_another_queue),
     Case("delete a queue with 5,000 messages", (Delete,), delete),
     Case("delete a queue that knows 5,000 ids", (Delete,), delete_after_many_ids),
+    Case("start a sweep of 5,000 messages", (StartSweep,), start_sweep),
+    Case("continue a sweep of 5,000 messages", (ContinueSweep,), continue_sweep),
     Case("begin to move 5,000 messages", (Move,), begin_to_move),
     Case("move messages of 5,000 groups", (MoveOn,), move_on),
     Case("move messages of one group", (MoveOn,), move_one_group_on),

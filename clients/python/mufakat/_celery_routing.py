@@ -75,8 +75,8 @@ class Declarations:
     def stats(self, queue: str) -> Mapping[str, Any]:
         return self.site.queue(self.prefix + queue).stats()
 
-    def ask(self, operation: str, queue: str, **fields: object) -> Mapping[str, Any]:
-        return self.site.ask(operation, {"queue": self.prefix + queue, **fields})
+    def delete(self, queue: str) -> None:
+        self.site.queue(self.prefix + queue).delete(force=True)
 
     def may_warn(self, exchange: str) -> bool:
         return monotonic() - self.warned_s.get(exchange, -inf) >= WARNING_SECONDS
@@ -101,7 +101,7 @@ class Declarations:
         for queue in self.exclusive:
             if not self.is_transient(queue):
                 with suppress(MufakatError):
-                    self.ask("queue.delete", queue, force=True)
+                    self.delete(queue)
         self.exclusive.clear()
 
 
@@ -144,7 +144,7 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
         if (if_unused and is_used) or (if_empty and has_messages):
             return
         try:
-            declared.ask("queue.delete", queue, force=True)
+            declared.delete(queue)
         except Refused as error:
             # Only an admin may delete a queue. Ignore that error for an empty queue, which vanishes after a day.
             if error.reason != "forbidden" or has_messages:
@@ -169,8 +169,8 @@ class RoutingChannel(virtual.Channel):  # type: ignore[misc]  # kombu has no typ
 
     def _purge(self, queue: str) -> int:
         """Deletes all ready and delayed messages, and returns their number."""
-        ask = self._declared.ask
-        return sum(int(ask("queue.purge", queue, state=each)["purged"]) for each in ("ready", "delayed"))
+        stored = self._declared.site.queue(self._declared.prefix + queue)
+        return stored.purge("ready") + stored.purge("delayed")
 
     # Exchanges and bindings
 

@@ -50,8 +50,8 @@ TAKEN_MAX = 100
 #: The operations that use GET. All other operations use POST.
 GET_OPERATIONS = frozenset({
     "lock.status", "lock.list", "lock.graph", "queue.stats", "queue.list", "queue.peek", "cache.read", "cache.line",
-    "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "admin.members", "admin.backup", "admin.hash",
-    "admin.limits", "admin.connections",
+    "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "queue.sweeps", "admin.members", "admin.backup",
+    "admin.hash", "admin.limits", "admin.connections",
 })  # fmt: skip
 
 _json = msgspec.json

@@ -17,11 +17,12 @@ class Move:
 
     Attributes:
         to: the target queue. None means that each message returns to the queue in which it became a dead letter.
-        count: the number of messages at the start of the move.
+        count: the number of messages at the start of the move, plus those that have overtaken one of them.
         moved: the number of messages moved until now.
         state: `running`, `completed`, `cancelled` or `failed`.
         trouble: the cause of a failure: `queue_full`, `queue_gone`, or `no_source` (`to` is None, but a message has
             no original queue to return to).
+        blocked: true while the move waits for a message group whose first message is in flight or delayed.
     """
 
     id: str
@@ -33,6 +34,7 @@ class Move:
     moved: int
     state: str
     trouble: str | None
+    blocked: bool = False
 
 
 class Moving:
@@ -85,5 +87,5 @@ class Moving:
 def _move(row: dict[str, Any]) -> Move:
     return Move(
         row["move_id"], row["queue"], row["to"], row["per_second"], datetime.fromisoformat(row["began"]),
-        row["count"], row["moved"], row["state"], row.get("trouble"),
+        row["count"], row["moved"], row["state"], row.get("trouble"), row.get("blocked", False),
     )  # fmt: skip

@@ -1,16 +1,21 @@
-"""The administration of a queue: its settings, statistics and dead letters."""
+"""The administration of a queue: its settings, statistics and dead letters, purge and delete."""
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
 from mufakat._arguments import several
 from mufakat._client_base import ClientBase
+from mufakat._sweeps import Progress, sweep
+from mufakat.errors import Refused
 
 #: Maximum page size of `queue.peek`.
 PAGE_MAX = 100
+
+logger: logging.Logger = logging.getLogger("mufakat")
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,28 +77,61 @@ class DeadLetters:
                 return found
             after = page["next"]
 
-    async def redrive(self, ids: Iterable[str] | None = None) -> int:
+    async def redrive(self, ids: Iterable[str] | None = None, *, progress: Progress | None = None) -> int:
         """Requeues the dead letters with these ids, or all of them, as if they were new. Returns their number.
 
-        If the cluster uses access tokens, this requires the role `admin`.
+        If the queue becomes full, the rest stay dead letters, and a warning is logged. `progress` works as in
+        `Queue.purge`. If the cluster uses access tokens, this requires the role `admin`.
         """
         body: dict[str, Any] = {"queue": self._queue}
         if ids is not None:
             body["msg_ids"] = [*several(ids, "ids")]
             if not body["msg_ids"]:
                 return 0
-        return int((await self._client.calls.ask("queue.redrive", body))["moved"])
+        answer = await sweep(self._client, "queue.redrive", body, progress)
+        if "limit" in answer:
+            logger.warning("queue %r is full (%s); dead letters: %d", self._queue, answer["limit"], answer["dead"])
+        return int(answer["moved"])
 
 
 class Administering:
-    """Mixin that adds settings and statistics to `Queue`."""
+    """Mixin that adds settings, statistics, purge and delete to `Queue`."""
 
     name: str
     client: ClientBase
 
     async def configure(self, **settings: Any) -> None:
-        """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`."""
-        await self.client.calls.ask("queue.config", {"queue": self.name, **settings})
+        """Changes the given settings of the queue. The names are the same as in the `settings` field of `stats`.
+
+        A lower TTL or dead-letter limit also applies to existing messages. A warning in the log counts them.
+        """
+        answer = await self.client.calls.ask("queue.config", {"queue": self.name, **settings})
+        if "removes" in answer:
+            logger.warning("queue %r: the settings remove existing messages: %s", self.name, answer["removes"])
+
+    async def purge(self, state: str | None = None, *, progress: Progress | None = None) -> int:
+        """Removes messages and returns their number. With access tokens, this requires the role `admin`.
+
+        Args:
+            state: `ready`, `delayed`, `dead` or `in_flight`. By default, all except `in_flight`.
+            progress: called repeatedly during a large purge, with the number removed so far and the total.
+        """
+        body = {"queue": self.name} | ({} if state is None else {"state": state})
+        return int((await sweep(self.client, "queue.purge", body, progress))["purged"])
+
+    async def delete(self, *, force: bool = False, progress: Progress | None = None) -> int:
+        """Like `purge`, but also deletes the queue. Logs a warning if a schedule will recreate it.
+
+        Raises:
+            Refused: messages are in flight, and `force` is false.
+        """
+        answer = await sweep(self.client, "queue.delete", {"queue": self.name, "force": force}, progress)
+        if not answer["ok"]:
+            detail = f"`{self.name}` has messages in flight. `force=True` removes them, too."
+            raise Refused(detail, reason=answer["reason"], facts={"in_flight": answer["in_flight"]})
+        if "schedules" in answer:
+            logger.warning("queue %r will be recreated by schedules: %s", self.name, ", ".join(answer["schedules"]))
+        return int(answer["purged"])
 
     async def stats(self) -> dict[str, Any]:
         """Returns the statistics of the queue: `ready`, `in_flight`, `delayed`, `dead` and more."""

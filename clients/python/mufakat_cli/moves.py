@@ -42,6 +42,8 @@ def moves_command(cluster: Cluster, queue: str) -> None:
 
 
 def _state(move: dict[str, str]) -> str:
+    if move.get("blocked"):
+        return "running: waits for a message group"
     return f"{move['state']}: {move['trouble']}" if "trouble" in move else move["state"]
 
 

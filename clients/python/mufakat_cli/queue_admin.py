@@ -7,19 +7,28 @@ from typing import Any
 import click
 
 from mufakat_cli.connection import Cluster, with_cluster_and_json
-from mufakat_cli.errors import CommandFailed, Conflict, NotFound
+from mufakat_cli.errors import BadUsage, CommandFailed, Conflict, NotFound
 from mufakat_cli.output import note, visible
 from mufakat_cli.values import value_of
 
 STATES = ("ready", "in_flight", "delayed", "dead")
+#: The settings that can remove existing messages.
+REMOVING = frozenset({"message_ttl", "dead_ttl", "max_dead", "max_dead_bytes"})
+#: Additional timeout while the cluster counts the messages that a setting removes.
+COUNTING_SECONDS_MAX = 60.0
+_REMOVALS = {"messages": "Messages lost", "dead": "Dead letters lost", "expiring": "Messages that expire earlier"}
 
 
 @click.command("set")
 @click.argument("queue")
 @click.argument("settings", metavar="SETTING=VALUE...", nargs=-1, required=True)
+@click.option("--yes", "is_agreed", is_flag=True, help="Do not prompt for confirmation.")
 @with_cluster_and_json
-def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...]) -> None:
-    """Change settings of QUEUE, such as `retry_delay=5`. `stats` shows the current settings."""
+def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...], *, is_agreed: bool) -> None:
+    """Change settings of QUEUE, such as `retry_delay=5`. `stats` shows the current settings.
+
+    In a terminal, asks first if a lower TTL or dead-letter limit affects existing messages.
+    """
     changes: dict[str, Any] = {}
     for each in settings:
         name, equals, value = each.partition("=")
@@ -27,7 +36,34 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...]) -> None
             raise click.UsageError(f"`{each}` is not SETTING=VALUE, such as retry_delay=5.")
         changes[name] = value_of(value, is_text=False)
     _note_new(cluster, queue)
-    cluster.print_response(cluster.ask("queue.config", queue=queue, **changes), lambda: None)
+    asks = not is_agreed and not REMOVING.isdisjoint(changes) and _is_interactive()
+    if asks and (effect := _preview(cluster, queue, changes)) and not _is_agreed(f"{effect} Continue?"):
+        raise CommandFailed("Nothing was changed.")
+    response = _configure(cluster, queue, changes)
+    if "removes" in response:
+        _warn(_removals(response))
+    cluster.print_response(response, lambda: None)
+
+
+def _configure(cluster: Cluster, queue: str, changes: Mapping[str, Any]) -> dict[str, Any]:
+    wait = 0.0 if REMOVING.isdisjoint(changes) else COUNTING_SECONDS_MAX
+    body = {"queue": queue} | {name: value for name, value in changes.items() if value is not None}
+    return cluster.run(lambda client: client.ask("queue.config", body, wait=wait))
+
+
+def _preview(cluster: Cluster, queue: str, changes: Mapping[str, Any]) -> str:
+    """Describes what the settings would remove. Returns "" if they affect no message."""
+    try:
+        return _removals(_configure(cluster, queue, {**changes, "dry_run": True}))
+    except BadUsage as error:
+        if "dry_run" not in error.message:
+            raise
+        return "These settings may remove messages. This node's release cannot count them."
+
+
+def _removals(response: Mapping[str, Any]) -> str:
+    counts = response.get("removes", {})
+    return " ".join(f"{label}: {counts[name]}." for name, label in _REMOVALS.items() if counts.get(name))
 
 
 @click.command("redrive")
@@ -37,11 +73,13 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...]) -> None
 def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...]) -> None:
     """Requeue the dead letters of QUEUE as new messages.
 
-    Without IDs, requeues all dead letters. Prints how many were requeued. If authentication is on, this requires the
-    role `admin`.
+    Without IDs, requeues all dead letters that fit into the queue. Prints how many were requeued. If authentication
+    is on, this requires the role `admin`.
     """
     stats_of(cluster, queue)
-    response = cluster.ask("queue.redrive", queue=queue, msg_ids=ids or None)
+    response = _sweep(cluster, "queue.redrive", queue=queue, msg_ids=ids or None)
+    if "limit" in response:
+        _warn(f"`{queue}` is full ({response['limit']}). Dead letters left: {response['dead']}. Redrive them later.")
     cluster.print_response(response, lambda: click.echo(response["moved"]))
 
 
@@ -58,7 +96,7 @@ def purge_command(cluster: Cluster, queue: str, state: str | None, *, is_agreed:
     stats = stats_of(cluster, queue)
     if not is_agreed:
         _confirm_loss(sum(stats[each] for each in ([state] if state else STATES) if each != "in_flight" or state))
-    response = cluster.ask("queue.purge", queue=queue, state=state)
+    response = _sweep(cluster, "queue.purge", queue=queue, state=state)
     cluster.print_response(response, lambda: click.echo(response["purged"]))
 
 
@@ -75,10 +113,13 @@ def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: 
     stats = stats_of(cluster, queue)
     if not is_agreed and (is_forced or not stats["in_flight"]):
         _confirm_loss(sum(stats[each] for each in STATES))
-    response = cluster.ask("queue.delete", queue=queue, force=is_forced)
+    response = _sweep(cluster, "queue.delete", queue=queue, force=is_forced)
     if not response["ok"]:
         taken = response["in_flight"]
         raise Conflict(f"Messages of `{queue}` in flight: {taken}. --force drops these, too.", response)
+    if "schedules" in response:
+        names = ", ".join(response["schedules"])
+        _warn(f"These schedules will recreate `{queue}`: {names}. `mufakat queue unschedule` removes a schedule.")
     cluster.print_response(response, lambda: click.echo(response["purged"]))
 
 
@@ -96,6 +137,34 @@ def pause_command(cluster: Cluster, queue: str) -> None:
 def resume_command(cluster: Cluster, queue: str) -> None:
     """Resume deliveries from QUEUE."""
     _set_paused(cluster, queue, False, f"`{queue}` is resumed.")
+
+
+def _sweep(cluster: Cluster, operation: str, **fields: Any) -> dict[str, Any]:
+    """Runs a redrive, purge or delete to its end. Shows the progress in a terminal."""
+    # Imported late, so that `--help` stays fast.
+    from mufakat._sweeps import sweep
+
+    body = {name: value for name, value in fields.items() if value is not None}
+    is_shown = False
+
+    def show(done: int, count: int) -> None:
+        nonlocal is_shown
+        is_shown = True
+        click.echo(f"\r{done:,} of {count:,} messages. Ctrl-C does not stop the operation.", nl=False, err=True)
+
+    try:
+        return cluster.run(lambda client: sweep(client, operation, body, show if _is_interactive() else None))
+    finally:
+        if is_shown:
+            click.echo(err=True)
+
+
+def _is_interactive() -> bool:
+    return sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def _warn(text: str) -> None:
+    click.echo(visible(f"Warning: {text}"), err=True)
 
 
 def _set_paused(cluster: Cluster, queue: str, is_paused: bool, text: str) -> None:

@@ -15,6 +15,7 @@ from mufakat_server.services.queue.local.consuming import store_of
 from mufakat_server.services.queue.moves.apply import is_blocked
 from mufakat_server.services.queue.moves.commands import MoveOn, Step
 from mufakat_server.services.queue.moves.state import MoveRecord
+from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.replicated.envelope import propose
 
 #: Maximum number of messages that one log entry moves. Moving one takes 20 us, or 100 us in a FIFO message group.
@@ -32,13 +33,22 @@ async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
     while True:
         store = store_of(node)
         running = [each for each in store.moves.running() if not is_blocked(store, each)] if node.leads else []
-        steps = pace.steps(running, clock())
+        steps = tuple(shortened(store, each) for each in pace.steps(running, clock()))
         if steps:
             with suppress(RaftError):
                 await propose(node, MoveOn(steps))
                 continue
         # Sleep until the next step is due. If `steps` is not empty, the proposal failed, so pause before the retry.
         await asyncio.sleep(POLL_S if steps else min(pace.next_s - clock(), POLL_S))
+
+
+def shortened(store: QueueStore, step: Step) -> Step:
+    """Stops a step before a message group that may be blocked, if the move's log version would end the move there."""
+    move = store.moves.get(step.move_id)
+    queue = None if move is None or move.before_position else store.queues.get(move.said.queue)
+    if queue is None or not queue.held_up or not (queue.in_flight or queue.delayed):
+        return step
+    return step._replace(count_max=min(step.count_max, queue.ready - queue.held_up))
 
 
 class RateLimiter:

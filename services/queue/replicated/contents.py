@@ -40,6 +40,7 @@ from mufakat_server.services.queue.replicated.messages import (
 )
 from mufakat_server.services.queue.replicated.state import Queue, QueueSettings, labels_bytes
 from mufakat_server.services.queue.schedules.state import Schedules
+from mufakat_server.services.queue.sweeps.state import Sweeps
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
 #: From this log version on, a redriven or moved message keeps its `dedup_id` and goes to the end of its group.
@@ -57,6 +58,7 @@ class QueueContents:
         self.consumers = Consumers()
         self.schedules = Schedules()
         self.moves = Moves()
+        self.sweeps = Sweeps()
         #: Sum of `Message.counted_bytes` over all messages.
         self.bytes = 0
         #: The id of the next message. It never decreases.

@@ -37,6 +37,7 @@ from mufakat_server.services.queue.replicated.messages import CANCELLED_MS, DEAD
 from mufakat_server.services.queue.replicated.state import merged
 from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.queue.schedules import apply as schedule_handlers
+from mufakat_server.services.queue.sweeps import apply as sweep_handlers
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
@@ -46,7 +47,7 @@ SHORT = frozenset((
     commands.Enqueue, commands.Dequeue, commands.Pop, commands.Ack, commands.Nack, commands.Extend, commands.Reject,
 ))  # fmt: skip
 
-HANDLERS = {**schedule_handlers.HANDLERS, **move_handlers.HANDLERS, **delays.HANDLERS}
+HANDLERS = {**schedule_handlers.HANDLERS, **move_handlers.HANDLERS, **sweep_handlers.HANDLERS, **delays.HANDLERS}
 
 
 class QueueMachine:

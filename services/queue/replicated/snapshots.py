@@ -14,6 +14,7 @@ records are then produced lazily while the state machine keeps running.
 | `["order", queue, priority, [id...]]` | ready messages that were never delivered, in delivery order |
 | `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
 | `["moves", ...]`, `["move", ...]` | see `Moves.records` |
+| `["sweep", ...]` | see `Sweeps.records` |
 
 In a message, `consumer` is written as `[name, node]`, and `details` as a list of its fields. Add new fields only at
 the end of a list. Trailing fields with default values are omitted, so that older releases can read the record.
@@ -69,7 +70,7 @@ def records_of(store: QueueStore) -> Iterator[list[Any]]:
             recent.append((queue.name, list(queue.dedup.window.texts)))
         orders.extend((queue.name, lane.priority, lane.fresh.copy()) for lane in queue.lanes)
     records = _records(heads, recent, store.messages.copy(), orders)
-    return chain(records, store.schedules.records(), store.moves.records())
+    return chain(records, store.schedules.records(), store.moves.records(), store.sweeps.records())
 
 
 def _records(
@@ -166,6 +167,8 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 store.schedules.restore(record)
             case ["moves" | "move", *_]:
                 store.moves.restore(record)
+            case ["sweep", *_]:
+                store.sweeps.restore(record)
             case _:
                 raise ValueError(f"unknown record in a queue snapshot: {record[:1]!r}")
     store.dedup_bytes = sum(queue.window_bytes for queue in store.queues.values())

@@ -1,9 +1,9 @@
 """Applies the commands that process a whole queue in steps: purge, delete, and redrive (requeue the dead letters).
 
-Each log entry does one step. If its result has `"more": True`, the caller proposes the command again, with the
+Each log entry does one step. If its result has `"more": True`, the caller runs the command again, with the
 `after_id` and `before_id` of that result. These bound the message ids that remain to be scanned. The first step sets
-`before_id` to the next unused id, so messages that are enqueued later are not affected. The state machine keeps
-nothing between steps. If the caller stops, the command stays unfinished.
+`before_id` to the next unused id, so messages that are enqueued later are not affected. The package
+`services.queue.sweeps` runs the steps to their end.
 """
 
 from itertools import islice, takewhile
@@ -138,7 +138,7 @@ def _drop(
         while _has_dead(queue, before_id) and dropped < most:
             store.drop_oldest_dead(queue)
             dropped += 1
-    left = _count(queue, states)
+    left = count_live(queue, states)
     more = False
     found: list[tuple[int, Message]] = []
     scanned = 0
@@ -172,7 +172,7 @@ def _has_dead(queue: Queue, before_id: int) -> bool:
     return oldest is not None and oldest < before_id
 
 
-def _count(queue: Queue, states: frozenset[int]) -> int:
+def count_live(queue: Queue, states: frozenset[int]) -> int:
     """Returns the number of messages in these states, not counting dead letters."""
     sizes = {READY: queue.ready, DELAYED: len(queue.delayed), IN_FLIGHT: len(queue.in_flight)}
     return sum(size for state, size in sizes.items() if state in states)

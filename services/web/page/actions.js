@@ -3,9 +3,10 @@
 import { html, useState } from "../vendor/htm-preact/standalone.module.js";
 import { plural } from "./format.js";
 import { parseWritten } from "./json.js";
-import { Name } from "./names.js";
+import { Name, visible } from "./names.js";
 import { AskFirst, Problem } from "./parts.js";
 import { change } from "./route.js";
+import { Sweeps, sweep } from "./sweeps.js";
 
 /** `is` is the response of `/queue/stats`. `tell` is called with a message about the completed action. */
 export function Actions({ site, queue, is, tell }) {
@@ -22,9 +23,10 @@ export function Actions({ site, queue, is, tell }) {
   };
   const remove = async () => {
     // Use `force` only if the confirmation dialog warned about in-flight messages.
-    const answer = await site.ask("queue.delete", { queue, force: is.in_flight > 0 });
+    const answer = await sweep(site, "queue.delete", { queue, force: is.in_flight > 0 });
     if (!answer.ok) throw new Error("Messages are now in flight. Nothing was deleted.");
-    change({ queue: "", state: "", text: "", from: "" });
+    if (answer.schedules) tell(`The queue is deleted. These schedules will recreate it: ${visible(answer.schedules.join(", "))}.`);
+    else change({ queue: "", state: "", text: "", from: "" });
   };
   const held = is.ready + is.delayed + is.dead + is.in_flight;
   return html`
@@ -40,17 +42,18 @@ export function Actions({ site, queue, is, tell }) {
             messages are accepted.</p><//>`}` : null}
     ${is.exists && site.may("admin") ? html`<${AskFirst} name="Delete queue" isDangerous onYes=${remove}>
       <p>${name} is deleted permanently, with its settings and ${plural(held, "message")}.
-        ${is.in_flight ? ` In flight: ${is.in_flight}. Their consumers are not notified and keep working.` : ""}</p><//>` : null}
+        ${is.in_flight ? ` In flight: ${is.in_flight}. Their consumers are not notified and keep working.` : ""}</p>
+      <${Sweeps} site=${site} queue=${queue} /><//>` : null}
     <${Problem} error=${problem} />`;
 }
 
 /** Button that drops all messages in one state. `label` is the display name of the state. */
 export function Purge({ site, queue, state, label, count, tell }) {
   const purge = async () => {
-    const { purged } = await site.ask("queue.purge", { queue, state });
+    const { purged } = await sweep(site, "queue.purge", { queue, state });
     tell(`${plural(purged, "message")} dropped.`);
   };
   return html`<${AskFirst} name="Purge ${label}" isDangerous onYes=${purge}>
     <p>${plural(count, "message")} of <strong><${Name} of=${queue} /></strong> will be deleted permanently: all under "${label}", on
-      all pages.</p><//>`;
+      all pages.</p><${Sweeps} site=${site} queue=${queue} /><//>`;
 }

@@ -12,6 +12,7 @@ import { Past } from "./past.js";
 import { Returning } from "./returning.js";
 import { change, read, to, withoutEmpty } from "./route.js";
 import { Settings } from "./settings.js";
+import { Sweeps, sweep } from "./sweeps.js";
 
 const ROWS_MAX = 20;
 const STATES = { ready: "Ready", in_flight: "In flight", delayed: "Delayed", dead: "Dead letters" };
@@ -50,8 +51,9 @@ export function Messages({ site, asked }) {
     [stats, peeked].forEach((each) => each.again());
   };
   const sendBack = async (ids) => {
-    const { moved, dead: left } = await site.ask("queue.redrive", ids ? { queue, msg_ids: ids } : { queue });
-    tell(`${plural(moved, "message")} sent back. Dead letters: ${count(moved + left)} before, ${count(left)} now.`);
+    const { moved, dead: left, limit } = await sweep(site, "queue.redrive", ids ? { queue, msg_ids: ids } : { queue });
+    const why = limit ? ` The queue is full (${limit}).` : "";
+    tell(`${plural(moved, "message")} sent back. Dead letters: ${count(moved + left)} before, ${count(left)} now.${why}`);
     setChosen(new Set());
   };
   const cancel = async () => {
@@ -62,7 +64,7 @@ export function Messages({ site, asked }) {
   };
   const mayCancel = (shown === "ready" || shown === "delayed") && site.may("client");
   const question = (number) => html`<p>${plural(number, "dead letter")} of <strong><${Name} of=${queue} /></strong>${
-    " will be delivered again, as if for the first time."}</p>`;
+    " will be delivered again, as if for the first time."}</p><${Sweeps} site=${site} queue=${queue} />`;
   return html`<${Details} of=${queue} says=${is ? html`<${Says} is=${is} />` : null}
       tools=${is ? html`<${Actions} site=${site} queue=${queue} is=${is} tell=${tell} />` : null}
       onClose=${() => change({ queue: "", state: "", text: "", from: "" })}>
@@ -71,6 +73,7 @@ export function Messages({ site, asked }) {
         ${name in STATES ? html`<span class="quiet"> ${count(is?.[name])}</span>` : null}</a>`)}</nav>
     <${Problem} error=${stats.problem ?? peeked.problem} />
     <${Done} text=${told} />
+    <${Sweeps} site=${site} queue=${queue} />
     ${state === "history" ? html`<${Past} site=${site} group="queue" item=${{ queue }} />`
       : state === "consumers" ? html`<${Consumers} site=${site} asked=${asked} />`
       : state === "settings" ? is && html`<${Settings} site=${site} queue=${queue} are=${is.settings} tell=${tell} />`

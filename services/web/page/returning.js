@@ -24,7 +24,8 @@ export function Returning({ site, queue, ready, tell }) {
   };
   return html`<div class="title">
     <p>Dead letters of other queues come here.
-      ${isRunning || last?.trouble ? ` ${count(last.moved)} of ${count(last.count)} were moved. ${TROUBLES[last.trouble] ?? ""}` : ""}</p>
+      ${isRunning || last?.trouble ? ` ${count(last.moved)} of ${count(last.count)} were moved. ${TROUBLES[last.trouble] ?? ""}` : ""}
+      ${last?.blocked ? " The rest wait for an earlier message of their group." : ""}</p>
     ${site.may("admin") ? html`<span class="end">
       <${AskFirst} name="Send back all ${count(ready)}" yes="Send back" disabled=${isRunning} onYes=${begin}>
         <p>${plural(ready, "message")} of <strong><${Name} of=${queue} /></strong>${

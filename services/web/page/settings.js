@@ -3,7 +3,7 @@
 import { html, useState } from "../vendor/htm-preact/standalone.module.js";
 import { bytes, count, duration } from "./format.js";
 import { Name } from "./names.js";
-import { AskFirst } from "./parts.js";
+import { AskFirst, useAnswer } from "./parts.js";
 
 const seconds = (value) => (value ? duration(value) : "none");
 
@@ -18,20 +18,39 @@ const SETTINGS = {
   dedup_window: ["Deduplication window, seconds", duration, "How long a dedup_id in window mode blocks duplicates."],
   max_messages: ["Messages", count, "Above this, new messages are refused."],
   max_bytes: ["Bytes", bytes, "Above this, new messages are refused."],
-  max_dead: ["Dead letters", count, "Above this, the oldest are dropped."],
-  max_dead_bytes: ["Bytes of dead letters", bytes, "Above this, the oldest are dropped."],
-  dead_ttl: ["Dead letter lifetime, seconds", seconds, "Counted from when it was enqueued. 0: forever."],
+  max_dead: ["Dead letters", count, "Above this, the oldest are dropped. 0: keep none."],
+  max_dead_bytes: ["Bytes of dead letters", bytes, "Above this, the oldest are dropped. 0: keep none."],
+  dead_ttl: ["Dead letter lifetime, seconds", seconds, "Counted from its failure. 0: forever."],
 };
+
+/** The settings that can remove existing messages. */
+const REMOVING = ["message_ttl", "dead_ttl", "max_dead", "max_dead_bytes"];
+/** Additional timeout while the cluster counts these messages. */
+const COUNTING_SECONDS_MAX = 60;
+const REMOVALS = { messages: "Messages lost", dead: "Dead letters lost", expiring: "Messages that expire earlier" };
+
+function describe(removes = {}) {
+  return Object.keys(REMOVALS).filter((name) => removes[name]).map((name) => `${REMOVALS[name]}: ${count(removes[name])}.`).join(" ");
+}
+
+/** Shows what the settings in `body` would remove. */
+function Preview({ site, body }) {
+  const { answer } = useAnswer(site, "queue.config", { ...body, dry_run: true }, { every: 0 });
+  const text = answer ? describe(answer.removes) || "No existing message is affected." : "This may remove existing messages.";
+  return html`<p role="status"><strong>${text}</strong></p>`;
+}
 
 /** `are` has the settings from `/queue/stats`. `tell` is called with a message about the completed action. */
 export function Settings({ site, queue, are, tell }) {
   const [typed, setTyped] = useState({});
   const now = (name) => are[name] ?? 0;
   const changed = Object.keys(typed).filter((name) => typed[name] !== "" && Number(typed[name]) !== now(name));
+  const body = { queue, ...Object.fromEntries(changed.map((name) => [name, Number(typed[name])])) };
+  const mayRemove = changed.some((name) => REMOVING.includes(name));
   const save = async () => {
-    await site.ask("queue.config", { queue, ...Object.fromEntries(changed.map((name) => [name, Number(typed[name])])) });
+    const { removes } = await site.ask("queue.config", body, { wait: mayRemove ? COUNTING_SECONDS_MAX : 0 });
     setTyped({});
-    tell("The settings are changed.");
+    tell(`The settings are changed. ${describe(removes)}`.trim());
   };
   return html`
     <fieldset class="fields" disabled=${!site.may("client")}>
@@ -47,5 +66,6 @@ export function Settings({ site, queue, are, tell }) {
       <ul>${changed.map((name) => {
         const [label, say, meaning] = SETTINGS[name];
         return html`<li key=${name}>${label}: ${say(now(name))} → <strong>${say(Number(typed[name]))}</strong>. ${meaning}</li>`;
-      })}</ul><//>` : null}`;
+      })}</ul>
+      ${mayRemove ? html`<${Preview} site=${site} body=${body} />` : null}<//>` : null}`;
 }

@@ -4,7 +4,7 @@ import pytest
 
 from mufakat_server.services.queue.moves import state as moves
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
-from mufakat_server.services.queue.moves.runner import COUNT_MAX, RateLimiter
+from mufakat_server.services.queue.moves.runner import COUNT_MAX, RateLimiter, shortened
 from mufakat_server.services.queue.moves.state import MoveRecord
 from mufakat_server.services.queue.replicated import commands
 from tests.services.queue.driver import Driver
@@ -225,3 +225,13 @@ def test_move_of_log_version_8_ends_at_a_blocked_message_group(queue):
 
     assert go_on(queue, blocked_move(queue)) == ("completed", 0, None)
     assert queue.state()[-1][2:] == [1, 2, 0, "completed", None]
+
+
+def test_leader_keeps_a_move_of_log_version_8_away_from_a_blocked_message_group(queue):
+    queue.version = 8
+    move_id = blocked_move(queue)
+    put(queue, "dead", b"free")
+
+    step = shortened(queue.machine.store, Step(move_id, 0, 100))
+
+    assert go_on(queue, move_id, step.count_max) == ("running", 1, None)

@@ -4,7 +4,6 @@ from typing import Any
 
 import pytest
 
-from mufakat_server.raft.errors import OutcomeUnknown
 from mufakat_server.services.queue.replicated.commands import Configure, Enqueue
 from tests.services.tiers import STREAM_AT_NIGHT
 
@@ -216,34 +215,6 @@ async def test_search_is_paginated(served):
     assert (status, refused["detail"]) == (
         400, "The parameter `after` must be the `next` value of a page with the same `state`."
     )  # fmt: skip
-
-
-async def test_retried_redrive_reports_the_total_count(served, monkeypatch):
-    """The result of the second of five entries is lost. Another request with the same key is rejected."""
-    monkeypatch.setattr("mufakat_server.services.queue.replicated.sweeps.SWEEP_PER_ENTRY_MAX", 2)
-    await served.ok("enq_batch", {"messages": [{"value": n} for n in range(9)]})
-    for message in (await served.ok("deq", {"max": 9}))["messages"]:
-        await served.ok("reject", {"msg_id": message["msg_id"]})
-    key = {"headers": {"Idempotency-Key": "k" * 128}}
-    propose, proposed = served.node.propose, []
-
-    async def propose_and_lose(command: bytes, *, is_cleanup: bool = False, **_: Any) -> Any:
-        proposed.append(command)
-        answer = await propose(command)
-        if len(proposed) == 2:
-            raise OutcomeUnknown("lost")
-        return answer
-
-    monkeypatch.setattr(served.node, "propose", propose_and_lose)
-    lost, _ = await served.post("redrive", {"queue": "default"}, **key)
-    again = await served.ok("redrive", {"queue": "default"}, **key)
-    third = await served.ok("redrive", {"queue": "default"}, **key)
-    other, refused = await served.post("redrive", {"queue": "q"}, **key)
-
-    assert (lost, other) == (504, 422)
-    assert set(refused) == {"ok", "reason", "detail"}
-    assert (again["moved"], third["moved"]) == (9, 9)
-    assert len((await served.ok("deq", {"max": 20}))["messages"]) == 9
 
 
 async def test_a_queue_is_purged_and_deleted(served, monkeypatch):

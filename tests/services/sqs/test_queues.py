@@ -159,3 +159,14 @@ async def test_purge_also_removes_in_flight_messages(sqs: Sqs) -> None:
     assert await attributes_of(sqs, url, *names) == dict.fromkeys(names, "1")
     await sqs.purge_queue(QueueUrl=url)
     assert await attributes_of(sqs, url, *names) == dict.fromkeys(names, "0")
+
+
+async def test_shorter_retention_is_audited(sqs: Sqs, monkeypatch: pytest.MonkeyPatch) -> None:
+    url, entries = await sqs.queue(), []
+    await sqs.send_message(QueueUrl=url, MessageBody="1")
+    sqs.node.log.advance(90_000)
+    monkeypatch.setattr("mufakat_server.services.api.audit.AuditEntry.write", lambda entry: entries.append(entry))
+
+    await sqs.set_queue_attributes(QueueUrl=url, Attributes={"MessageRetentionPeriod": "60"})
+
+    assert [(each.operation, each.response["removes"].messages) for each in entries] == [("SetQueueAttributes", 1)]

@@ -1,0 +1,58 @@
+"""Runs a redrive, purge or delete to its end. On a large queue, that takes longer than the timeout of one call."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Any
+
+from mufakat._client_base import ClientBase
+from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable
+
+#: Called with the number of processed messages and the number of messages at the start.
+Progress = Callable[[int, int], object]
+
+POLL_SECONDS = 0.2
+#: Timeout for a cluster of an older release, which responds only at the end.
+BLOCKING_SECONDS_MAX = 600.0
+
+
+async def sweep(
+    client: ClientBase, operation: str, body: Mapping[str, Any], progress: Progress | None = None
+) -> dict[str, Any]:
+    """Returns the response that the operation has at its end.
+
+    Raises:
+        OutcomeUnknown: the cluster stopped responding after the start.
+    """
+    try:
+        answer = await client.calls.ask(operation, {**body, "background": True})
+    except MufakatError as error:
+        if error.reason != "bad_request" or "background" not in error.detail:
+            raise
+        return await client.calls.ask(operation, body, wait=BLOCKING_SECONDS_MAX)
+    if "sweep_id" not in answer:
+        return answer
+    del answer["count"]
+    queue = {"queue": body["queue"]}
+    try:
+        ended = await _wait_end(client, {**queue, "sweep_id": answer.pop("sweep_id")}, progress)
+        if operation != "queue.redrive":
+            return {**answer, "purged": ended["done"]}
+        stats = await client.calls.ask("queue.stats", queue, changes=False)
+    except (Unavailable, Overloaded) as error:
+        detail = f"`{operation}` has started, and the cluster will finish it. Its progress is unknown: {error.detail}"
+        raise OutcomeUnknown(detail, reason="outcome_unknown") from error
+    limit = {"limit": ended["limit"]} if "limit" in ended else {}
+    return {**answer, "moved": ended["done"], "dead": stats["dead"], **limit}
+
+
+async def _wait_end(client: ClientBase, query: Mapping[str, Any], progress: Progress | None) -> dict[str, Any]:
+    while rows := (await client.calls.ask("queue.sweeps", query, changes=False))["sweeps"]:
+        row: dict[str, Any] = rows[0]
+        if progress is not None:
+            progress(row["done"], row["count"])
+        if row["state"] != "running":
+            return row
+        await asyncio.sleep(POLL_SECONDS)
+    raise OutcomeUnknown("The operation has ended, but its result is no longer stored.", reason="outcome_unknown")

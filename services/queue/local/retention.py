@@ -1,0 +1,135 @@
+"""Reports the messages that a change of settings removes, to the client and to the audit log.
+
+The state machine removes them gradually, so it cannot report their number. The node that serves the request counts
+them in a copy of the messages from just before the change.
+"""
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from heapq import heappop, heappush
+from math import inf
+from typing import Any
+
+from msgspec.structs import asdict, replace
+
+from mufakat_server.services.api.audit import AuditEntry, result_of
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.queue.answers import Removals
+from mufakat_server.services.queue.replicated.commands import Configure
+from mufakat_server.services.queue.replicated.messages import DEAD, IN_FLIGHT, Message
+from mufakat_server.services.queue.replicated.state import Queue, QueueSettings
+from mufakat_server.services.queue.replicated.store import QueueStore
+
+#: Number of messages that are checked before other tasks can run.
+MESSAGES_PER_SLICE = 2_000
+
+_SETTINGS = ("message_ttl_ms", "dead_ttl_ms", "max_dead", "max_dead_bytes")
+
+
+class Reduction:
+    """A queue at one moment, together with settings that retain fewer messages."""
+
+    def __init__(self, store: QueueStore, queue: Queue, settings: QueueSettings, now_ms: int) -> None:
+        self._before, self._after = Queue(queue.name, queue.settings), Queue(queue.name, settings)
+        self._messages = store.messages.copy()
+        self._count = len(queue)
+        self._now_ms = now_ms
+
+    async def removals(self) -> Removals:
+        found = Removals()
+        #: A heap of the dead letters that have not expired, in the order in which the limits drop them.
+        kept: list[tuple[int, int, int, bool]] = []
+        kept_bytes = 0
+        async for message_id, message in self._each():
+            before_ms, after_ms = self._before.expires_ms(message) or inf, self._after.expires_ms(message) or inf
+            if before_ms <= self._now_ms:
+                continue
+            if after_ms > self._now_ms or message.state == IN_FLIGHT:
+                found.expiring += after_ms < before_ms
+                if message.state == DEAD:
+                    heappush(kept, (message.since_ms, message_id, message.counted_bytes, after_ms < before_ms))
+                    kept_bytes += message.counted_bytes
+            elif message.state == DEAD:
+                found.dead += 1
+            else:
+                found.messages += 1
+        while len(kept) > self._after.settings.max_dead or kept_bytes > self._after.settings.max_dead_bytes:
+            _, _, size, is_expiring = heappop(kept)
+            kept_bytes -= size
+            found.dead += 1
+            found.expiring -= is_expiring
+            if not len(kept) % MESSAGES_PER_SLICE:
+                await asyncio.sleep(0)
+        return found
+
+    async def _each(self) -> AsyncIterator[tuple[int, Message]]:
+        left = self._count
+        for scanned, (message_id, message) in enumerate(self._messages.items(), 1):
+            if not left:
+                return
+            if message.queue == self._before.name:
+                left -= 1
+                yield message_id, message
+            if not scanned % MESSAGES_PER_SLICE:
+                await asyncio.sleep(0)
+
+
+async def preview(call: Call, command: Configure) -> Removals:
+    """Returns what the command would remove now."""
+    reduction = await _reduction_of(call, command)
+    return Removals() if reduction is None else await reduction.removals()
+
+
+async def configure_audited(
+    call: Call,
+    command: Configure,
+    replicate: Callable[[Configure], Awaitable[dict[str, Any]]],
+    operation: str,
+    request: Any,
+) -> dict[str, Any]:
+    """Replicates the command. If it lowers a TTL or a dead-letter limit, writes `operation` and `request` to the
+    audit log. If that affects existing messages, adds `removes` to the result."""
+    reduction = await _reduction_of(call, command)
+    if reduction is None:
+        return await replicate(command)
+    entry = AuditEntry(call.token, call.asked_from, call.protocol, operation, request)
+    try:
+        result = await replicate(command)
+    except BaseException as error:
+        entry.result = result_of(error)
+        if entry.result == "outcome_unknown":
+            call.context.background.start("audit settings", _audit(entry, reduction))
+        raise
+    if not result["ok"] or "replayed" in result:
+        return result
+    # A client must not avoid the audit log by disconnecting during the count.
+    removals = await asyncio.shield(call.context.background.start("audit settings", _audit(entry, reduction)))
+    return {**result, "removes": asdict(removals)} if removals else result
+
+
+async def _audit(entry: AuditEntry, reduction: Reduction) -> Removals:
+    try:
+        removals = await reduction.removals()
+        entry.response = {"removes": removals}
+        return removals
+    finally:
+        entry.write()
+
+
+async def _reduction_of(call: Call, command: Configure) -> Reduction | None:
+    """Returns None unless the command lowers a TTL or a dead-letter limit of an existing queue."""
+    changes = {name: value for name in _SETTINGS if (value := getattr(command, name)) is not None}
+    if not changes:
+        return None
+    store = (await call.linearizable()).store
+    queue = store.queues.get(command.queue)
+    if queue is None:
+        return None
+    settings = replace(queue.settings, **changes)
+    if all(new >= old for new, old in zip(_retained(settings), _retained(queue.settings), strict=True)):
+        return None
+    return Reduction(store, queue, settings, call.node().cluster_time_ms())
+
+
+def _retained(settings: QueueSettings) -> tuple[float, ...]:
+    return settings.message_ttl_ms or inf, settings.dead_ttl_ms or inf, settings.max_dead, settings.max_dead_bytes

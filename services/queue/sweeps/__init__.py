@@ -1,0 +1,1 @@
+"""Sweeps: commands such as a purge, which process a whole queue in several log entries."""

@@ -1,0 +1,43 @@
+"""Log commands that run a sweep to its end. The format rules in `services.queue.replicated.commands` apply."""
+
+from typing import Any, ClassVar
+
+from msgspec import Struct, convert
+from msgspec.structs import replace
+
+from mufakat_server.services.queue.replicated.commands import ChangeDelay, Delete, Purge, Redrive
+
+#: One step of a sweep.
+SweepStep = Purge | Delete | Redrive | ChangeDelay
+
+#: The field of each step's result that counts its messages.
+COUNTED: dict[type[SweepStep], str] = {Purge: "purged", Delete: "purged", Redrive: "moved", ChangeDelay: "changed"}
+_BY_OP = {each.OP: each for each in COUNTED}
+
+
+class StartSweep(Struct, frozen=True):
+    """Runs the first step of a sweep. If more steps are needed, records the sweep and returns its `sweep_id`."""
+
+    OP: ClassVar[str] = "start_sweep"
+    SINCE: ClassVar[int] = 9
+    #: The `OP` and the fields of the first step.
+    op: str
+    fields: tuple[Any, ...]
+
+
+class ContinueSweep(Struct, frozen=True):
+    """Runs the next step of a recorded sweep, unless it has ended. Any node can propose this at any time."""
+
+    OP: ClassVar[str] = "continue_sweep"
+    SINCE: ClassVar[int] = 9
+    sweep_id: int
+
+
+def step_of(op: str, fields: tuple[Any, ...]) -> SweepStep:
+    kind = _BY_OP[op]
+    return convert(dict(zip(kind.__struct_fields__, fields, strict=False)), kind)
+
+
+def step_after(step: SweepStep, result: dict[str, Any]) -> SweepStep:
+    """Returns the step that continues where `step` has stopped with `result`."""
+    return replace(step, before_id=result.get("before_id", 0), after_id=result.get("after_id", 0))

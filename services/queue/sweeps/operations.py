@@ -1,0 +1,111 @@
+"""API operations that process a whole queue: redrive, purge and delete."""
+
+import asyncio
+from itertools import islice
+
+from msgspec import UNSET
+
+from mufakat_server.common.logs import get_logger
+from mufakat_server.services.api.answers import NotKept, done_of, to_answer
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.errors import READ, WRITE
+from mufakat_server.services.api.operation import get, post
+from mufakat_server.services.queue import bodies
+from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.queue.moves.operations import queue as queue
+from mufakat_server.services.queue.operations import check_queue_name
+from mufakat_server.services.queue.replicated import commands
+from mufakat_server.services.queue.sweeps.answers import Deleted, InFlight, Moved, Purged, Sweep, SweepList
+from mufakat_server.services.queue.sweeps.runner import run_sweep
+from mufakat_server.services.queue.sweeps.state import SweepRecord
+
+#: Maximum number of sweeps or schedules in a response.
+LISTED_MAX = 100
+#: Number of schedules that a delete checks before it lets other tasks run.
+SCHEDULES_PER_SLICE = 2_000
+#: Delay of the response if no dead letter fits. It slows down programs that redrive until `dead` is 0.
+FULL_PAUSE_S = 0.25
+
+logger = get_logger("services.queue")
+
+
+@queue.answers("queue.redrive", post("/queue/redrive"), refuses=WRITE, right="admin", example={"queue": "jobs"})
+async def redrive(call: Call, body: bodies.RedriveBody) -> Moved | NotKept:
+    """Requeue all dead letters of a queue, or only those in `msg_ids`.
+
+    The redrive ends early if the queue becomes full. It continues if the client disconnects. A retry with the same
+    `Idempotency-Key` waits for the first attempt and returns its count.
+    """
+    check_queue_name(call, body.queue)
+    ids = tuple(map(bodies.message_id_of, body.msg_ids or ()))
+    result = await run_sweep(call, commands.Redrive(body.queue, ids=ids), background=body.background)
+    if result["ok"]:
+        if "limit" in result and not result["moved"]:
+            await asyncio.sleep(FULL_PAUSE_S)
+        left = store_of(call.node()).queues.get(body.queue)
+        result["dead"] = 0 if left is None else len(left.dead)
+    return done_of(result, Moved)
+
+
+@queue.answers(
+    "queue.purge", post("/queue/purge"), refuses=WRITE, right="admin", example={"queue": "jobs", "state": "dead"}
+)
+async def purge(call: Call, body: bodies.PurgeBody) -> Purged | NotKept:
+    """Remove all ready, delayed and dead messages, or the messages in one state.
+
+    The client's address is logged. Retries work as for a redrive.
+    """
+    command = bodies.purge_of(body, name_bytes_max=call.context.settings.name_bytes_max)
+    result = await run_sweep(call, command, background=body.background)
+    logger.warning("queue purged", queue=body.queue, state=body.state, asked_from=call.asked_from, result=result)
+    return done_of(result, Purged)
+
+
+@queue.answers("queue.delete", post("/queue/delete"), refuses=WRITE, right="admin", example={"queue": "jobs"})
+async def delete(call: Call, body: bodies.DeleteBody) -> Deleted | InFlight | NotKept:
+    """Delete a queue with its messages, settings and counters.
+
+    The client's address is logged. Retries work as for a redrive.
+    """
+    check_queue_name(call, body.queue)
+    result = await run_sweep(call, commands.Delete(body.queue, body.force), background=body.background)
+    logger.warning("queue deleted", queue=body.queue, force=body.force, asked_from=call.asked_from, result=result)
+    if result["ok"] and (schedules := await _schedules_of(call, body.queue)):
+        result = {**result, "schedules": schedules}
+    return to_answer(result, Deleted, InFlight)
+
+
+async def _schedules_of(call: Call, name: str) -> list[str]:
+    """Returns the schedules that will send to a queue, except those that the client may not see."""
+    found: list[str] = []
+    after = ""
+    while len(found) < LISTED_MAX:
+        page = [*islice(store_of(call.node()).schedules.named("", after), SCHEDULES_PER_SLICE)]
+        names = (each.said.name for each in page if each.said.queue == name and each.next_ms)
+        found += (each for each in names if each.startswith(call.prefixes))
+        if len(page) < SCHEDULES_PER_SLICE:
+            break
+        after = page[-1].said.name
+        await asyncio.sleep(0)
+    return found[:LISTED_MAX]
+
+
+@queue.answers("queue.sweeps", get("/queue/sweeps"), refuses=READ, example={"queue": "jobs"})
+async def sweeps(call: Call, body: bodies.SweepsQuery) -> SweepList:
+    """Show the progress of the large redrives, purges and deletes of a queue."""
+    check_queue_name(call, body.queue)
+    known = (await call.linearizable()).store.sweeps
+    chosen = known.all() if body.sweep_id is None else [known.get(bodies.message_id_of(body.sweep_id))]
+    found = (each for each in reversed(chosen) if each is not None and each.next_step.queue == body.queue)
+    return SweepList(sweeps=[_shown(each) for each in islice(found, LISTED_MAX)])
+
+
+def _shown(sweep: SweepRecord) -> Sweep:
+    return Sweep(
+        sweep_id=str(sweep.id),
+        operation=sweep.next_step.OP,
+        state="running" if sweep.is_running else "completed",
+        count=sweep.count,
+        done=sweep.done,
+        limit=sweep.limit or UNSET,
+    )

@@ -1,0 +1,87 @@
+"""Proposes the steps of sweeps.
+
+A sweep is replicated, so the leader finishes it even if its client or its node is gone. A request that waits for the
+end also proposes steps, so it does not depend on the leader's polling. In log versions before `StartSweep`, only the
+request knows the next step.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from msgspec.structs import astuple
+
+from mufakat_server.common.api_error import bad_request
+from mufakat_server.raft.errors import OutcomeUnknown, RaftError, Stopping
+from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.api.call import Call
+from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.queue.sweeps.commands import COUNTED, ContinueSweep, StartSweep, SweepStep, step_after
+from mufakat_server.services.replicated.envelope import propose
+from mufakat_server.services.replicated.machine import machine_of
+
+#: How often a node checks whether it is the leader and has sweeps to run.
+POLL_S = 0.5
+#: How long a request retries one step, which covers an election, and the pause between the attempts.
+RETRY_S_MAX = 10.0
+RETRY_PAUSE_S = 0.1
+
+
+async def finish_sweeps(node: RaftNode) -> None:
+    """Proposes a step of each running sweep in turn while this node is the leader. Runs until the node stops."""
+    while True:
+        with suppress(RaftError):
+            while node.leads and (running := [*store_of(node).sweeps.running]):
+                for sweep_id in running:
+                    await propose(node, ContinueSweep(sweep_id))
+        await asyncio.sleep(POLL_S)
+
+
+async def run_sweep(call: Call, step: SweepStep, *, background: bool = False) -> dict[str, Any]:
+    """Runs the sweep that begins with `step`. Returns the result of a step, with the count of all steps.
+
+    With `background`, returns after the first step. The result then has a `sweep_id` if the sweep continues. A retry
+    with the same idempotency key joins the sweep of the first attempt.
+    """
+    node, counted = call.node(), COUNTED[type(step)]
+    if machine_of(node).version >= StartSweep.SINCE:
+        result = await call.replicate_at(node, StartSweep(step.OP, astuple(step)), step)
+    elif background:
+        # Older releases reject the field with the same status, so a client needs only one fallback.
+        raise bad_request("The field `background` is available when all nodes are upgraded. Omit it until then.")
+    else:
+        result = await call.replicate(step)
+    if "sweep_id" in result:
+        return result if background else await _wait_end(node, dict(result), counted)
+    number = 0
+    while result.get("more"):
+        step, number, before = step_after(step, result), number + 1, result[counted]
+        result = await _retry(partial(call.replicate, step, step=number))
+        if result["ok"]:
+            result = {**result, counted: before + result[counted]}
+    return result
+
+
+async def _wait_end(node: RaftNode, result: dict[str, Any], counted: str) -> dict[str, Any]:
+    sweep_id = int(result.pop("sweep_id"))
+    del result["count"]
+    while (sweep := store_of(node).sweeps.get(sweep_id)) is not None:
+        if not sweep.is_running:
+            return {**result, counted: sweep.done} | ({"limit": sweep.limit} if sweep.limit else {})
+        await _retry(partial(propose, node, ContinueSweep(sweep_id)))
+    raise OutcomeUnknown("the sweep has ended, and its result is no longer stored")
+
+
+async def _retry(attempt: Callable[[], Awaitable[dict[str, Any]]]) -> dict[str, Any]:
+    """Retries a later step. Earlier steps have taken effect, so the only possible failure is `OutcomeUnknown`."""
+    clock = asyncio.get_running_loop().time
+    until_s = clock() + RETRY_S_MAX
+    while True:
+        try:
+            return await attempt()
+        except RaftError as error:
+            if isinstance(error, Stopping) or clock() >= until_s:
+                raise OutcomeUnknown("the sweep has started, but has not ended") from error
+        await asyncio.sleep(RETRY_PAUSE_S)

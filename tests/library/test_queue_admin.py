@@ -1,0 +1,109 @@
+"""Tests the administration of queues through the library and the CLI."""
+
+import asyncio
+
+import pytest
+
+import mufakat
+import mufakat.sync
+from mufakat_cli import queue_admin
+from mufakat_server.services.queue.moves import runner
+from mufakat_server.services.queue.replicated import sweeps
+from mufakat_server.services.queue.sweeps.commands import StartSweep
+from tests.library.test_jobs_during_faults import simulated
+
+
+@pytest.fixture
+def two_dead(node, key):
+    with mufakat.sync.connect(node) as mk:
+        queue = mk.queue(key)
+        queue.send_many(range(2))
+        for message in queue.take_many(2):
+            message.reject()
+        yield queue
+
+
+@pytest.mark.long
+@simulated
+async def test_purge_ends_under_a_new_leader(cluster, mk, monkeypatch):
+    monkeypatch.setattr(sweeps, "SWEEP_PER_ENTRY_MAX", 1)
+    queue, seen = mk.queue("jobs"), asyncio.Queue()
+    await queue.send_many(range(200))
+    purging = asyncio.create_task(queue.purge(progress=lambda *counts: seen.put_nowait(counts)))
+    done, count = await seen.get()
+    assert 0 < done < count == 200
+
+    await cluster.kill_leader("queue")
+
+    assert (await purging, (await queue.stats())["ready"]) == (200, 0)
+
+
+@pytest.mark.parametrize("since", [StartSweep.SINCE, 1_000], ids=["upgraded", "not upgraded"])
+@simulated
+async def test_redrive_and_delete_return_the_count_of_all_steps(cluster, mk, monkeypatch, caplog, since):
+    monkeypatch.setattr(sweeps, "SWEEP_PER_ENTRY_MAX", 1)
+    monkeypatch.setattr(StartSweep, "SINCE", since)
+    queue = mk.queue("jobs")
+    await queue.send_many(range(5))
+    for message in await queue.take_many(5):
+        await message.reject()
+    await queue.configure(max_messages=3)
+
+    assert await queue.dead.redrive() == 3
+    assert "is full (max_messages); dead letters: 2" in caplog.text
+    await mk.ask("queue.deq", {"queue": "jobs"})
+    with pytest.raises(mufakat.Refused, match="in flight"):
+        await queue.delete()
+    assert await queue.delete(force=True) == 5
+
+
+@simulated
+async def test_blocked_move_proposes_nothing_until_its_group_is_free(cluster, mk, monkeypatch):
+    proposed, propose = [], runner.propose
+    monkeypatch.setattr(runner, "propose", lambda node, command: proposed.append(command) or propose(node, command))
+    letters, jobs = mk.queue("letters"), mk.queue("jobs")
+    await letters.send_many(range(3), group="g")
+    held = await letters.take()
+    await letters.move("jobs")
+
+    assert await jobs.take(wait=3) is None
+    assert ([(each.state, each.blocked) for each in await letters.moves()], proposed) == ([("running", True)], [])
+    await held.ack()
+    assert (await jobs.take(wait=3)).payload == 1
+    assert [(each.state, each.moved, each.blocked) for each in await letters.moves()] == [("completed", 2, False)]
+
+
+@pytest.mark.parametrize(
+    ("is_terminal", "flags", "typed", "code"),
+    [(True, (), "n\n", 1), (True, (), "y\n", 0), (True, ("--yes",), "", 0), (False, (), "", 0)],
+)
+def test_set_asks_only_in_a_terminal(cli, two_dead, monkeypatch, is_terminal, flags, typed, code):
+    monkeypatch.setattr(queue_admin, "_is_interactive", lambda: is_terminal)
+
+    result = cli("queue", "set", two_dead.name, "max_dead=0", *flags, stdin=typed)
+
+    assert (result.exit_code, "Continue?" in result.stderr) == (code, bool(typed))
+    assert "Dead letters lost: 2." in result.stderr
+    assert (two_dead.stats()["settings"]["max_dead"] == 0) == (code == 0)
+
+
+def test_redrive_command_says_what_remains(cli, two_dead):
+    two_dead.configure(max_messages=1)
+
+    result = cli("queue", "redrive", two_dead.name)
+
+    assert (result.exit_code, result.stdout) == (0, "1\n")
+    assert "is full (max_messages). Dead letters left: 1." in result.stderr
+
+
+def test_delete_command_shows_its_progress_and_the_schedules(cli, two_dead, monkeypatch):
+    monkeypatch.setattr(queue_admin, "_is_interactive", lambda: True)
+    two_dead.send_many(range(1_500))
+    two_dead.schedule("refill", payload=1, every=3600)
+
+    result = cli("queue", "delete", two_dead.name, "--yes")
+    cli("queue", "unschedule", "refill")
+
+    assert (result.exit_code, result.stdout) == (0, "1502\n")
+    assert "1,502 of 1,502 messages" in result.stderr
+    assert f"will recreate `{two_dead.name}`: refill." in result.stderr
