@@ -34,7 +34,7 @@ class NewMessages:
         self._messages = messages
         self._more = more
         self._version = context.version
-        self._details = [_details_of(new, each, context.version) for new, each in zip(messages, more, strict=True)]
+        self._details = [details_of(new, each, context.version) for new, each in zip(messages, more, strict=True)]
         #: For each message, the bytes that its optional fields count towards the limits.
         self._details_bytes = [0 if each is None else each.counted_bytes for each in self._details]
         #: For each message, the id of the earlier message with the same `dedup_id`, or None. Set by `check`.
@@ -49,7 +49,7 @@ class NewMessages:
         for index, (new, (_, dedup_id, until_done, _), details_bytes) in enumerate(rows):
             name = new[0]
             if dedup_id:
-                first = self._firsts[index] = _first_with(store, name, dedup_id, done_id)
+                first = self._firsts[index] = first_with(store, name, dedup_id, done_id)
                 if first is not None:
                     continue
                 if not until_done:
@@ -108,7 +108,7 @@ class NewMessages:
             if dedup_id:
                 if (name, dedup_id) in taken:
                     # Look again, because an earlier message of this batch may have reserved the id after `check`.
-                    firsts[index] = _first_with(store, name, dedup_id)
+                    firsts[index] = first_with(store, name, dedup_id)
                 taken.add((name, dedup_id))
             if firsts[index] is not None:
                 continue
@@ -127,7 +127,7 @@ class NewMessages:
         return firsts
 
 
-def _details_of(new: NewFields, more: More, version: int) -> Details | None:
+def details_of(new: NewFields, more: More, version: int) -> Details | None:
     group, dedup_id, until_done, headers = more
     if not until_done:
         # A message stores its `dedup_id` only with `until_done`. Otherwise, the queue stores the id.
@@ -137,7 +137,7 @@ def _details_of(new: NewFields, more: More, version: int) -> Details | None:
     return Details(group, dedup_id, headers=headers) if group or dedup_id or headers else None
 
 
-def _first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -> int | None:
+def first_with(store: QueueStore, name: str, dedup_id: str, done_id: int = 0) -> int | None:
     """Returns the id of the message that has reserved `dedup_id` in this queue, or None.
 
     Ignores the message `done_id`, which is being acknowledged. Also ignores an `until_done` message that has expired
