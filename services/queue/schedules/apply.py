@@ -11,8 +11,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
-from mufakat_server.services.queue.replicated.arrivals import NewMessages
+from mufakat_server.services.queue.replicated.arrivals import details_of, first_with
 from mufakat_server.services.queue.replicated.capacity import Capacity, quota
+from mufakat_server.services.queue.replicated.messages import new_message
 from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.queue.schedules.commands import Fire, Firing, Schedule, Unschedule
 from mufakat_server.services.queue.schedules.state import SCHEDULES_BYTES_MAX, SCHEDULES_MAX, Scheduled
@@ -77,14 +78,20 @@ def _fired(
     spec, revision, fired, refused = before.said, store.schedules.new_revision(), before.fired, before.refused
     settled_ms, last_ms, outcome, skipped = before.settled_ms, before.last_ms, before.outcome, before.skipped
     fields = (spec.queue, spec.payload, spec.priority, spec.delay_ms, spec.ttl_ms)
+    details = details_of(fields, (spec.group, spec.dedup_id, True, b""), context.version)
+    size = len(spec.payload) + (0 if details is None else details.counted_bytes)
+    context.spend(len(firing.due))
     for due_ms in firing.due:
-        new = NewMessages(context, (fields,), ((spec.group, spec.dedup_id, True, b""),))
-        if new.check(store, capacity) is not None:
+        if spec.dedup_id and first_with(store, spec.queue, spec.dedup_id) is not None:
+            outcome, skipped = "skipped", skipped + 1
+        elif capacity.check_one(spec.queue, size) is not None:
             refused += not (outcome == "refused" and last_ms == due_ms)
             return Scheduled(spec, revision, settled_ms, again_ms, due_ms, "refused", fired, refused, skipped)
-        if "duplicates" in new.enqueue(store, context):
-            outcome, skipped = "skipped", skipped + 1
         else:
+            queue = store.queue(spec.queue)
+            if spec.dedup_id:
+                store.free(queue, spec.dedup_id)
+            store.add_one(context, queue, new_message(queue.name, context.time_ms, *fields[1:], details))
             outcome, fired = "fired", fired + 1
         settled_ms = last_ms = due_ms
     if firing.missed_ms > last_ms:
