@@ -1,13 +1,9 @@
 """Tests `mufakat queue run`, which runs a command for each message and must not lose messages."""
 
 import asyncio
-import fcntl
 import os
-import resource
 import signal
-import socket
 import subprocess
-import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 
@@ -15,7 +11,6 @@ import msgspec
 import pytest
 
 import mufakat.sync
-from mufakat_cli import guard
 from tests.helpers import WITHIN_SECONDS, eventually
 from tests.library.adapters import MUFAKAT
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, given, scripted
@@ -185,13 +180,3 @@ async def test_command_of_a_suspended_worker_is_stopped_and_not_acknowledged(nod
         assert b"stopped\n" == await worker.stdout.readline()
         worker.send_signal(signal.SIGCONT)
         await eventually(queue.dead.list)
-
-
-@pytest.mark.skipif(0 < resource.getrlimit(resource.RLIMIT_NOFILE)[0] <= 1024, reason="needs more file descriptors")
-def test_guard_accepts_the_high_descriptor_of_a_worker_with_many_commands():
-    ours, theirs = socket.socketpair()
-    with ours, theirs, socket.socket(fileno=fcntl.fcntl(theirs, fcntl.F_DUPFD, 1024)) as high:
-        settings = map(str, (high.fileno(), os.getpid(), True, 30, 1))
-        words = [sys.executable, "-I", "-S", guard.__file__, *settings, "sh", "-c", "exit 7"]
-
-        assert 7 == subprocess.run(words, pass_fds=[high.fileno()], check=False, timeout=30).returncode

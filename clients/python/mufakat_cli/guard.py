@@ -16,7 +16,7 @@ Each line on the socket is a word and a number. The guard receives `held SECONDS
 command). The guard sends `started PID`, `expired 0`, `failed ERRNO` (the command could not be executed) and
 `signalled NUMBER` (this signal ended the command). It exits with the exit code of the command.
 
-`mufakat queue run` starts one guard per message. The message's visibility timeout then has the role of the lock.
+`mufakat queue run` reuses its guards (see `serve`). A message's visibility timeout then has the role of the lock.
 
 This file runs as a script with `python -S`, so it imports only the standard library.
 """
@@ -28,6 +28,7 @@ import sys
 import time
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import cache
 from typing import NoReturn
 
 #: Signals that `lock run` forwards to the command. SIGINT, SIGHUP and SIGQUIT can also come from a terminal.
@@ -40,19 +41,31 @@ POLL_SECONDS = 0.02
 SLOW_POLL_SECONDS = 0.5
 #: Id of the init process. The guard never signals init or the kernel (id 0), which are ancestors of all processes.
 INIT_PID = 1
+#: The first argument of a guard that runs its command many times.
+SERVE = "serve"
+REQUEST_BYTES_MAX = 4096
 
 #: Options of prctl(2).
 _PR_SET_PDEATHSIG, _PR_SET_CHILD_SUBREAPER = 1, 36
 
 
-def _prctl(option: int, value: int) -> None:
-    """Sets an option of this process on Linux. Other systems have no such options."""
+@cache
+def _load_prctl() -> Callable[..., object] | None:
     if sys.platform == "linux":
         # Python can be built without ctypes. The guard then cannot adopt orphaned processes, as on macOS.
         with suppress(ImportError):
             import ctypes
 
-            ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0)))
+            function = ctypes.CDLL(None).prctl
+            function.argtypes = (ctypes.c_int, *[ctypes.c_ulong] * 4)
+            return function
+    return None
+
+
+def _prctl(option: int, value: int) -> None:
+    """Sets an option of this process on Linux. Other systems have no such options."""
+    if function := _load_prctl():
+        function(option, value, 0, 0, 0)
 
 
 def adopt_orphans() -> None:
@@ -74,7 +87,7 @@ def _processes_by_proc() -> list[tuple[int, int, int]]:
 
 def _processes_by_ps() -> list[tuple[int, int, int]]:
     """Like `_processes_by_proc`, for systems without /proc."""
-    # Imported late, because `queue run` waits for the guard's imports once per message.
+    # Imported late, because the command waits for the guard's imports.
     import subprocess
 
     words = ["/bin/ps", "-A", "-o", "pid=", "-o", "ppid=", "-o", "pgid=", "-o", "stat="]
@@ -166,10 +179,8 @@ class Guard:
     """
 
     def __init__(self, channel: int, parent: int, leads_a_group: bool, held_s: float, grace_s: float) -> None:
-        # `select` accepts only low descriptors, and a parent with many commands passes high ones. The duplicate gets
-        # the lowest free number, and the command does not inherit it.
-        self._channel = os.dup(channel)
-        os.close(channel)
+        self._channel = channel
+        os.set_inheritable(channel, False)
         self._parent = parent
         self._leads_a_group = leads_a_group
         self._held_until_s = time.monotonic() + held_s
@@ -184,13 +195,17 @@ class Guard:
         #: Becomes readable when a signal arrives.
         self._wakeup, self._wakeup_writer = os.pipe()
 
-    def run(self, words: Sequence[str]) -> int:
-        """Returns the exit code of the command, or 128 plus the number of the signal that ended it."""
+    def run(self, words: Sequence[str], *, waits_for_remaining: bool = True) -> int:
+        """Returns the exit code of the command, or 128 plus the number of the signal that ended it.
+
+        Args:
+            waits_for_remaining: if false, processes that outlive a signalled command get only the grace time.
+        """
         adopt_orphans()
         self._start(words)
         while self._code is None and self._is_held():
             self._wait(self._held_until_s - time.monotonic())
-        if self._code is None or self._is_parent_gone:
+        if self._code is None or self._is_parent_gone or (self._code < 0 and not waits_for_remaining):
             self._end_all()
         # Stop leftover processes only after a signal. After a normal exit, they may be intended daemons.
         elif self._code < 0 or (self._code and self._was_signalled):
@@ -202,6 +217,15 @@ class Guard:
         if self._code < 0:
             self._report("signalled", -self._code)
         return self._code if self._code >= 0 else 128 - self._code
+
+    def close(self) -> None:
+        """Prepares this process for another `Guard`."""
+        signal.set_wakeup_fd(-1)
+        for number in FORWARDED_SIGNALS:
+            if signal.getsignal(number) is not signal.SIG_IGN:
+                signal.signal(number, signal.SIG_DFL)
+        for descriptor in (self._channel, self._wakeup, self._wakeup_writer):
+            os.close(descriptor)
 
     def _start(self, words: Sequence[str]) -> None:
         # Unblock SIGINT. `lock run` blocked it, so that Ctrl-C causes no traceback while the guard's Python starts.
@@ -317,6 +341,44 @@ class Guard:
                 os.kill(self._parent, number)
 
 
+def serve(descriptor: int, parent: int, grace_s: float, words: Sequence[str]) -> int:
+    """Runs the command once for each request on a control socket. Returns the exit code for this process.
+
+    A request is `SECONDS NAME=VALUE...`, with two file descriptors: the socket for this run, and standard input.
+    The guard confirms a request with one byte, and later sends the exit code as one byte. If the command leaves a
+    process running, the guard exits with that code instead. Otherwise a later run could kill that process.
+    """
+    # Imported late, because `lock run` does not need it.
+    import socket
+
+    no_input = os.dup(0)
+    with socket.socket(fileno=descriptor) as control, suppress(ConnectionError):
+        control.set_inheritable(False)
+        while (received := socket.recv_fds(control, REQUEST_BYTES_MAX, 2))[0]:
+            (held_s, *variables), (channel, stdin) = received[0].decode().split(), received[1]
+            control.send(b"!")
+            os.environ.update(each.partition("=")[::2] for each in variables)
+            os.dup2(stdin, 0)
+            os.close(stdin)
+            guard = Guard(channel, parent, True, float(held_s), grace_s)
+            code = guard.run(words, waits_for_remaining=False)
+            with suppress(ChildProcessError):
+                os.waitpid(-1, os.WNOHANG)
+                return code
+            guard.close()
+            os.dup2(no_input, 0)
+            control.send(bytes([code]))
+    # Never return 0 here: if a request is open, `queue run` would acknowledge its message.
+    return NOT_EXECUTABLE
+
+
+def main(arguments: Sequence[str]) -> int:
+    if arguments[0] == SERVE:
+        _, control, parent, grace_s, *words = arguments
+        return serve(int(control), int(parent), float(grace_s), words)
+    channel, parent, leads, held_s, grace_s, *words = arguments
+    return Guard(int(channel), int(parent), leads == "True", float(held_s), float(grace_s)).run(words)
+
+
 if __name__ == "__main__":
-    _channel, _parent, _leads, _held_s, _grace_s, *_words = sys.argv[1:]
-    sys.exit(Guard(int(_channel), int(_parent), _leads == "True", float(_held_s), float(_grace_s)).run(_words))
+    sys.exit(main(sys.argv[1:]))

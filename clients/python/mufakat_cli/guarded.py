@@ -8,11 +8,12 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from mufakat_cli import guard
+from mufakat_cli.guard_pool import GuardPool
 
 #: The guard gets regular updates of the time left. With 8 s left, the next update follows after 2 s.
 REFRESH_FRACTION = 1 / 4
@@ -34,22 +35,9 @@ class Exit:
 
 
 class Guarded:
-    """Runs one command, once.
+    """Runs one command, once."""
 
-    Args:
-        leads_a_group: the command gets a new process group. Otherwise it joins the group of this process.
-        grace_s: time between SIGTERM and SIGKILL.
-        has_siblings: this process also runs other commands. Requires `leads_a_group`.
-    """
-
-    def __init__(
-        self, words: Sequence[str], *, leads_a_group: bool, grace_s: float, has_siblings: bool = False
-    ) -> None:
-        assert leads_a_group or not has_siblings
-        self._has_siblings = has_siblings
-        self._words = words
-        self._leads_a_group = leads_a_group
-        self._grace_s = grace_s
+    def __init__(self) -> None:
         self._channel, self._guard_end = socket.socketpair()
         self._channel.setblocking(False)
         self._received = b""
@@ -68,37 +56,59 @@ class Guarded:
         self._send("remaining", int(signal.SIGTERM))
 
     async def run(
-        self, time_left_s: Callable[[], float], environ: Mapping[str, str], *, stdin: bytes | None = None
-    ) -> Exit:
-        """Runs the command. If this task is cancelled, the command is stopped first.
+        self, words: Sequence[str], time_left_s: Callable[[], float], environ: Mapping[str, str], *,
+        leads_a_group: bool, grace_s: float,
+    ) -> Exit:  # fmt: skip
+        """Runs the only command of this process. If this task is cancelled, the command is stopped first.
 
         Args:
             time_left_s: returns how long the command may still run if the guard gets no further update.
             environ: additional environment variables.
-            stdin: the input of the command. With None, the command inherits standard input.
+            leads_a_group: the command gets a new process group. Otherwise it joins the group of this process.
+            grace_s: time between SIGTERM and SIGKILL.
         """
-        spared: set[int] = set()
-        if not self._has_siblings:
-            guard.adopt_orphans()
-            # Never kill existing children. They were inherited from a shell that started this process by `exec`.
-            spared = guard.descendants()
+        guard.adopt_orphans()
+        # Never kill existing children. They were inherited from a shell that started this process by `exec`.
+        spared = guard.descendants()
+
+        def kill(pid: int) -> None:
+            guard.kill_descendants({pid}, group=pid if leads_a_group else 0, spared=spared)
+
         with closing(self._channel):
-            process = await self._start(time_left_s(), environ, has_input=stdin is not None)
-            exiting = asyncio.create_task(process.communicate(stdin))
-            try:
-                while process.returncode is None:
-                    self._send("held", left_s := time_left_s())
-                    await asyncio.wait({exiting}, timeout=max(left_s * REFRESH_FRACTION, REFRESH_SECONDS_MIN))
-            except asyncio.CancelledError:
-                self._send("held", 0)
-                await process.wait()
-                raise
-            finally:
-                exiting.cancel()
-                reports = self._reports()
-                if process.returncode is not None and process.returncode < 0 and b"started" in reports:
-                    self._kill_unguarded(int(reports[b"started"]), spared)
-        code = process.returncode
+            process = await self._start(words, time_left_s(), environ, leads_a_group, grace_s)
+            return await self._supervise(process.wait(), time_left_s, kill)
+
+    async def run_in(
+        self, pool: GuardPool, time_left_s: Callable[[], float], environ: Mapping[str, str], stdin: bytes
+    ) -> Exit:
+        """Like `run`, for the command of a pool. Other commands may run at the same time."""
+
+        def kill(pid: int) -> None:
+            # Only the process group shows which processes belong to this command.
+            with suppress(ProcessLookupError, PermissionError):
+                os.killpg(pid, signal.SIGKILL)
+
+        with closing(self._channel):
+            return await self._supervise(pool.run(self._guard_end, time_left_s(), environ, stdin), time_left_s, kill)
+
+    async def _supervise(
+        self, exit_code: Awaitable[int], time_left_s: Callable[[], float], kill: Callable[[int], None]
+    ) -> Exit:
+        """Sends the time left until the command ends. Calls `kill` with the command's id if the guard was killed."""
+        exiting, code = asyncio.ensure_future(exit_code), 0
+        try:
+            while not exiting.done():
+                self._send("held", left_s := time_left_s())
+                await asyncio.wait({exiting}, timeout=max(left_s * REFRESH_FRACTION, REFRESH_SECONDS_MIN))
+            code = exiting.result()
+        except asyncio.CancelledError:
+            self._send("held", 0)
+            code = await exiting
+            raise
+        finally:
+            reports = self._reports()
+            if code < 0 and b"started" in reports:
+                kill(int(reports[b"started"]))
         return Exit(
             code=code if code >= 0 else 128 - code,
             signal=int(reports.get(b"signalled", max(-code, 0))),
@@ -106,34 +116,23 @@ class Guarded:
             has_expired=b"expired" in reports,
         )
 
-    def _kill_unguarded(self, pid: int, spared: set[int]) -> None:
-        """Kills the command and its descendants after the guard itself was killed."""
-        if self._has_siblings:
-            # Only the process group shows which processes belong to this command.
-            with suppress(ProcessLookupError, PermissionError):
-                os.killpg(pid, signal.SIGKILL)
-        else:
-            guard.kill_descendants({pid}, group=pid if self._leads_a_group else 0, spared=spared)
-
     async def _start(
-        self, left_s: float, environ: Mapping[str, str], *, has_input: bool
+        self, words: Sequence[str], left_s: float, environ: Mapping[str, str], leads_a_group: bool, grace_s: float
     ) -> asyncio.subprocess.Process:
         channel = self._guard_end.fileno()
-        settings = (channel, os.getpid(), self._leads_a_group, left_s, self._grace_s)
+        settings = (channel, os.getpid(), leads_a_group, left_s, grace_s)
         # Block SIGINT while the guard starts. The guard inherits the signal mask and unblocks SIGINT when ready.
         signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
             return await asyncio.create_subprocess_exec(
-                *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *self._words),
+                *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *words),
                 env={**os.environ, **environ},
-                stdin=asyncio.subprocess.PIPE if has_input else None,
                 pass_fds=(channel,),
                 # With None, the guard starts in our process group, so the command inherits that group. To join it
                 # later, the command would need the group's id, which may be invisible inside a PID namespace.
-                process_group=0 if self._leads_a_group else None,
+                process_group=0 if leads_a_group else None,
             )
         finally:
-            # Do not restore the previous mask: it blocks SIGINT if another guard was starting at the same time.
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
             self._guard_end.close()
 

@@ -15,6 +15,7 @@ import os
 import signal
 import time
 from collections.abc import Sequence
+from contextlib import aclosing
 from math import inf
 from typing import Any
 
@@ -24,6 +25,7 @@ from mufakat import Client, Message, Overloaded, Queue, Unavailable
 from mufakat.messages import END_SECONDS, EXTENDED_SHARE, RETRY
 from mufakat_cli.errors import CommandFailed, paused
 from mufakat_cli.guard import FORWARDED_SIGNALS
+from mufakat_cli.guard_pool import GuardPool
 from mufakat_cli.guarded import Exit, Guarded
 from mufakat_cli.output import as_text, note, seconds, visible
 from mufakat_cli.running import KILL_SECONDS, add_signal_handlers
@@ -49,6 +51,7 @@ class Worker:
         #: The queue's visibility timeout when the worker started.
         self._queue_visibility_s = 0.0
         self._words = words
+        self._guards = GuardPool(words, KILL_SECONDS)
         self._concurrency = concurrency
         self._idle_s = idle_s
         self._working: set[asyncio.Task[None]] = set()
@@ -70,7 +73,7 @@ class Worker:
         self._end_by_signals()
         work = client.queue(queue, visibility=None, retry=None) if self._follows_queue else client.queue(queue)
         try:
-            async with client:
+            async with client, aclosing(self._guards):
                 # Fail early on a wrong address, because a request for a message may wait for a long time.
                 stats = await work.stats()
                 if self._follows_queue:
@@ -168,8 +171,7 @@ class Worker:
             return (message.visibility or self._queue_visibility_s) * (1 - EXTENDED_SHARE)
 
         environ = {"MUFAKAT_MESSAGE": message.id, "MUFAKAT_DELIVERY": str(message.delivery)}
-        guarded = Guarded(self._words, leads_a_group=True, grace_s=KILL_SECONDS, has_siblings=True)
-        ended = await guarded.run(time_left_s, environ, stdin=f"{as_text(message.payload)}\n".encode())
+        ended = await Guarded().run_in(self._guards, time_left_s, environ, f"{as_text(message.payload)}\n".encode())
         if ended.errno:
             # Stop the worker. Otherwise every message of the queue would fail and become a dead letter.
             raise OSError(ended.errno, os.strerror(ended.errno), self._words[0])

@@ -130,8 +130,11 @@ class LockedCommand:
             note(done.detail)
 
     async def _run(self, held: Held) -> int:
-        self._guarded = Guarded(self._command, leads_a_group=self._leads_a_group, grace_s=KILL_SECONDS)
-        ended = await self._guarded.run(lambda: held.expires_in, {"MUFAKAT_LOCK_TOKEN": str(held.token)})
+        self._guarded = Guarded()
+        environ = {"MUFAKAT_LOCK_TOKEN": str(held.token)}
+        ended = await self._guarded.run(
+            self._command, lambda: held.expires_in, environ, leads_a_group=self._leads_a_group, grace_s=KILL_SECONDS
+        )
         if ended.has_expired:
             raise lost_error(held.key)
         return ended.code
