@@ -61,6 +61,23 @@ async def test_last_attempt_is_marked_only_while_it_runs_alone():
     assert [[("1", True)], [("1", True), ("1", False)]] == marks_at_start
 
 
+async def test_message_of_a_consume_loop_removes_the_mark():
+    async def work(_: int) -> None:
+        await asyncio.Event().wait()
+
+    async with scripted() as (client, node):
+        client.queue("q", visibility=3600).worker(retry=ONCE)(work)
+        async with concurrently(client.run()):
+            await node.deliver(7)
+            await node.wait_asked("queue.extend")
+            async with concurrently(anext(client.queue("other").consume())) as receiving:
+                await node.wait_asked("queue.consume", 2)
+                await node.of("queue.consume")[1].answer(100, event="message", position="", data=given(message="2"))
+                await receiving
+
+        assert [True, False] == node.values_of("queue.extend", "last_attempt")
+
+
 async def test_earlier_attempt_needs_no_extra_request():
     async with working(str, retry=mufakat.Backoff(max_attempts=2)) as (_, node):
         await node.wait_asked("queue.ack")

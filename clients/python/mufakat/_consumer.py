@@ -107,7 +107,17 @@ class Consumer(Holder):
                 self._return(message)
                 self.pause()
             elif not self._begin(message).is_suspect or await self._isolate(message):
-                return message
+                await self._unmark_others(message)
+                if not message.lost:
+                    return message
+
+    async def _unmark_others(self, message: Message[Any]) -> None:
+        """Ensures that a crash by this message does not count against the last attempt of another message."""
+        try:
+            await self.isolation.last_attempt.before_start(message, marks=False)
+        except BaseException:
+            self._return(message)
+            raise
 
     async def _isolate(self, suspect: Message[Any]) -> bool:
         """Waits until the suspect can run alone. Returns False if it was cancelled or requeued in the meantime."""
