@@ -217,8 +217,8 @@ class QueueState(Struct, kw_only=True):
 
 
 class Stats(QueueState, kw_only=True):
-    """An unknown queue is reported as empty. `oldest_age_s` is the time since the oldest ready message was
-    enqueued, or null if no message is ready."""
+    """An unknown queue is reported as empty. `oldest_age_s` is the waiting time of the oldest ready message,
+    without delays, or null if no message is ready."""
 
     ok: bool = True
     exists: bool

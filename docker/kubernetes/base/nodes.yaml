@@ -157,7 +157,7 @@ spec:
               cpu: 500m
               memory: 1Gi
             limits:
-              memory: 4Gi
+              memory: 6Gi
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -6,17 +6,18 @@ leaders propose the same step, it runs only once.
 A moved message keeps its id, its `dedup_id` and its own TTL. Its delivery count is reset, and the `message_ttl` of
 the target queue starts from the move. Messages are moved in delivery order, so message groups stay in order.
 
-A move waits for a message group that is blocked by a message in flight. It can take only the head of the queue, so
-it also moves the messages that get ahead of that message group in the meantime.
+A move waits for a message group that is blocked by a message in flight. It can take only the first message of each
+priority. So it also moves a newer message, if that has got ahead of a message in its scope (see `scope`).
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from msgspec.structs import replace
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.moves.commands import CancelMove, Move, MoveOn, Step
+from mufakat_server.services.queue.moves.scope import MoveScope
 from mufakat_server.services.queue.moves.state import MOVES_MAX, FailureReason, MoveRecord
 from mufakat_server.services.queue.replicated.capacity import Capacity, quota
 from mufakat_server.services.queue.replicated.contents import REQUEUE_SINCE
@@ -25,9 +26,11 @@ from mufakat_server.services.queue.replicated.state import Lane, Queue
 from mufakat_server.services.queue.replicated.store import QueueStore
 
 Answer = dict[str, Any]
+#: `(lane, id, message)`. A lane lists the ready ids of one priority.
+Head = tuple[Lane, int, Message]
 
-#: From this log version on, a new move waits for blocked message groups. An older move ends when it reaches them.
-WAITING_SINCE = 9
+#: From this log version on, a new move has a scope. An older move ends when it reaches a blocked message group.
+SCOPE_SINCE = 9
 
 
 def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: Move) -> Answer:
@@ -46,8 +49,9 @@ def move(store: QueueStore, capacity: Capacity, context: ApplyContext, command: 
     queue = store.queues.get(command.queue)
     count = 0 if queue is None else queue.ready
     begun = MoveRecord(command, moves.new_id(), count, state="running" if count else "completed")
-    if context.version >= WAITING_SINCE:
-        begun = replace(begun, before_position=store.next_id)
+    if queue is not None and count and context.version >= SCOPE_SINCE:
+        queue.move_scope = MoveScope(store.next_id, context.time_ms, count)
+        begun = replace(begun, has_scope=True)
     moves.put(begun)
     return {"ok": True, "move_id": str(begun.id), "count": count}
 
@@ -58,7 +62,7 @@ def cancel_move(store: QueueStore, capacity: Capacity, context: ApplyContext, co
         return {"ok": False, "reason": "not_found"}
     if before.state != "running":
         return {"ok": False, "reason": "ended"}
-    store.moves.put(replace(before, state="cancelled"))
+    _update(store, replace(before, state="cancelled"))
     return {"ok": True, "moved": before.moved}
 
 
@@ -67,76 +71,100 @@ def move_on(store: QueueStore, capacity: Capacity, context: ApplyContext, comman
         step = Step(*row)
         before = store.moves.get(step.move_id)
         if before is not None and before.state == "running" and before.moved == step.moved:
-            store.moves.put(_run_step(store, context, before, step.count_max))
+            _update(store, _run_step(store, context, before, step.count_max))
     return {"ok": True}
 
 
-def _run_step(store: QueueStore, context: ApplyContext, before: MoveRecord, count_max: int) -> MoveRecord:
-    """Runs one step and returns the updated move. Expired messages are dropped, as in a dequeue."""
-    queue = store.queues.get(before.said.queue)
-    if queue is None:
-        return replace(before, state="completed")
-    after = _recounted(queue, before) if _held_up(queue, before) else before
-    for _ in range(min(count_max, after.count - after.moved)):
+def _update(store: QueueStore, move: MoveRecord) -> None:
+    store.moves.put(move)
+    if move.state != "running" and (queue := store.queues.get(move.said.queue)) is not None:
+        queue.move_scope = None
+
+
+def _run_step(store: QueueStore, context: ApplyContext, move: MoveRecord, count_max: int) -> MoveRecord:
+    """Runs one step and returns the updated move."""
+    queue = store.queues.get(move.said.queue)
+    if queue is not None and not move.has_scope:
+        return _run_counted_step(store, context, queue, move, count_max)
+    if queue is None or (scope := queue.move_scope) is None:
+        # The queue was deleted.
+        return replace(move, state="completed")
+    for _ in range(count_max):
+        head = _next_in_scope(store, queue, scope)
+        if head is None:
+            store.activate_groups(context)
+            head = _next_in_scope(store, queue, scope)
+        if head is None and scope.ready and not is_blocked(store, move):
+            # Newer messages are ahead. Take the oldest, so that arrivals with a high priority cannot starve the move.
+            head = min(_heads(store, queue), key=lambda each: each[2].ready_ms, default=None)
+        if head is None or move.state != "running":
+            break
+        move = _transfer(store, context, queue, move, head)
+    move = replace(move, count=max(move.count, move.moved + scope.ready))
+    return move if scope.ready or move.trouble else replace(move, state="completed")
+
+
+def _run_counted_step(
+    store: QueueStore, context: ApplyContext, queue: Queue, move: MoveRecord, count_max: int
+) -> MoveRecord:
+    """Runs one step of a move that began before log version `SCOPE_SINCE`."""
+    for _ in range(min(count_max, move.count - move.moved)):
         if queue.ready == queue.held_up:
             # All ready messages are blocked by message group order. Unblock those that are now first in their group.
-            after = _activate(store, context, queue, after)
-        found = _next(store, queue)
-        if found is None:
-            return after if after.before_position and is_blocked(store, after) else replace(after, state="completed")
-        context.spend(1)
-        lane, message_id, message = found
-        if store.is_expired(queue, message):
-            lane.pop()
-            store.drop(queue, message_id, message)
-            queue.counters.expired += 1
-            continue
-        to = _target_of(store, before.said.to, message)
-        if not isinstance(to, Queue):
-            return replace(after, state="failed", trouble=to)
-        lane.pop()
-        fresh = replace(message, enqueued_ms=context.time_ms)
-        ttl_ms = message.expires_ms - context.time_ms if message.expires_ms else 0
-        store.transfer(context, queue, message_id, fresh, to, _kept(context, message, to), ttl_ms)
-        after = replace(after, moved=after.moved + 1)
-    if after.before_position:
-        after = _activate(store, context, queue, after)
-    return replace(after, state="completed") if after.moved == after.count else after
+            store.activate_groups(context)
+        head = next(_heads(store, queue), None)
+        move = replace(move, state="completed") if head is None else _transfer(store, context, queue, move, head)
+        if move.state != "running":
+            return move
+    return replace(move, state="completed") if move.moved == move.count else move
 
 
 def is_blocked(store: QueueStore, move: MoveRecord) -> bool:
     """Returns True if a running move cannot continue until a message group of its queue is free."""
     queue = store.queues.get(move.said.queue)
-    if move.state != "running" or queue is None or queue.ready > queue.held_up:
+    if move.state != "running" or queue is None or queue.groups is None or not queue.held_up:
         return False
-    return bool(_held_up(queue, move) if move.before_position else queue.held_up)
+    groups, scope = queue.groups, queue.move_scope
+    if scope is None:
+        return not move.has_scope and queue.ready == queue.held_up
+    if not 0 < scope.ready <= queue.held_up or scope.ready > groups.waiting.rank(scope.before_id):
+        return False
+    # All remaining messages are held up. The first may wait only for a newer message, which the move can take.
+    first = store.messages.get(groups.id_at(groups.waiting.first() or 0))
+    group = None if first is None else groups.ready_of(first.group)
+    return group is None or not group.active
 
 
-def _held_up(queue: Queue, move: MoveRecord) -> int:
-    """Returns the number of messages from before the start of the move that wait for their message group."""
-    return 0 if queue.groups is None else queue.groups.waiting.rank(move.before_position)
+def _next_in_scope(store: QueueStore, queue: Queue, scope: MoveScope) -> Head | None:
+    return next((each for each in _heads(store, queue) if scope.includes(*each[1:])), None)
 
 
-def _recounted(queue: Queue, move: MoveRecord) -> MoveRecord:
-    """Raises `count` so that it covers the held-up messages of the move and all messages ahead of them."""
-    return replace(move, count=max(move.count, move.moved + queue.ready - queue.held_up + _held_up(queue, move)))
-
-
-def _activate(store: QueueStore, context: ApplyContext, queue: Queue, move: MoveRecord) -> MoveRecord:
-    """Activates the next message of each free message group. Newer messages may get ahead, so this recounts."""
-    may_be_overtaken = move.moved + queue.ready > move.count and _held_up(queue, move)
-    store.activate_groups(context)
-    return _recounted(queue, move) if may_be_overtaken else move
-
-
-def _next(store: QueueStore, queue: Queue) -> tuple[Lane, int, Message] | None:
-    """Returns `(lane, id, message)` of the next message to deliver. A lane lists the ready ids of one priority."""
+def _heads(store: QueueStore, queue: Queue) -> Iterator[Head]:
+    """Yields the next message to deliver of each priority, highest first."""
     for lane in queue.lanes:
-        for message_id in lane.heads(store.messages.__contains__):
+        message_id = next(lane.heads(store.messages.__contains__), None)
+        if message_id is not None:
             message = store.messages.get(message_id)
             assert message is not None, message_id
-            return lane, message_id, message
-    return None
+            yield lane, message_id, message
+
+
+def _transfer(store: QueueStore, context: ApplyContext, queue: Queue, move: MoveRecord, head: Head) -> MoveRecord:
+    """Moves one message and returns the updated move. An expired message is dropped, as in a dequeue."""
+    context.spend(1)
+    lane, message_id, message = head
+    if store.is_expired(queue, message):
+        lane.pop()
+        store.drop(queue, message_id, message)
+        queue.counters.expired += 1
+        return move
+    to = _target_of(store, move.said.to, message)
+    if not isinstance(to, Queue):
+        return replace(move, state="failed", trouble=to)
+    lane.pop()
+    ttl_ms = message.expires_ms - context.time_ms if message.expires_ms else 0
+    store.transfer(context, queue, message_id, message, to, _kept(context, message, to), ttl_ms, context.time_ms)
+    return replace(move, moved=move.moved + 1)
 
 
 def _target_of(store: QueueStore, to: str, message: Message) -> Queue | FailureReason:

@@ -28,15 +28,13 @@ class MoveRecord(Struct, frozen=True):
     #: The command that started the move.
     said: Move
     id: int
-    #: Number of messages to move: those that were ready at the start. Without this limit, a dead letter that fails
-    #: again in the target queue would come back and be moved forever. The number grows if other messages get
-    #: ahead of a counted message that waits for its message group.
+    #: Number of messages to move: those that were ready at the start. It grows if the move has to take others, too.
     count: int
     moved: int = 0
     state: MoveState = "running"
     trouble: FailureReason | None = None
-    #: Messages that joined their message group before the start have a lower position. 0 in older log versions.
-    before_position: int = 0
+    #: True if a `MoveScope` decides when the move ends. In older log versions, it ends after `count` messages.
+    has_scope: bool = False
 
 
 class Moves:
@@ -100,7 +98,7 @@ class Moves:
         yield ["moves", last_id]
         for each in moves:
             # Older releases must be able to read the moves of their log versions.
-            said, *fields = astuple(each) if each.before_position else astuple(each)[:-1]
+            said, *fields = astuple(each) if each.has_scope else astuple(each)[:-1]
             yield ["move", astuple(said), *fields]
 
     def restore(self, record: list[Any]) -> None:

@@ -124,16 +124,16 @@ class QueueContents:
 
     def transfer(
         self, context: ApplyContext, queue: Queue, message_id: int, message: Message, to: Queue, details: Details,
-        ttl_ms: int = 0,
+        ttl_ms: int, enqueued_ms: int,
     ) -> None:
-        """Moves a message to the end of another queue, as a new message with the same id and enqueue time.
+        """Moves a message to the end of another queue, as a new message with the same id.
 
         If the message is ready, the caller must have popped its id from the lane.
         """
         self.drop(queue, message_id, message)
         queue.counters.moved += 1
         kept = self._requeued(context, details)
-        moved = new_message(to.name, message.enqueued_ms, message.payload, message.priority, 0, ttl_ms, kept)
+        moved = new_message(to.name, enqueued_ms, message.payload, message.priority, 0, ttl_ms, kept)
         self.add_one(context, to, moved, message_id)
 
     def add(

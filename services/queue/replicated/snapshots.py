@@ -14,6 +14,7 @@ records are then produced lazily while the state machine keeps running.
 | `["order", queue, priority, [id...]]` | ready messages that were never delivered, in delivery order |
 | `["schedules", ...]`, `["schedule", ...]` | see `Schedules.records` |
 | `["moves", ...]`, `["move", ...]` | see `Moves.records` |
+| `["scope", queue, fields of MoveScope...]` | every queue with a running move; after the messages |
 | `["sweep", ...]` | see `Sweeps.records` |
 
 In a message, `consumer` is written as `[name, node]`, and `details` as a list of its fields. Add new fields only at
@@ -27,6 +28,7 @@ from typing import Any
 
 import msgspec
 
+from mufakat_server.services.queue.moves.scope import MoveScope
 from mufakat_server.services.queue.replicated.fifo import FrozenFifo
 from mufakat_server.services.queue.replicated.limits import FORGET_EVERY_MS
 from mufakat_server.services.queue.replicated.messages import NO_DETAILS, Details, Message, MessageTable
@@ -60,6 +62,7 @@ def records_of(store: QueueStore) -> Iterator[list[Any]]:
         heads[0].append(True)
     orders: list[tuple[str, int, FrozenFifo]] = []
     recent: list[tuple[str, list[tuple[int, int, str]]]] = []
+    scopes: list[list[Any]] = []
     for queue in store.queues.values():
         settings = _without_end([*msgspec.structs.astuple(queue.settings)], SETTINGS, _PLAIN)
         counters = _without_end([*msgspec.structs.astuple(queue.counters)], COUNTERS, _NO_COUNTERS)
@@ -68,9 +71,11 @@ def records_of(store: QueueStore) -> Iterator[list[Any]]:
         if queue.dedup is not None:
             heads += (["hashed", queue.name, *item] for item in queue.dedup.window.hashed.snapshot())
             recent.append((queue.name, list(queue.dedup.window.texts)))
+        if queue.move_scope is not None:
+            scopes.append(["scope", queue.name, *msgspec.structs.astuple(queue.move_scope)])
         orders.extend((queue.name, lane.priority, lane.fresh.copy()) for lane in queue.lanes)
     records = _records(heads, recent, store.messages.copy(), orders)
-    return chain(records, store.schedules.records(), store.moves.records(), store.sweeps.records())
+    return chain(records, store.schedules.records(), store.moves.records(), scopes, store.sweeps.records())
 
 
 def _records(
@@ -167,6 +172,8 @@ def read_into(store: QueueStore, records: Iterable[list[Any]]) -> None:
                 store.schedules.restore(record)
             case ["moves" | "move", *_]:
                 store.moves.restore(record)
+            case ["scope", name, *fields]:
+                store.queues[name].move_scope = MoveScope(*fields)
             case ["sweep", *_]:
                 store.sweeps.restore(record)
             case _:

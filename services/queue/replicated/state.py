@@ -16,6 +16,7 @@ from heapq import heappop, heappush
 import msgspec
 
 from mufakat_server.common.sorted_set import SortedSet
+from mufakat_server.services.queue.moves.scope import MoveScope
 from mufakat_server.services.queue.replicated.dedup import DedupIds
 from mufakat_server.services.queue.replicated.fifo import Fifo
 from mufakat_server.services.queue.replicated.limits import (
@@ -182,7 +183,7 @@ def iter_sorted(heap: list[int]) -> Iterator[int]:
 class Queue:
     __slots__ = (
         "bytes", "counters", "dead", "dead_by_age", "dead_bytes", "dedup", "delayed", "due_ms", "empty_since_ms",
-        "groups", "held_up", "in_flight", "lanes", "name", "ready", "settings", "topic",
+        "groups", "held_up", "in_flight", "lanes", "move_scope", "name", "ready", "settings", "topic",
     )  # fmt: skip
 
     def __init__(
@@ -201,6 +202,8 @@ class Queue:
         #: The message groups and the reserved `dedup_id`s. Both tables are created on first use.
         self.groups: MessageGroups | None = None
         self.dedup: DedupIds | None = None
+        #: Set while a move from this queue is running.
+        self.move_scope: MoveScope | None = None
         #: Ids of the messages in flight. Sort them before iterating: the order of a set can differ between nodes.
         self.in_flight: set[int] = set()
         self.delayed: SortedSet[int] = SortedSet()
@@ -263,6 +266,8 @@ class Queue:
     def enter(self, message_id: int, message: Message, *, active: bool = False) -> None:
         """Registers a message in its new state. A ready message joins its lane, unless it is held up."""
         state = message.state
+        if self.move_scope is not None and not active:
+            self.move_scope.ready += self.move_scope.includes(message_id, message)
         if message.details is not None and not active and self._enter_group(message_id, message) and state == READY:
             self.ready += 1
             self.held_up += 1
@@ -343,6 +348,8 @@ class Queue:
     def leave(self, message_id: int, message: Message) -> bool:
         """Unregisters a message. Returns True if its id is in a lane, from which the caller must remove the id."""
         state, details = message.state, message.details
+        if self.move_scope is not None:
+            self.move_scope.ready -= self.move_scope.includes(message_id, message)
         is_held_up = (
             self.groups is not None
             and details is not None

@@ -181,7 +181,7 @@ class QueueStore(QueueContents):
             details, ttl_ms = replace(details, arrived_ms=context.time_ms), 0
         elif ttl_ms:
             ttl_ms += context.time_ms - dead.enqueued_ms
-        self.transfer(context, queue, message_id, message, to, details, ttl_ms)
+        self.transfer(context, queue, message_id, message, to, details, ttl_ms, message.enqueued_ms)
         return True
 
     def on_due(self, context: ApplyContext, message_id: int) -> None:

@@ -13,6 +13,7 @@ import msgspec
 
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.queue.replicated.commands import Delete, Purge, Redrive
+from mufakat_server.services.queue.replicated.contents import AGES_SINCE
 from mufakat_server.services.queue.replicated.limits import (
     SCANNED_PER_ENTRY_MAX,
     SWEEP_PER_ENTRY_MAX,
@@ -43,7 +44,8 @@ def redrive(store: QueueStore, context: ApplyContext, command: Redrive) -> Answe
     before_id = command.before_id or store.next_id
     if queue is None:
         return {"ok": True, "moved": 0, "more": False, "before_id": before_id}
-    ttl_ms = queue.settings.message_ttl_ms
+    # In older log versions, a redriven message gets the queue's TTL as its own.
+    ttl_ms = queue.settings.message_ttl_ms if context.version < AGES_SINCE else 0
     is_limited = context.version >= LIMITED_REDRIVE_SINCE
     chosen = (each for each in sorted(set(command.ids)) if each in queue.dead)
     ids = chosen if command.ids else queue.dead.after(command.after_id)

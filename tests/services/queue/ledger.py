@@ -278,6 +278,9 @@ class Ledger:
         for id, owed in list(self._owed.items()):
             owed -= left
             move = self.store.moves.get(id)
+            if scope := getattr(self.store.queues.get(move.said.queue), "move_scope", None):
+                included = sum(scope.includes(each.id, each.record) for each in self._in(move.said.queue, READY))
+                self.expect(scope.ready == included, "move scope", scope)
             if move.state == "completed":
                 remaining = [each for each in owed if not self._is_expired(self.present[each])]
                 is_overtaken = move.moved == move.count

@@ -317,8 +317,7 @@ class ReferenceQueues:
         dead = [m for m in dead if not command.ids or m["id"] in command.ids]
         before_id = self.next_id
         for message in sorted(dead, key=lambda m: m["id"]):
-            ttl_ms = self.settings[command.queue]["message_ttl_ms"]
-            message.update(receipt=0, deliveries=0, failure=(), expires=now_ms + ttl_ms if ttl_ms else 0, first_ms=0)
+            message.update(receipt=0, deliveries=0, failure=(), expires=0, first_ms=0)
             message.update(arrived=now_ms, since=now_ms)
             self._requeue(message)
         return {"ok": True, "moved": len(dead), "more": False, "before_id": before_id}

@@ -4,21 +4,8 @@ from itertools import combinations
 
 import pytest
 
-from tests.services.queue.ledger import Ledger
 from tests.services.queue.workload import FEATURES, Workload
 from tests.services.tiers import seeds
-
-#: The promises that the current log version still breaks, each with a pair of features that shows the bug.
-OPEN_BUGS = {
-    # A redrive stores the queue's `message_ttl` as the message's own TTL, which then also applies after a move.
-    "ttl after redrive": ("dead_letters", "moves"),
-    # A requeued or newer message gets ahead and uses up the count of a move, so a counted message stays behind.
-    "move overtaken": ("groups", "moves"),
-}
-
-
-def violations(ledger: Ledger) -> dict[str, str]:
-    return {promise: text for promise, text in ledger.broken.items() if promise not in OPEN_BUGS}
 
 
 @pytest.mark.parametrize("pair", list(combinations(FEATURES, 2)), ids="+".join)
@@ -30,20 +17,14 @@ def test_every_message_is_accounted_for_with_each_pair_of_features(pair, numbers
     for seed in numbers:
         ledger = Workload(pair, seed).run()
 
-        assert violations(ledger) == {}, f"seed {seed}"
+        assert ledger.broken == {}, f"seed {seed}"
         effects |= {frozenset(each.features) for each in ledger.accepted}
     assert frozenset(pair) in effects, "both features must have an effect on the same message"
 
 
 @seeds(8, nightly=200)
 def test_every_message_is_accounted_for_with_all_features(seed):
-    assert violations(Workload(FEATURES, seed).run()) == {}
-
-
-@pytest.mark.xfail(strict=True, raises=AssertionError, reason="an open bug")
-@pytest.mark.parametrize("promise", OPEN_BUGS)
-def test_open_bug_is_fixed(promise):
-    assert all(promise not in Workload(OPEN_BUGS[promise], seed).run().broken for seed in range(10))
+    assert Workload(FEATURES, seed).run().broken == {}
 
 
 @pytest.mark.parametrize(
@@ -54,6 +35,8 @@ def test_open_bug_is_fixed(promise):
         (("delays", "then"), "no loss"),
         (("delays", "schedules"), "age"),
         (("groups", "moves"), "move completed"),
+        (("groups", "moves"), "move overtaken"),
+        (("dead_letters", "moves"), "ttl after redrive"),
         (("dead_letters", "full_queues"), "max_messages"),
         (("dead_letters", "full_queues"), "max_bytes"),
     ],

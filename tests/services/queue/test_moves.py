@@ -113,7 +113,7 @@ def test_expired_message_is_not_moved(queue):
     # Simulate an expired message that was not dropped yet because too many other messages were due.
     queue.machine.store.queues["dead"].settings = queue.machine.store.queues["a"].settings
 
-    assert go_on(queue, move_id) == ("running", 1, None)
+    assert go_on(queue, move_id) == ("completed", 1, None)
     queue.advance(999)
     assert ready(queue, "a") == [b"2"]
 
@@ -235,3 +235,29 @@ def test_leader_keeps_a_move_of_log_version_8_away_from_a_blocked_message_group(
     step = shortened(queue.machine.store, Step(move_id, 0, 100))
 
     assert go_on(queue, move_id, step.count_max) == ("running", 1, None)
+
+
+def test_blocked_move_leaves_newer_messages_alone(queue):
+    move_id = blocked_move(queue)
+    put(queue, "dead", b"newer")
+
+    assert go_on(queue, move_id) == ("running", 0, None)
+
+
+def test_newer_message_with_a_higher_priority_is_not_moved(queue):
+    put(queue, "dead", b"old")
+    move_id = begin(queue, to="to")
+    queue(commands.Enqueue("dead", b"newer", priority=5), 1)
+
+    assert go_on(queue, move_id) == ("completed", 1, None)
+    assert (ready(queue, "to"), ready(queue, "dead")) == ([b"old"], [b"newer"])
+
+
+def test_move_ends_if_a_delayed_message_waits_for_a_newer_one_of_its_group(queue):
+    queue(commands.Enqueue("dead", b"delayed", delay_ms=10, group="g"))
+    put(queue, "dead", b"old")
+    move_id = begin(queue, to="to")
+    put(queue, "dead", b"newer", group="g")
+    queue.advance(10)
+
+    assert go_on(queue, move_id) == ("completed", 3, None)

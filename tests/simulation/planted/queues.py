@@ -66,8 +66,8 @@ BUGS = (
     Bug(
         "extended_visibility_stays",
         f"{_MACHINE}._extend",
-        "context.time_ms + visibility_ms)",
-        "message.due_ms)",
+        "context.time_ms + visibility_ms,",
+        "message.due_ms,",
         group="queue",
         symptom="a message is given to another although its consumer asked for more time",
     ),
