@@ -213,7 +213,7 @@ class ExtendBody(Struct, forbid_unknown_fields=True):
     visibility: Annotated[Visibility | None, Meta(description="default: the setting of the queue")] = None
     consumed: Annotated[bool, Meta(description="attach a delivery from `queue.consume` to this connection")] = False
     last_attempt: Annotated[
-        bool | None, Meta(description="if true, a timeout or disconnect makes the message a dead letter")
+        bool | None, Meta(description="if true, a timeout makes the message a dead letter")
     ] = None
     queue: Raw = field(default_factory=Raw)
 

@@ -17,7 +17,7 @@ CRASHES = """
 import asyncio, os, sys, mufakat
 client = mufakat.connect(sys.argv[1])
 
-@client.queue(sys.argv[2]).worker(retry=mufakat.Backoff(max_attempts=1))
+@client.queue(sys.argv[2], visibility=2).worker(retry=mufakat.Backoff(max_attempts=1))
 async def work(name):
     if name == "poison":
         os._exit(9)

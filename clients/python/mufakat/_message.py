@@ -202,6 +202,8 @@ class Message(Generic[Payload]):
         then, earlier = more.get("then"), self._settling
         if self._has_ended and earlier is not None:
             if operation == earlier.operation and then in (None, earlier.then):
+                if earlier.then and earlier.retrying is not None:
+                    return await self._result_of(earlier.retrying)
                 return not earlier.has_failed and not self._lost
             # Only an unanswered request can be replaced. If it has taken effect, the cluster rejects the new one.
             if earlier.retrying is None or not earlier.retrying.cancel():
@@ -238,6 +240,13 @@ class Message(Generic[Payload]):
         self.state_after_nack = answer.get("state", "")
         settling.has_failed = not answer["ok"]
         return not settling.has_failed
+
+    async def _result_of(self, retrying: asyncio.Task[Any]) -> bool:
+        """Waits for an ack that is repeated in the background, and returns True if it has succeeded."""
+        await asyncio.wait({retrying}, timeout=self._consumer.client.calls.seconds)
+        if not retrying.done() or retrying.cancelled() or not retrying.result():
+            raise OutcomeUnknown("The outcome of `queue.ack` is still unknown.", reason="outcome_unknown")
+        return bool(retrying.result()["ok"])
 
     def _give_up(self, settling: Settling) -> None:
         """Requeues the message if the program has ignored its failed ack. It would otherwise block its consumer."""

@@ -178,7 +178,7 @@ class Extend(Struct, frozen=True):
     msg_id: int
     receipt: str | None = None
     visibility_ms: int = 0
-    #: If true, a timeout or disconnect of this delivery makes the message a dead letter. None changes nothing.
+    #: If true, a disconnect does not end this delivery, and a timeout makes a dead letter. None changes nothing.
     last_attempt: bool | None = None
 
 

@@ -331,6 +331,9 @@ class QueueMachine:
             message = self.store.messages.get(message_id)
             if command.due_ms and (message is None or message.due_ms != command.due_ms[index]):
                 continue
+            if command.seen and message is not None and message.is_last_attempt:
+                # No redelivery will follow, so the consumer may reconnect until the visibility timeout ends.
+                continue
             self._nack(context, commands.Nack(message_id, receipt, unseen=not command.seen), is_abandoned=True)
         return {"ok": True}
 

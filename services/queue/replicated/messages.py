@@ -255,8 +255,8 @@ class Message(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def is_last_attempt(self) -> bool:
-        """True if the consumer marked the current delivery as the last attempt. The message must be in flight."""
-        return self.details is not None and self.details.last_attempt_receipt == self.receipt
+        """True if the consumer marked the current delivery as the last attempt."""
+        return self.details is not None and 0 < self.details.last_attempt_receipt == self.receipt
 
 
 def new_message(

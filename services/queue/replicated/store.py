@@ -29,7 +29,7 @@ UNANSWERED_SINCE = 8
 #: From this log version on, changing the TTL of a `dead_letter_queue` also affects the messages that are already in
 #: it. In older versions, a message gets a fixed TTL when it arrives.
 ARRIVAL_SINCE = 8
-#: The reason in a dead letter whose last attempt ended by a timeout or disconnect. Snapshots store it.
+#: The reason in a dead letter whose last attempt timed out. Snapshots store it.
 LAST_ATTEMPT_REASON = "the consumer crashed or disconnected during the last attempt"
 
 
@@ -115,7 +115,7 @@ class QueueStore(QueueContents):
             self.drop(queue, message_id, message)
             queue.counters.expired += 1
             return "expired"
-        if (is_late or is_abandoned) and not unseen and message.is_last_attempt:
+        if is_late and message.is_last_attempt:
             self.dead_letter(context, queue, message_id, message, reason=LAST_ATTEMPT_REASON, is_late=is_late)
             return "dead"
         if settings.max_deliveries and deliveries >= settings.max_deliveries:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, Extend, GiveBack, Nack
+from mufakat_server.services.queue.replicated.commands import Ack, Dequeue, Enqueue, Extend, GiveBack, Nack
 from tests.services.queue.driver import Driver
 
 DISCONNECT = GiveBack(((1, "1"),), seen=True)
@@ -27,10 +27,10 @@ def test_timeout_of_the_last_attempt_makes_a_dead_letter(marked):
     assert (0, [1]) == (delivered_after_timeout(marked), marked.all_pages("dead", 1))
 
 
-def test_disconnect_during_the_last_attempt_makes_a_dead_letter(marked):
-    marked(DISCONNECT)
+def test_consumer_can_finish_its_last_attempt_after_a_disconnect(marked):
+    marked(GiveBack(((1, "1"),), seen=True))
 
-    assert [1] == marked.all_pages("dead", 1)
+    assert marked(Ack(1, "1")) == {"ok": True}
 
 
 def test_consumer_can_remove_the_mark(marked):
