@@ -87,6 +87,26 @@ def test_set_asks_only_in_a_terminal(cli, two_dead, monkeypatch, is_terminal, fl
     assert (two_dead.stats()["settings"]["max_dead"] == 0) == (code == 0)
 
 
+def test_dry_run_does_not_claim_a_loss(cli, two_dead, monkeypatch, caplog):
+    monkeypatch.setattr(queue_admin, "_is_interactive", lambda: True)
+
+    two_dead.configure(max_dead=0, dry_run=True)
+    result = cli("queue", "set", two_dead.name, "max_dead=0", "dry_run=true")
+
+    assert "would remove existing messages" in caplog.text
+    assert (result.exit_code, result.stdout) == (0, "Dry run, nothing was changed. Dead letters lost: 2.\n")
+    assert two_dead.stats()["dead"] == 2
+
+
+@pytest.mark.parametrize("ready", [0, 1])
+def test_move_command_warns_if_it_moves_nothing(cli, two_dead, ready):
+    two_dead.send_many(range(ready))
+
+    result = cli("queue", "move", two_dead.name, f"{two_dead.name}-to")
+
+    assert (result.exit_code, "has no ready messages" in result.stderr) == (0, not ready)
+
+
 def test_redrive_command_says_what_remains(cli, two_dead):
     two_dead.configure(max_messages=1)
 

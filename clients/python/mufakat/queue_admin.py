@@ -107,7 +107,8 @@ class Administering:
         """
         answer = await self.client.calls.ask("queue.config", {"queue": self.name, **settings})
         if "removes" in answer:
-            logger.warning("queue %r: the settings remove existing messages: %s", self.name, answer["removes"])
+            verb = "would remove" if settings.get("dry_run") else "remove"
+            logger.warning("queue %r: the settings %s existing messages: %s", self.name, verb, answer["removes"])
 
     async def purge(self, state: str | None = None, *, progress: Progress | None = None) -> int:
         """Removes messages and returns their number. With access tokens, this requires the role `admin`.

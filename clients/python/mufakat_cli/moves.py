@@ -4,7 +4,7 @@ import click
 
 from mufakat_cli.connection import Cluster, with_cluster_and_json
 from mufakat_cli.errors import Conflict, NotFound
-from mufakat_cli.output import NONE, print_table
+from mufakat_cli.output import NONE, print_table, visible
 
 
 @click.command("move")
@@ -21,6 +21,8 @@ def move_command(cluster: Cluster, queue: str, to: str | None, *, per_second: in
     response = cluster.ask("queue.move", queue=queue, to=to, per_second=per_second)
     if not response["ok"]:
         raise Conflict(f"The move {response['move_id']} is still running: `mufakat queue moves {queue}`.", response)
+    if not response["count"]:
+        click.echo(visible(f"Warning: `{queue}` has no ready messages: `mufakat queue list` shows all."), err=True)
     cluster.print_response(response, lambda: click.echo(response["move_id"]))
 
 

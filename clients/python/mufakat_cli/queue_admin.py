@@ -27,7 +27,8 @@ _REMOVALS = {"messages": "Messages lost", "dead": "Dead letters lost", "expiring
 def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...], *, is_agreed: bool) -> None:
     """Change settings of QUEUE, such as `retry_delay=5`. `stats` shows the current settings.
 
-    In a terminal, asks first if a lower TTL or dead-letter limit affects existing messages.
+    In a terminal, asks first if a lower TTL or dead-letter limit affects existing messages. `dry_run=true` only
+    counts these messages.
     """
     changes: dict[str, Any] = {}
     for each in settings:
@@ -36,6 +37,11 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...], *, is_a
             raise click.UsageError(f"`{each}` is not SETTING=VALUE, such as retry_delay=5.")
         changes[name] = value_of(value, is_text=False)
     _note_new(cluster, queue)
+    if changes.get("dry_run"):
+        preview = _configure(cluster, queue, changes)
+        effect = _removals(preview) or "No message is affected."
+        cluster.print_response(preview, lambda: click.echo(f"Dry run, nothing was changed. {effect}"))
+        return
     asks = not is_agreed and not REMOVING.isdisjoint(changes) and _is_interactive()
     if asks and (effect := _preview(cluster, queue, changes)) and not _is_agreed(f"{effect} Continue?"):
         raise CommandFailed("Nothing was changed.")
