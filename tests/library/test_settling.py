@@ -80,3 +80,14 @@ async def test_settled_message_repeats_its_result_and_refuses_other_requests(res
         assert [result, result] == [await message.ack(), await message.ack()]
         assert not await message.nack()
         assert not await message.ack(then=[client.queue("next").draft(2)])
+
+
+@pytest.mark.parametrize(("response", "result"), [({}, True), (STALE, False)])
+async def test_repeated_ack_waits_for_the_result_of_the_background_retry(response, result):
+    async with scripted(queue_deq=given(), queue_ack=None) as (client, node):
+        message, then = await client.queue("q").take(), [client.queue("next").draft(2)]
+        async with concurrently(message.ack(then=then)):
+            await node.wait_asked("queue.ack")
+            node.script["queue_ack"] = response
+
+        assert result == await message.ack(then=then)

@@ -28,7 +28,7 @@ def test_timeout_of_the_last_attempt_makes_a_dead_letter(marked):
 
 
 def test_consumer_can_finish_its_last_attempt_after_a_disconnect(marked):
-    marked(GiveBack(((1, "1"),), seen=True))
+    marked(DISCONNECT)
 
     assert marked(Ack(1, "1")) == {"ok": True}
 
