@@ -14,6 +14,9 @@ from mufakat.errors import Refused
 
 #: Maximum page size of `queue.peek`.
 PAGE_MAX = 100
+#: The node counts the messages that these settings remove. That can take longer than an ordinary request.
+RETENTION_SETTINGS = frozenset({"message_ttl", "dead_ttl", "max_dead", "max_dead_bytes"})
+COUNTING_SECONDS = 15.0
 
 logger: logging.Logger = logging.getLogger("mufakat")
 
@@ -105,7 +108,8 @@ class Administering:
 
         A lower TTL or dead-letter limit also applies to existing messages. A warning in the log counts them.
         """
-        answer = await self.client.calls.ask("queue.config", {"queue": self.name, **settings})
+        wait = COUNTING_SECONDS if RETENTION_SETTINGS & settings.keys() else 0.0
+        answer = await self.client.calls.ask("queue.config", {"queue": self.name, **settings}, wait=wait)
         if "removes" in answer:
             verb = "would remove" if settings.get("dry_run") else "remove"
             logger.warning("queue %r: the settings %s existing messages: %s", self.name, verb, answer["removes"])

@@ -90,6 +90,16 @@ class Fifo:
         else:
             self._out_of_order[message_id] = chunk
 
+    def prepend(self, message_id: int) -> None:
+        chunk = self._chunks[0]
+        # Build a new list, because copies may share the old list.
+        chunk.ids, self._head = chunk.ids[self._head :], 0
+        if len(chunk.ids) >= CHUNK_IDS:
+            chunk = Chunk(0, [])
+            self._chunks.insert(0, chunk)
+        chunk.ids.insert(0, message_id)
+        self._out_of_order[message_id] = chunk
+
     def extend(self, ids: Sequence[int]) -> None:
         if not ids or ids[0] <= self._greatest or sorted(ids) != ids:
             for message_id in ids:

@@ -265,9 +265,9 @@ class Queue:
 
     def enter(self, message_id: int, message: Message, *, active: bool = False) -> None:
         """Registers a message in its new state. A ready message joins its lane, unless it is held up."""
-        state = message.state
-        if self.move_scope is not None and not active:
-            self.move_scope.ready += self.move_scope.includes(message_id, message)
+        state, scope = message.state, self.move_scope
+        if scope is not None and not active:
+            scope.ready += scope.includes(message_id, message)
         if message.details is not None and not active and self._enter_group(message_id, message) and state == READY:
             self.ready += 1
             self.held_up += 1
@@ -276,6 +276,9 @@ class Queue:
             lane = self.lane(message.priority)
             if message.receipt:
                 lane.returned.add(message_id)
+            elif active and scope is not None and self.ready > scope.ready and scope.includes(message_id, message):
+                # Behind the newer messages, a slow move would never catch up with this message group.
+                lane.fresh.prepend(message_id)
             else:
                 lane.fresh.append(message_id)
         elif state == IN_FLIGHT:

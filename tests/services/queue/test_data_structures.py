@@ -33,6 +33,22 @@ def test_fifo_copy_is_not_affected_by_later_changes():
     assert list(frozen) == list(range(1, 5 * CHUNK_IDS + 10))
 
 
+def test_fifo_with_prepended_ids_behaves_like_a_list(monkeypatch):
+    monkeypatch.setattr("mufakat_server.services.queue.replicated.fifo.CHUNK_IDS", 4)
+    rng, fifo, model = random.Random(1), Fifo(), []
+    for message_id in range(1, 5_000):
+        frozen, before, action = fifo.copy(), list(fifo.copy()), rng.randrange(4 if model else 2)
+        if action < 2:
+            (fifo.prepend, fifo.append)[action](message_id)
+            model.insert(action * len(model), message_id)
+        elif action == 2:
+            assert fifo.head(model.__contains__) == fifo.pop() == model.pop(0)
+        else:
+            fifo.note_removed(model.pop(rng.randrange(len(model))), model.__contains__)
+
+        assert ([each for each in fifo.copy() if each in model], list(frozen)) == (model, before)
+
+
 def test_fraction_of_stale_ids_is_bounded():
     """99 % of the messages expire unread. The number of stored ids must stay close to the number of live messages."""
     rng = random.Random(1)

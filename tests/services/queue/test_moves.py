@@ -261,3 +261,16 @@ def test_move_ends_if_a_delayed_message_waits_for_a_newer_one_of_its_group(queue
     queue.advance(10)
 
     assert go_on(queue, move_id) == ("completed", 3, None)
+
+
+def test_slow_move_of_a_message_group_ends_although_messages_arrive_faster(queue):
+    old = [b"%d" % number for number in range(5)]
+    put(queue, "dead", *old, group="g")
+    move_id = begin(queue, to="to")
+    for _ in old:
+        put(queue, "dead", *[b"newer"] * 400)
+        result = go_on(queue, move_id, 1)
+        assert queue.restored().state() == queue.state()
+
+    assert (result, ready(queue, "to")) == (("completed", 5, None), old)
+    assert queue(commands.Purge("dead", (0,)))["purged"] == len(queue(commands.Dequeue("dead", 1000))["messages"])
