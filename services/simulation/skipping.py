@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from mufakat_server.raft.core.types import Role
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.queue.local.consuming import store_of
+from mufakat_server.services.queue.moves.apply import is_blocked
 from mufakat_server.services.simulation.loop import Timer
 
 if TYPE_CHECKING:
@@ -39,6 +40,7 @@ TASKS = {
     "RedisListener.look",
     "carry_out_moves",
     "drop_absent_waiters",
+    "finish_sweeps",
     "fire_schedules",
     "record_history",
     "raise_versions",
@@ -118,7 +120,7 @@ class Skipping:
         return min(dues, default=now_us)
 
     def _background_due_us(self) -> Iterator[int]:
-        """Yields the times at which the queue's leader must move messages or release scheduled messages."""
+        """Yields the times at which the queue's leader must run a move or a sweep, or release scheduled messages."""
         for node in self._world.nodes.values():
             context = node.context
             if context is None or node.is_frozen or "queue" not in context.nodes:
@@ -126,7 +128,7 @@ class Skipping:
             replica = context.nodes["queue"]
             if replica.leads:
                 store = store_of(replica)
-                if any(store.moves.running()):
+                if store.sweeps.running or not all(is_blocked(store, each) for each in store.moves.running()):
                     yield self._loop.now_us
                 dated = store.dates.first()
                 for next_ms in (store.schedules.next_ms(), None if dated is None else dated[0]):
