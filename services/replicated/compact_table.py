@@ -20,7 +20,7 @@ CHUNK_BYTES = 32 << 10
 _PREFIX_BYTES = 4
 #: An entry of the index: the start of the hash, the number of the chunk, and the offset in the chunk.
 _ENTRY = Struct(f"<{_PREFIX_BYTES}sQH")
-#: With five million keys, a lookup scans 9 KB.
+#: With five million keys, a lookup scans 9 KB. The counted size depends on this number, so never change it.
 BUCKETS = 8192
 
 #: Memory of a record without its value, and of a bucket. Limits count these numbers, so they must never change.

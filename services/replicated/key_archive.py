@@ -20,7 +20,7 @@ AUTOMATIC_PREFIX = "~auto."
 TOKEN_SEPARATOR = "\1"
 #: An idle group removes keys this long after their expiry, so that one log entry removes many.
 CLEANUP_DELAY_MS = 1_000
-#: One log entry removes at most this many keys of each kind. Each takes about 2 us.
+#: One log entry removes at most this many keys of each kind.
 CLEANED_MAX = 1_000
 
 

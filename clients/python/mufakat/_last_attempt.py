@@ -4,7 +4,7 @@ A delivery count above `max_attempts` does not prove that a message has run. Its
 transit, or another message may have crashed the process. So the worker *marks* the last attempt in the cluster just
 before it starts. If a marked delivery reaches its visibility timeout, the message becomes a dead letter.
 
-A message is marked only while it runs alone, because only then a crash can be attributed to it. Messages that crash
+A message is marked only while it runs alone, because a crash then has no other possible cause. Messages that crash
 together become suspects, and then run alone (see `_isolation`).
 """
 

@@ -122,7 +122,7 @@ class Guarded:
         channel = self._guard_end.fileno()
         settings = (channel, os.getpid(), leads_a_group, left_s, grace_s)
         # Block SIGINT while the guard starts. The guard inherits the signal mask and unblocks SIGINT when ready.
-        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+        blocked = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
         try:
             return await asyncio.create_subprocess_exec(
                 *(sys.executable, "-I", "-S", guard.__file__, *map(str, settings), *words),
@@ -133,7 +133,7 @@ class Guarded:
                 process_group=0 if leads_a_group else None,
             )
         finally:
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
+            signal.pthread_sigmask(signal.SIG_SETMASK, blocked)
             self._guard_end.close()
 
     def _send(self, word: str, number: float) -> None:

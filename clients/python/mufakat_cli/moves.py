@@ -4,7 +4,7 @@ import click
 
 from mufakat_cli.connection import Cluster, with_cluster_and_json
 from mufakat_cli.errors import Conflict, NotFound
-from mufakat_cli.output import NONE, print_table, visible
+from mufakat_cli.output import NONE, print_table, warn
 
 
 @click.command("move")
@@ -22,7 +22,7 @@ def move_command(cluster: Cluster, queue: str, to: str | None, *, per_second: in
     if not response["ok"]:
         raise Conflict(f"The move {response['move_id']} is still running: `mufakat queue moves {queue}`.", response)
     if not response["count"]:
-        click.echo(visible(f"Warning: `{queue}` has no ready messages: `mufakat queue list` shows all."), err=True)
+        warn(f"`{queue}` has no ready messages: `mufakat queue list` shows all.")
     cluster.print_response(response, lambda: click.echo(response["move_id"]))
 
 

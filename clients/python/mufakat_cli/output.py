@@ -80,6 +80,11 @@ def note(sentence: str) -> None:
         click.echo(visible(sentence), err=True)
 
 
+def warn(sentence: str) -> None:
+    """Prints a warning on stderr, also in scripts."""
+    click.echo(visible(f"Warning: {sentence}"), err=True)
+
+
 def console() -> "Console":
     """Returns the console for tables. It uses colours only on a terminal, and respects NO_COLOR."""
     # Imported late, because the import is slow and only tables need it.

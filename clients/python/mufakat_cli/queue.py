@@ -17,7 +17,7 @@ from mufakat_cli.commands import ServiceCommands
 from mufakat_cli.connection import Cluster, with_cluster, with_cluster_and_json
 from mufakat_cli.errors import Conflict, NotFound, paused
 from mufakat_cli.moves import MOVES
-from mufakat_cli.output import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible
+from mufakat_cli.output import NONE, as_text, in_bytes, note, print_table, print_value, seconds, visible, warn
 from mufakat_cli.queue_admin import ADMINISTRATION, STATES, absent, stats_of
 from mufakat_cli.queue_lines import send_lines
 from mufakat_cli.schedules import COMMANDS
@@ -111,11 +111,11 @@ def send_command(
         return
     payload = value_of(value, is_text=is_text)
     if not is_text and looks_like_json_lines(value, payload):
-        click.echo("Warning: all lines form one message. Use --lines for one message per line, or --text.", err=True)
+        warn("all lines form one message. Use --lines for one message per line, or --text.")
     options |= {"payload": payload, "dedup_id": dedup_id}
     response = cluster.ask("queue.push", idempotency_key=key, queue=queue, **options)
     if "warning" in response:
-        click.echo(visible(f"Warning: {response['warning']}"), err=True)
+        warn(response["warning"])
     if response.get("duplicate"):
         note(f"`{dedup_id}` is already in the queue.")
     cluster.print_response(response, lambda: click.echo(response["msg_id"]))

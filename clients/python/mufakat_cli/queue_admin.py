@@ -8,7 +8,7 @@ import click
 
 from mufakat_cli.connection import Cluster, with_cluster_and_json
 from mufakat_cli.errors import BadUsage, CommandFailed, Conflict, NotFound
-from mufakat_cli.output import note, visible
+from mufakat_cli.output import note, visible, warn
 from mufakat_cli.values import value_of
 
 STATES = ("ready", "in_flight", "delayed", "dead")
@@ -47,7 +47,7 @@ def set_command(cluster: Cluster, queue: str, settings: tuple[str, ...], *, is_a
         raise CommandFailed("Nothing was changed.")
     response = _configure(cluster, queue, changes)
     if "removes" in response:
-        _warn(_removals(response))
+        warn(_removals(response))
     cluster.print_response(response, lambda: None)
 
 
@@ -85,7 +85,7 @@ def redrive_command(cluster: Cluster, queue: str, ids: tuple[str, ...]) -> None:
     stats_of(cluster, queue)
     response = _sweep(cluster, "queue.redrive", queue=queue, msg_ids=ids or None)
     if "limit" in response:
-        _warn(f"`{queue}` is full ({response['limit']}). Dead letters left: {response['dead']}. Redrive them later.")
+        warn(f"`{queue}` is full ({response['limit']}). Dead letters left: {response['dead']}. Redrive them later.")
     cluster.print_response(response, lambda: click.echo(response["moved"]))
 
 
@@ -125,7 +125,7 @@ def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: 
         raise Conflict(f"Messages of `{queue}` in flight: {taken}. --force drops these, too.", response)
     if "schedules" in response:
         names = ", ".join(response["schedules"])
-        _warn(f"These schedules will recreate `{queue}`: {names}. `mufakat queue unschedule` removes a schedule.")
+        warn(f"These schedules will recreate `{queue}`: {names}. `mufakat queue unschedule` removes a schedule.")
     cluster.print_response(response, lambda: click.echo(response["purged"]))
 
 
@@ -167,10 +167,6 @@ def _sweep(cluster: Cluster, operation: str, **fields: Any) -> dict[str, Any]:
 
 def _is_interactive() -> bool:
     return sys.stdin.isatty() and sys.stderr.isatty()
-
-
-def _warn(text: str) -> None:
-    click.echo(visible(f"Warning: {text}"), err=True)
 
 
 def _set_paused(cluster: Cluster, queue: str, is_paused: bool, text: str) -> None:

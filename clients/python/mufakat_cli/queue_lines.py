@@ -7,7 +7,7 @@ from typing import Any
 import click
 
 from mufakat_cli.connection import Cluster
-from mufakat_cli.output import note, visible
+from mufakat_cli.output import note, warn
 
 
 def send_lines(
@@ -36,7 +36,7 @@ def send_lines(
             batch_key = prefix and f"{prefix}-{len(ids)}"
             response = cluster.ask("queue.enq_batch", idempotency_key=batch_key, queue=queue, messages=batch)
             if "warning" in response and not ids:
-                click.echo(visible(f"Warning: {response['warning']}"), err=True)
+                warn(response["warning"])
             ids += response["msg_ids"]
     finally:
         if 0 < len(ids) < len(lines):

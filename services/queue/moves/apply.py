@@ -129,7 +129,7 @@ def is_blocked(store: QueueStore, move: MoveRecord) -> bool:
         return not move.has_scope and queue.ready == queue.held_up
     if not 0 < scope.ready <= queue.held_up or scope.ready > groups.waiting.rank(scope.before_id):
         return False
-    # All remaining messages are held up. The first may wait only for a newer message, which the move can take.
+    # All remaining messages are held up. If the group of the first has an active message, the move can take that.
     first = store.messages.get(groups.id_at(groups.waiting.first() or 0))
     group = None if first is None else groups.ready_of(first.group)
     return group is None or not group.active
@@ -144,9 +144,7 @@ def _heads(store: QueueStore, queue: Queue) -> Iterator[Head]:
     for lane in queue.lanes:
         message_id = next(lane.heads(store.messages.__contains__), None)
         if message_id is not None:
-            message = store.messages.get(message_id)
-            assert message is not None, message_id
-            yield lane, message_id, message
+            yield lane, message_id, store.messages[message_id]
 
 
 def _transfer(store: QueueStore, context: ApplyContext, queue: Queue, move: MoveRecord, head: Head) -> MoveRecord:

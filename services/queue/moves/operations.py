@@ -2,7 +2,6 @@
 
 from msgspec import UNSET
 
-from mufakat_server.common.names import check_name
 from mufakat_server.services.api.answers import NotKept, to_answer
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import LATER, READ, WRITE
@@ -14,6 +13,7 @@ from mufakat_server.services.queue.moves.answers import Move, MoveBegun, MoveCan
 from mufakat_server.services.queue.moves.apply import is_blocked
 from mufakat_server.services.queue.moves.commands import CancelMove
 from mufakat_server.services.queue.moves.state import MoveRecord
+from mufakat_server.services.queue.operations import check_queue_name
 from mufakat_server.services.queue.replicated.store import QueueStore
 from mufakat_server.services.queue.schedules.due_times import moment_of
 from mufakat_server.services.queue.schedules.operations import queue as queue
@@ -36,7 +36,7 @@ async def move(call: Call, body: bodies.MoveBody) -> MoveBegun | UnderWay | NotK
 @queue.answers("queue.moves", get("/queue/moves"), refuses=READ, example={"queue": "letters"})
 async def moves(call: Call, body: bodies.MovesQuery) -> Moves:
     """List the recent moves from a queue, with their progress."""
-    check_name(body.queue, "queue", call.context.settings.name_bytes_max, is_new=False)
+    check_queue_name(call, body.queue)
     machine = await call.linearizable()
     return Moves(moves=[_shown(machine.store, each) for each in machine.store.moves.of(body.queue)])
 

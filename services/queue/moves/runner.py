@@ -43,7 +43,7 @@ async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
 
 
 def shortened(store: QueueStore, step: Step) -> Step:
-    """Stops a step before a message group that may be blocked, if the move's log version would end the move there."""
+    """Keeps a step from reaching a blocked message group. A move without a scope would end there too early."""
     move = store.moves.get(step.move_id)
     queue = None if move is None or move.has_scope else store.queues.get(move.said.queue)
     if queue is None or not queue.held_up or not (queue.in_flight or queue.delayed):

@@ -45,7 +45,8 @@ def drop_dead_of_all(store: QueueStore, bytes_max: int, count_max: int) -> int:
     if store.dead_bytes > bytes_max and count_max > 0:
         queue = max(store.queues.values(), key=lambda each: each.dead_bytes)
         while queue.dead and store.dead_bytes > bytes_max and dropped < count_max:
-            _drop_oldest_dead(store, queue)
+            store.drop(queue, *store.first_failed(queue))
+            queue.counters.dead_dropped += 1
             dropped += 1
     return dropped
 
@@ -96,19 +97,20 @@ def _heads(store: QueueStore, queue: Queue) -> Iterator[tuple[int, Message]]:
     if queue.settings.message_ttl_ms and queue.ready:
         for lane in queue.lanes:
             for message_id in lane.heads(store.messages.__contains__):
-                yield message_id, _message(store, message_id)
+                yield message_id, store.messages[message_id]
 
 
 def _drop_dead(store: QueueStore, queue: Queue, count_max: int) -> int:
     dropped = 0
     while queue.dead and dropped < count_max:
-        if store.is_expired(queue, store.first_failed(queue)[1]):
-            store.drop(queue, *store.first_failed(queue))
+        message_id, message = store.first_failed(queue)
+        if store.is_expired(queue, message):
             queue.counters.expired += 1
         elif _has_too_many_dead(queue):
-            _drop_oldest_dead(store, queue)
+            queue.counters.dead_dropped += 1
         else:
             break
+        store.drop(queue, message_id, message)
         dropped += 1
     return dropped
 
@@ -138,16 +140,5 @@ def _too_old(store: QueueStore, queue: Queue) -> Iterator[tuple[int, Message]]:
             yield message_id, message
 
 
-def _drop_oldest_dead(store: QueueStore, queue: Queue) -> None:
-    store.drop(queue, *store.first_failed(queue))
-    queue.counters.dead_dropped += 1
-
-
 def _has_too_many_dead(queue: Queue) -> bool:
     return len(queue.dead) > queue.settings.max_dead or queue.dead_bytes > queue.settings.max_dead_bytes
-
-
-def _message(store: QueueStore, message_id: int) -> Message:
-    message = store.messages.get(message_id)
-    assert message is not None, message_id
-    return message

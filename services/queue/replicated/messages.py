@@ -289,6 +289,9 @@ class MessageTable:
     def __contains__(self, message_id: int) -> bool:
         return self.get(message_id) is not None
 
+    def __getitem__(self, message_id: int) -> Message:
+        return self._segments[message_id >> SEGMENT_BITS][message_id]
+
     def get(self, message_id: int) -> Message | None:
         segment = self._segments.get(message_id >> SEGMENT_BITS)
         return None if segment is None else segment.get(message_id)

@@ -96,7 +96,7 @@ def oldest_ready_ms(store: QueueStore, queue: Queue) -> int | None:
     heads = [head for lane in queue.lanes for head in lane.heads(store.messages.__contains__)]
     if queue.groups is not None and (waiting := queue.groups.waiting.first()) is not None:
         heads.append(queue.groups.id_at(waiting))
-    return min(message.ready_ms for message in map(store.messages.get, heads) if message is not None)
+    return min(store.messages[head].ready_ms for head in heads)
 
 
 def _described(store: QueueStore, queue: Queue, now_ms: int) -> dict[str, Any]:

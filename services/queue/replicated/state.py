@@ -277,7 +277,7 @@ class Queue:
             if message.receipt:
                 lane.returned.add(message_id)
             elif active and scope is not None and self.ready > scope.ready and scope.includes(message_id, message):
-                # Behind the newer messages, a slow move would never catch up with this message group.
+                # Go ahead of the newer messages. Otherwise a slow move would never finish this message group.
                 lane.fresh.prepend(message_id)
             else:
                 lane.fresh.append(message_id)

@@ -42,16 +42,13 @@ class QueueStore(QueueContents):
     def first_failed(self, queue: Queue) -> tuple[int, Message]:
         """Returns the id and record of the dead letter that expires first. The queue must have a dead letter."""
         message_id = queue.first_failed()
-        message = self.messages.get(message_id)
-        assert message is not None, message_id
-        return message_id, message
+        return message_id, self.messages[message_id]
 
     def drop_oldest_dead(self, queue: Queue) -> None:
         """Removes the dead letter with the lowest id. The queue must have a dead letter."""
-        message_id = queue.dead.first() or 0
-        message = self.messages.get(message_id)
-        assert message is not None, message_id
-        self.drop(queue, message_id, message)
+        message_id = queue.dead.first()
+        assert message_id is not None, queue.name
+        self.drop(queue, message_id, self.messages[message_id])
 
     def take(self, queue: Queue) -> tuple[int, Message] | None:
         """Pops the next ready message and its id. The caller must then pass the message to `move` or `drop`.

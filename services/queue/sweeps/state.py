@@ -55,7 +55,8 @@ class Sweeps:
     def records(self) -> Iterator[list[Any]]:
         """Returns one snapshot record per sweep of the current state.
 
-        `last_id` needs no record. Fewer than `SWEEPS_MAX` older sweeps can end after the newest, so it stays.
+        A restore derives `last_id` from the newest sweep. That sweep is never evicted, because fewer than
+        `SWEEPS_MAX` others can end after it.
         """
         return (["sweep", each.next_step.OP, astuple(each.next_step), *astuple(each)[1:]] for each in self.all())
 
