@@ -152,6 +152,9 @@ async def test_limits_can_be_set_and_read_with_their_usage(served):
         "value": 2 << 20, "default": 1 << 30, "least": 1 << 20, "used": 300 + len('{"key":null,"value":1}')
     }  # fmt: skip
     assert shown["in_flight_per_queue_max"]["used"] == 0
+    sample, labels = served.host.metrics.registry.get_sample_value, {"group": "queue", "limit": "queues_max"}
+    assert sample("mufakat_limit", labels) == 10_000
+    assert sample("mufakat_limit_used", labels) == 1
 
 
 @pytest.mark.parametrize(

@@ -97,7 +97,9 @@ async def test_request_outlasts_a_failed_step(not_upgraded, monkeypatch, version
 
     assert await served.ok("redrive", {"queue": "q"}, **KEY) == {"ok": True, "moved": 9, "dead": 0}
     assert (await served.ok("redrive", {"queue": "q"}, **KEY))["moved"] == 9
-    assert (await served.post("redrive", {"queue": "other"}, **KEY))[0] == 422
+    status, refused = await served.post("redrive", {"queue": "other"}, **KEY)
+    assert (status, set(refused)) == (422, {"ok", "reason", "detail"})
+    assert len((await served.ok("deq", {"queue": "q", "max": 20}))["messages"]) == 9
 
 
 @pytest.mark.parametrize("version", [8, KNOWN])
