@@ -1,6 +1,7 @@
 """Reads the CPU time of processes from /proc. CPU time is less noisy than throughput or latency."""
 
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 from bench.users import Address
@@ -35,8 +36,11 @@ def _seconds(thread: Path) -> float:
 
 
 def _open_files(process: Path) -> set[str]:
-    try:
-        return {str(file.readlink()) for file in (process / "fd").iterdir()}
-    except OSError:
-        # The process has exited or belongs to another user.
-        return set()
+    files = set()
+    # The process may have exited or belong to another user.
+    with suppress(OSError):
+        for file in (process / "fd").iterdir():
+            # The process may have closed this file since the listing.
+            with suppress(FileNotFoundError):
+                files.add(str(file.readlink()))
+    return files
