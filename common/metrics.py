@@ -56,7 +56,7 @@ class Metrics:
         "Entries that this node knows to be committed and has not applied", "group"
     )
     mufakat_replication_lag_entries = GaugeFamily(
-        "On the leader: log entries that the peer has not acknowledged", "group", "peer"
+        "On the leader: log entries that the peer is known to lack", "group", "peer"
     )
     mufakat_log_memory_bytes = GaugeFamily("Memory used by log entries, including overhead", "group")
     mufakat_log_disk_bytes = GaugeFamily("Bytes of the log on disk", "group")

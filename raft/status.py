@@ -75,7 +75,8 @@ class NodeStatus:
     #: Number of snapshots that were delivered to followers, and that were installed from a leader.
     snapshots_sent: int = 0
     snapshots_received: int = 0
-    #: Leader only: the number of entries by which each peer's match index lags, as `(id, entries)`.
+    #: Leader only: the number of entries that each peer lacks, as `(id, entries)`. If a peer has never answered
+    #: this leader, only the entries since the election are known to be missing.
     replication_lags: tuple[tuple[NodeId, int], ...] = ()
 
     @property
@@ -109,7 +110,8 @@ class NodeStatus:
             snapshots_sent=node.snapshotter.sent,
             snapshots_received=node.snapshotter.installed,
             replication_lags=tuple(
-                (peer, core.last_index - progress.match_index) for peer, progress in node.core.progress.items()
+                (peer, core.last_index - (progress.match_index or progress.assumed_index))
+                for peer, progress in node.core.progress.items()
             ),
         )
 

@@ -36,6 +36,7 @@ class Progress:
         "acked_sequence",
         "advanced_ms",
         "applied_index",
+        "assumed_index",
         "commit_notice_due_ms",
         "commit_sent",
         "commit_wanted",
@@ -60,6 +61,8 @@ class Progress:
         self.state = ProgressState.PROBE
         #: Highest index known to match and to be durable on the peer (paper: matchIndex).
         self.match_index: Index = 0
+        #: Highest index that the peer may have. It is only reported, and only until `match_index` is known.
+        self.assumed_index: Index = next_index - 1
         #: Next index to send (paper: nextIndex); always above `match_index`.
         self.next_index: Index = next_index
         #: PROBE: a probe is outstanding. The leader waits for a reply to it or to the next heartbeat.
@@ -176,6 +179,7 @@ class Progress:
         False for a stale rejection, which must not rewind `next_index` (openraft fbbf37b1, CCF#3723)."""
         if sequence <= self._stale_up_to or rejected_index <= self.match_index:
             return False
+        self.assumed_index = min(self.assumed_index, meet_index)
         if self.state is ProgressState.REPLICATE:
             self.become_probe()
             return True

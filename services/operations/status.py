@@ -107,6 +107,7 @@ class GroupStatus(GroupHealth, kw_only=True):
     known: int
     #: Number of committed entries that this node has not applied yet.
     lag: int
+    peer_lags: dict[str, int]
     disk_full: bool
     read_lease_ms: int | None
     ready: bool
@@ -128,7 +129,9 @@ class Status(Answer, kw_only=True):
     with damaged data to the problem. `too_new` maps each group with data from a newer release to the release to
     install. Each item of `groups` has these fields, among others. `life` is the [group identity](membership.md), or
     null until there is one. `membership` is `voter`, `learner` or `none`. `lag` counts the committed entries that
-    this node has not applied. `disk_full` tells whether the disk is full. `known` is the highest
+    this node has not applied. On the leader, `peer_lags` has the number of entries that each other member lacks.
+    It is a lower bound for a member that has never answered this leader.
+    `disk_full` tells whether the disk is full. `known` is the highest
     [log version](design.md#versions) that this node supports. `version` is the one in use; all members support it."""
 
     id: str
@@ -260,6 +263,7 @@ def _group_status(context: NodeContext, group: str, found: "NodeStatus") -> Grou
     core = further.pop("core")
     core["vote"] = core["vote"] or None
     further["life"] = further["life"] or None
+    further["peer_lags"] = dict(found.replication_lags)
     further["uptime_s"] = further.pop("uptime_ms") / 1000
     health = msgspec.structs.asdict(_group_health(context, found))
     return msgspec.convert({**core, **further, "ready": found.ready, **health}, GroupStatus)

@@ -146,3 +146,27 @@ def test_remaining_nodes_report_a_dead_peer_and_a_missing_leader() -> None:
     assert without_one["mufakat_replication_lag_entries", "lock", away] > 0
     assert before["mufakat_peer_messages_dropped_total", away] < alone["mufakat_peer_messages_dropped_total", away]
     assert before["mufakat_peer_round_trip_seconds_count", away] > 0
+
+
+def test_lag_of_a_killed_leader_is_the_number_of_entries_that_it_lacks() -> None:
+    async def lags(node: str) -> tuple[float, int, int]:
+        metric = told(await scrape(world, node))["mufakat_replication_lag_entries", "lock", old.name]
+        async with aiohttp.ClientSession() as session, session.get(f"{world.url(node)}/status") as response:
+            group = (await response.json())["groups"]["lock"]
+        return metric, group["peer_lags"][old.name], group["last_index"] - stored
+
+    with mufakat_world(seed=4, groups=("lock",)) as world:
+        old = world.leader("lock")
+        for _ in range(100):
+            world.run(acquire(world, old.name))
+        world.sleep(0.2)
+        stored = old.context.nodes["lock"].core.log.last_index
+        old.kill()
+        world.sleep(5)
+        new = world.leader("lock").name
+        for _ in range(20):
+            world.run(acquire(world, new))
+
+        metric, in_status, lacking = world.run(lags(new))
+
+    assert 20 < metric == in_status == lacking < 100 < stored
