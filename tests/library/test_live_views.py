@@ -6,9 +6,10 @@ import signal
 import subprocess
 from typing import Any
 
-from mufakat_cli.elections import elections_of, render_election
+from mufakat_cli.elections import render_election
 from mufakat_cli.output import console
 from mufakat_cli.site import NoResponse
+from mufakat_cli.timeline import elections_of
 from mufakat_cli.top import figures_of
 from tests.library.adapters import MUFAKAT
 
@@ -21,7 +22,7 @@ def remembered(now: float, began_at: float, silence_ms: int, *steps: tuple[str, 
         "previous_leader": "a",
         "began_at": began_at,
         "silence_ms": silence_ms,
-        "steps": [{"step": step, "after_ms": after_ms, "node": node} for step, after_ms, node in steps],
+        "steps": [{"step": step, "after_ms": after_ms, "node": node, "term": 2} for step, after_ms, node in steps],
     }
     return {"now": now, "groups": {"lock": {"elections": [election]}}}
 
@@ -33,21 +34,22 @@ TOLD = {
                     ("committed", 50, "b")),
     "c": remembered(3700.0, 3690.005, 60, ("leader_lost", 0, "a"), ("vote", 10, "b"), ("elected", 25, "b")),
 }  # fmt: skip
+OFFSETS = {"a": 0.0, "b": 0.0, "c": -3600.0}
 
 
 def test_records_of_one_term_are_merged_into_one_election():
     """The merge corrects for differences between the nodes' clocks."""
-    (election,) = elections_of(TOLD, now_s=100.0)
+    (election,) = elections_of(TOLD, OFFSETS, {"lock": 3})
 
     assert ("lock", 2, "a", "b") == (election.group, election.term, election.previous, election.leader)
     assert "bcbcbcb" == "".join(step.by for step in election.steps)
     assert election.ended_s is not None
-    assert (89.945, 90.05) == (round(election.began_s, 3), round(election.ended_s, 3))
+    assert (89.95, 90.05) == (round(election.began_s, 3), round(election.ended_s, 3))
 
 
 def test_an_election_is_drawn_with_a_lane_for_each_node():
     """The lane of the killed leader shows only the beginning."""
-    (election,) = elections_of(TOLD, now_s=100.0)
+    (election,) = elections_of(TOLD, OFFSETS, {"lock": 3})
     screen = console()
     with screen.capture() as captured:
         screen.print(render_election(election, ["a", "b", "c"], steps_max=2))
@@ -57,13 +59,13 @@ def test_an_election_is_drawn_with_a_lane_for_each_node():
     assert "a  █" == a
     assert ["─", "·", "▒", "█"] == list(dict.fromkeys(b[3:])) and ["─", "·"] == list(dict.fromkeys(c[3:]))
     assert axis.split()[0] == "0"
-    assert ["+   55 ms  b loses contact with a", "+  105 ms  b accepts writes"] == steps
+    assert ["+   50 ms  b loses contact with a", "+  100 ms  b accepts writes"] == steps
 
 
 def test_lane_of_a_restarted_node_shows_its_downtime():
     """The restarted node has no record of losing the leader."""
     back = remembered(100.0, 90.0, 0, ("vote", 30, "b"), ("elected", 40, "b"))
-    (election,) = elections_of({**TOLD, "a": back}, now_s=100.0)
+    (election,) = elections_of({**TOLD, "a": back}, OFFSETS, {"lock": 3})
     screen = console()
     with screen.capture() as captured:
         screen.print(render_election(election, ["a"], steps_max=0))

@@ -1,4 +1,4 @@
-"""Combines the election histories of all nodes (`node.elections`) and draws an election as a timeline.
+"""Draws an election as a timeline.
 
 Each node has one lane:
 
@@ -7,86 +7,25 @@ Each node has one lane:
     node3  ──────────────····──────
            0 ms      200 ms    400 ms
 
-The characters mean leader (█), follower (─), no known leader (·) and candidate (▒). Each node reports the events
-(*steps*) that it saw. Reports with the same Raft group and final term belong to one election. The nodes' clocks may
-differ, so each node also reports its current time, which is used to convert its timestamps to this host's clock.
+The characters mean leader (█), follower (─), no known leader (·) and candidate (▒).
 """
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from collections.abc import Iterator, Sequence
+from math import inf
+from typing import NamedTuple
 
 from rich.console import Group
 from rich.text import Text
 
 from mufakat_cli.output import visible
-from mufakat_cli.site import NodeResponses
+from mufakat_cli.timeline import Election, Step
 
 #: Width of a lane, in columns.
 WIDTH = 60
 #: Time shown after the end of an election, as a fraction of its duration.
 AFTER_FRACTION = 0.08
-
-
-class Step(NamedTuple):
-    """An event that one node recorded during an election.
-
-    Attributes:
-        at_s: time by this host's clock.
-        by: the node that reported the event.
-        of: the node that the event is about.
-    """
-
-    at_s: float
-    by: str
-    name: str
-    of: str
-
-
-@dataclass(slots=True)
-class Election:
-    """One election of a Raft group. Times are by this host's clock.
-
-    Attributes:
-        began_s: time of the last message from the old leader. If that is unknown, the time of the first step.
-        ended_s: time at which the group accepted writes again; None if it does not accept them yet.
-    """
-
-    group: str
-    term: int
-    began_s: float
-    previous: str | None = None
-    leader: str | None = None
-    steps: list[Step] = field(default_factory=list)
-
-    @property
-    def ended_s(self) -> float | None:
-        return next((step.at_s for step in self.steps if step.name == "committed"), None)
-
-
-def elections_of(responses: NodeResponses, now_s: float) -> list[Election]:
-    """Returns all reported elections, newest first. `now_s` is this host's Unix time when the responses arrived."""
-    found: dict[tuple[str, int], Election] = {}
-    for by, response, group, each in _records(responses):
-        began_s = each["began_at"] + now_s - response["now"]
-        heard_s = began_s - (each["silence_ms"] or 0) / 1000
-        election = found.setdefault((group, each["term"]), Election(group, each["term"], heard_s))
-        election.began_s = min(election.began_s, heard_s)
-        election.previous = election.previous or each["previous_leader"]
-        election.leader = each["leader"] or election.leader
-        for step in each["steps"]:
-            election.steps.append(Step(began_s + step["after_ms"] / 1000, by, step["step"], step["node"]))
-    for election in found.values():
-        election.steps.sort()
-    return sorted(found.values(), key=lambda each: each.began_s, reverse=True)
-
-
-def _records(responses: NodeResponses) -> Iterator[tuple[str, Mapping[str, Any], str, Mapping[str, Any]]]:
-    for by, response in responses.items():
-        if isinstance(response, dict):
-            for group, known in response["groups"].items():
-                for each in known["elections"]:
-                    yield by, response, group, each
+#: The timeline omits a node that learns the result later than this, for example after a restart.
+LATE_SECONDS_MAX = 1.0
 
 
 class LaneStyle(NamedTuple):
@@ -129,8 +68,8 @@ def describe(step: Step) -> str:
 
 def render_election(election: Election, nodes: Sequence[str], steps_max: int) -> Group:
     """Renders a lane for each node, and at most `steps_max` steps below the lanes."""
-    last_s = max((step.at_s for step in election.steps if step.name == "elected"), default=election.began_s)
-    end_s = max(election.ended_s or 0.0, last_s, election.began_s + 0.001)
+    shown_s = [each.at_s for each in election.steps if each.at_s <= (election.ended_s or inf) + LATE_SECONDS_MAX]
+    end_s = max([*shown_s, election.began_s + 0.001])
     length_s = (end_s - election.began_s) * (1 + AFTER_FRACTION)
     # Leave out the steps of nodes that learned the result late.
     steps = [step for step in election.steps if step.at_s <= election.began_s + length_s]
@@ -145,7 +84,7 @@ def render_election(election: Election, nodes: Sequence[str], steps_max: int) ->
     # If the steps do not fit, show the first and the last ones.
     ends = steps_max // 2
     shown = steps if len(steps) <= steps_max else [*steps[: steps_max - ends], *steps[len(steps) - ends :]]
-    lines = [Text(visible(f"+{(step.at_s - election.began_s) * 1000:>5.0f} ms  {describe(step)}")) for step in shown]
+    lines = [Text(visible(f"{(step.at_s - election.began_s) * 1000:=+6.0f} ms  {describe(step)}")) for step in shown]
     return Group(*lanes, axis, *lines)
 
 

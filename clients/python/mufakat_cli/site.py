@@ -7,6 +7,7 @@ The members of a group are taken from its most up-to-date node, so a member is l
 """
 
 import asyncio
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from types import TracebackType
@@ -18,6 +19,7 @@ from mufakat._arguments import ssl_context_for
 from mufakat._link import NodeLost, Unreachable
 from mufakat._nodes import open_session
 from mufakat._websocket import NoWebSocket, WebSocketLink, open_websocket
+from mufakat_cli.clock import ClockOffset
 from mufakat_cli.connection import ConnectionInfo
 from mufakat_cli.errors import TOKEN_WANTED, CommandFailed, NoCluster
 
@@ -53,6 +55,8 @@ class Site:
         self._trust = ssl_context_for(connection_info.ca)
         self._gateway: WebSocketLink | None = None
         self._streams: dict[str, WebSocketLink] = {}
+        #: The clock offset of each node that has responded to `node.elections`.
+        self.clocks: dict[str, ClockOffset] = {}
 
     async def __aenter__(self) -> "Site":
         self._session = open_session(self._trust)
@@ -108,11 +112,14 @@ class Site:
                 self._streams[node] = stream
             if stream.node != node:
                 return [NoResponse(f"is not at its address: {stream.node} responds there")] * len(operations)
+            sent_s = time.time()
             asked = (stream.ask(operation, body, None, RESPONSE_SECONDS) for operation in operations)
             answers = await asyncio.gather(*asked)
         except (NodeLost, Unreachable, NoWebSocket):
             return [NoResponse("does not respond")] * len(operations)
-        for response in answers:
+        for operation, response in zip(operations, answers, strict=True):
+            if operation == "node.elections" and response.status == 200:
+                self.clocks.setdefault(node, ClockOffset()).add(sent_s, response.body["now"], time.time())
             if response.status in (401, 403):
                 raise CommandFailed(str(response.body["detail"]), response.body)
         return [

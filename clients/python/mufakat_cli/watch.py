@@ -14,8 +14,8 @@ from mufakat_cli.output import NONE, in_bytes, seconds, table, visible
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-    from mufakat_cli.elections import Election
     from mufakat_cli.site import NodeResponses, Site
+    from mufakat_cli.timeline import Election
 
 POLL_SECONDS = 1.0
 #: Maximum number of elections in the list below the timeline.
@@ -47,10 +47,13 @@ class WatchView:
         self._site = site
 
     async def poll(self) -> Sample:
-        from mufakat_cli.elections import elections_of
+        from mufakat_cli.timeline import elections_of
 
         status, elections = await self._site.ask_all("node.status", "node.elections")
-        return Sample(status, elections_of(elections, time.time()))
+        offsets_s = {node: clock.seconds for node, clock in self._site.clocks.items()}
+        groups = (item for each in status.values() if isinstance(each, dict) for item in each["groups"].items())
+        voter_counts = {group: len(known["voters"]) for group, known in groups if known["voters"]}
+        return Sample(status, elections_of(elections, offsets_s, voter_counts))
 
     def document(self, sample: Sample) -> Mapping[str, Any]:
         from mufakat_cli.status import document
