@@ -19,6 +19,8 @@ LARGE = 2**63 - 25
 
 #: Runs a test on a wide screen with light colours, and on a phone with dark colours. See the fixture `page`.
 SCREENS = pytest.mark.parametrize(("scheme", "width"), [("light", 1280), ("dark", 390)])
+LAPTOP = {"width": 1366, "height": 768}
+PHONE = {"width": 390, "height": 844}
 
 
 def accessibility_violations(page: Page) -> dict[str, list[str]]:

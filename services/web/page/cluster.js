@@ -1,7 +1,7 @@
 // The cluster view: the nodes of each group, their roles in the last two minutes, and the elections.
 
 import { html } from "../vendor/htm-preact/standalone.module.js";
-import { Elections } from "./elections.js";
+import { Elections, Takeovers, electionsOf } from "./elections.js";
 import { bytes, count, duration, plural } from "./format.js";
 import { useHistories } from "./histories.js";
 import { LimitWarnings } from "./limits.js";
@@ -13,15 +13,18 @@ import { ROLES_SECONDS, TITLES } from "./site.js";
 export function Cluster({ site, asked }) {
   const { groups } = site;
   const { histories } = useHistories(site, 1);
+  const elections = electionsOf(site);
+  const leaders = Object.fromEntries(groups.map((group) => [group, leaderOf(site, group)]));
   const warnings = new Set([...site.nodes.values()].flatMap((node) => node.status?.warnings ?? []));
   return html`
     <h1 class="unseen">Cluster</h1>
     <${Summary} site=${site} groups=${groups} />
+    <${Takeovers} elections=${elections} leaders=${leaders} />
     <${Unreached} site=${site} />
     ${groups.map((group) => html`<${LimitWarnings} key=${group} site=${site} group=${group} />`)}
     ${[...warnings].map((text) => html`<p class="hint" key=${text}><${Said} text=${sentence(text)} /></p>`)}
     ${groups.map((group) => html`<${Group} key=${group} site=${site} group=${group} histories=${histories} />`)}
-    <${Elections} site=${site} groups=${groups} asked=${asked} />`;
+    <${Elections} site=${site} elections=${elections} asked=${asked} />`;
 }
 
 /** Returns the leader of a group, according to the reachable nodes with the highest term. */

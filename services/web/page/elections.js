@@ -1,14 +1,16 @@
-// Shows a list of elections, and a millisecond timeline of the selected election.
-//
-// Each node reports its own steps. Reports that ended in the same term are merged into one election. Times are
-// corrected by the offset of each node's clock.
+// Shows the latest leader changes, a list of elections, and a millisecond timeline of the selected election.
 
 import { html } from "../vendor/htm-preact/standalone.module.js";
 import { count, duration, timeOfDay } from "./format.js";
 import { change } from "./route.js";
 import { TITLES } from "./site.js";
+import { mergeElections } from "./timeline.js";
 
 const SHOWN_MAX = 50;
+/** A leader change stays at the top of the page for this long. */
+const RECENT_MS = 5 * 60_000;
+/** The timeline omits a node that learns the result later than this, for example after a restart. */
+const LATE_MS_MAX = 1000;
 
 /** The description of each step. `by` is the reporting node, and `of` is the node that the step refers to. */
 const WORDS = {
@@ -27,11 +29,40 @@ const AFTER = {
   elected: (by, of) => (by === of ? "leader" : "follower"), committed: (by, of) => (by === of ? "leader" : "follower"),
 };
 
-export function Elections({ site, groups, asked }) {
-  const found = groups.flatMap((group) => electionsOf(site, group)).sort((a, b) => b.from - a.from).slice(0, SHOWN_MAX);
+/** Returns the elections of all groups, newest first. */
+export function electionsOf(site) {
+  return site.groups.flatMap((group) => {
+    const nodes = site.of(group).map(({ id, clockAhead, elections }) => ({ id, clockAhead, records: elections[group]?.elections ?? [] }));
+    const voters = site.reporting(group)[0]?.status.groups[group].voters ?? nodes;
+    return mergeElections(nodes, voters.length).map((each) => ({ ...each, group, id: `${group}-${each.term}` }));
+  }).sort((a, b) => b.from - a.from);
+}
+
+/** Says who took over each group recently, and how long that took. `leaders` has the current leader of each group. */
+export function Takeovers({ elections, leaders }) {
+  const isLatest = ({ group, term }) => !elections.some((each) => each.group === group && each.term > term);
+  // Only the winner knows when writes resumed, so the message waits for its report.
+  const isWon = ({ group, steps }) => steps.some(({ step, by, node }) => step === "committed" && by === node && by === leaders[group]);
+  const recent = elections.filter((each) => each.previous && Date.now() - each.to < RECENT_MS && isWon(each) && isLatest(each));
+  const show = (id) => {
+    change({ election: id }, { replace: true });
+    const heading = document.getElementById("elections");
+    heading.focus();
+    heading.scrollIntoView();
+  };
+  return html`<div aria-live="polite">${recent.map(({ id, group, leader, previous, from, to, isMeasured }) => html`
+    <p class="summary takeover" key=${id}>
+      <span>${TITLES[group]}: <strong>${leader}</strong> ${leader === previous ? "was elected again" : `took over from ${previous}`} in ${
+        isMeasured ? "" : "at least "}<strong class="unbroken">${ms(to - from)}</strong>, at ${timeOfDay(to)}.</span>
+      <button class="link" onClick=${() => show(id)}>Show the timeline</button>
+    </p>`)}</div>`;
+}
+
+export function Elections({ site, elections, asked }) {
+  const found = elections.slice(0, SHOWN_MAX);
   const chosen = found.find(({ id }) => id === asked.election) ?? found[0];
   return html`<section class="card" aria-labelledby="elections">
-    <div class="title"><h2 id="elections">Elections</h2><p>as the nodes report them</p></div>
+    <div class="title"><h2 id="elections" tabindex="-1">Elections</h2><p>as the nodes report them</p></div>
     ${found.length ? html`
       <${Picture} election=${chosen} nodes=${site.of(chosen.group).map(({ id }) => id)} />
       <div class="scroll low" tabindex="0" role="group" aria-label="The last elections"><table>
@@ -48,36 +79,15 @@ export function Elections({ site, groups, asked }) {
   </section>`;
 }
 
-/** Returns the elections of a group with the steps of all nodes. Times are converted to the browser's clock. */
-function electionsOf(site, group) {
-  const byTerm = new Map();
-  for (const node of site.of(group)) {
-    for (const told of node.elections[group]?.elections ?? []) {
-      const began = told.began_at * 1000 + node.clockAhead;
-      const all = byTerm.get(told.term) ?? { id: `${group}-${told.term}`, group, term: told.term, steps: [], from: Infinity };
-      byTerm.set(told.term, all);
-      all.from = Math.min(all.from, began - (told.silence_ms ?? 0));
-      all.previous ??= told.previous_leader;
-      all.leader = told.leader ?? all.leader;
-      all.steps.push(...told.steps.map((step) => ({ ...step, by: node.id, at: began + step.after_ms })));
-    }
-  }
-  return [...byTerm.values()].map((each) => {
-    each.steps.sort((a, b) => a.at - b.at);
-    return { ...each, to: each.steps.find(({ step }) => step === "committed")?.at };
-  });
-}
-
 function Picture({ election, nodes }) {
   const { steps, from } = election;
-  // A node can learn the result late. The timeline omits such late steps.
-  const end = Math.max(election.to ?? 0, ...steps.filter(({ step }) => step === "elected").map(({ at }) => at), from + 1);
+  const early = steps.filter(({ at }) => at <= (election.to ?? Infinity) + LATE_MS_MAX);
+  const end = Math.max(early.at(-1).at, from + 1);
   const to = end + (end - from) * 0.08;
-  const place = (at) => `${(100 * (Math.min(at, to) - from)) / (to - from)}%`;
-  const early = steps.filter(({ at }) => at <= to);
+  const place = (at) => `${(100 * (Math.max(at, from) - from)) / (to - from)}%`;
   return html`<figure>
     <figcaption>${TITLES[election.group]}, term ${count(election.term)}: ${
-      election.previous ? `${election.previous} was last heard at ${timeOfDay(from, true)}` : `began at ${timeOfDay(from, true)}`}${
+      election.isMeasured ? `${election.previous} was last heard at ${timeOfDay(from, true)}` : `began at ${timeOfDay(from, true)}`}${
       election.to ? html`; <strong>${election.leader}</strong> accepted writes ${ms(election.to - from)} later` : ""}.</figcaption>
     <div class="lanes" aria-hidden="true">
       ${nodes.map((id) => html`<div class="lane-name">${id}</div><div class="lane">
@@ -89,7 +99,7 @@ function Picture({ election, nodes }) {
       <div></div><div class="axis">${marks((to - from) * 0.94).map((mark) => html`<span style=${{ left: place(from + mark) }}>${ms(mark)}</span>`)}</div>
     </div>
     <ol class="steps">${early.map(({ step, at, by, node }) => html`<li>
-      <span class="number">+${ms(at - from)}</span> ${WORDS[step]?.(by, node) ?? `${by}: ${step}`}</li>`)}</ol>
+      <span class="number">${at < from ? "−" : "+"}${ms(Math.abs(at - from))}</span> ${WORDS[step]?.(by, node) ?? `${by}: ${step}`}</li>`)}</ol>
   </figure>`;
 }
 

@@ -4,6 +4,7 @@
 // If it fails, the page tries every other known address. So one open port is enough, and the page survives the death
 // of a node.
 
+import { ClockOffset } from "./clock.js";
 import { Lost, Refused, Stream } from "./stream.js";
 
 /** Interval and timeout of the status requests to each node. */
@@ -11,6 +12,8 @@ export const LOOK_MS = 1000;
 const LOOK_MS_MAX = 1500;
 /** Maximum time that a request waits for a reachable node. */
 const FIRST_MS_MAX = 2500;
+/** After each change, the elections are requested this often, because each round trip improves the clock offset. */
+const CLOCK_SAMPLES = 5;
 /** Length of each node's role history. */
 export const ROLES_SECONDS = 120;
 
@@ -35,9 +38,14 @@ class Node {
     this.roles = {};
     /** The elections that the node reported, by group. */
     this.elections = {};
-    /** Milliseconds by which this browser's clock is ahead of the node's. */
-    this.clockAhead = 0;
+    this.clock = new ClockOffset();
+    this.clockSamplesLeft = 0;
     this.told = "";
+  }
+
+  /** Milliseconds by which this browser's clock is ahead of the node's. */
+  get clockAhead() {
+    return this.clock.ms;
   }
 
   /** True while the page is still waiting for the node's status. */
@@ -372,11 +380,14 @@ export class Site {
     const of = Object.entries(node.status.groups);
     const now = of.map(([group, is]) => `${group} ${is.term} ${is.leader} ${is.elections}`).join();
     const isOpen = Object.values(node.elections).some(({ elections }) => elections.at(-1)?.over === false);
-    if (now === node.told && !isOpen) return;
+    if (now !== node.told || isOpen) node.clockSamplesLeft = CLOCK_SAMPLES;
+    if (!node.clockSamplesLeft) return;
     try {
+      const sentAt = Date.now();
       const { groups, now: clock } = await node.stream.ask("node.elections");
       node.elections = groups;
-      node.clockAhead = Date.now() - clock * 1000;
+      node.clock.add(sentAt, clock * 1000, Date.now());
+      node.clockSamplesLeft -= 1;
       node.told = now;
     } catch (error) {
       if (!(error instanceof Refused)) throw error;
