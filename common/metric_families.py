@@ -45,9 +45,14 @@ class Histogram:
         self.counts = [0] * (len(SECONDS_BOUNDS) + 1)
         self.sum = 0.0
 
-    def observe(self, value: float) -> None:
-        self.counts[bisect_left(self._bounds, value)] += 1
-        self.sum += value
+    def observe(self, value: float, count: int = 1) -> None:
+        self.counts[bisect_left(self._bounds, value)] += count
+        self.sum += value * count
+
+    def set_to_sum(self, parts: Collection["Histogram"]) -> None:
+        """Replaces all observations with those of `parts`, which must not be empty."""
+        self.counts = [sum(counts) for counts in zip(*(each.counts for each in parts), strict=True)]
+        self.sum = sum(each.sum for each in parts)
 
     def buckets(self) -> list[tuple[str, float]]:
         """Returns the cumulative buckets in Prometheus format."""

@@ -8,11 +8,12 @@ import asyncio
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import Metric
 
-from mufakat_server.common.metric_families import CounterFamily, Family, GaugeFamily, HistogramFamily, Row
+from mufakat_server.common.metric_families import CounterFamily, Family, GaugeFamily, Histogram, HistogramFamily, Row
 
 RPC_OPERATIONS = ("request_vote", "append_entries", "install_snapshot")
 
@@ -20,6 +21,17 @@ RPC_OPERATIONS = ("request_vote", "append_entries", "install_snapshot")
 Sample = tuple[GaugeFamily | CounterFamily, tuple[str, ...], float]
 #: A callback that returns samples for a scrape. It receives the names of the queues to report individually.
 Read = Callable[[Collection[str]], Iterable[Sample]]
+
+
+class RequestKind(NamedTuple):
+    """An operation of any protocol, as the request metrics see it."""
+
+    #: The label `operation`.
+    name: str
+    #: The Raft group in whose `/history` the request counts, or an empty string.
+    group: str = ""
+    #: True if the duration counts as read latency.
+    is_read: bool = False
 
 
 @dataclass(slots=True)
@@ -81,7 +93,8 @@ class Metrics:
     )
 
     mufakat_build_info = GaugeFamily("Always 1; the label has the version of this node", "version")
-    mufakat_requests_total = CounterFamily("Client requests over HTTP and streams", "operation", "outcome")
+    mufakat_requests_total = CounterFamily("Requests of all protocols", "operation", "outcome")
+    mufakat_request_seconds = HistogramFamily("Time to respond to a request of any protocol", "operation")
     http_request_seconds = HistogramFamily("Time to respond to an HTTP request", "route", "method", "status")
     http_connections = GaugeFamily("Open connections", "listener")
     http_refused_total = CounterFamily(
@@ -145,6 +158,8 @@ class Metrics:
         self.served = ServedCounts()
         #: Number of `"ok": false` responses per operation.
         self.declined: Counter[str] = Counter()
+        #: Durations by kind and HTTP status, of the requests that the HTTP and stream histograms cannot identify.
+        self.requests: defaultdict[tuple[RequestKind, int], Histogram] = defaultdict(Histogram)
         declared = [each for each in vars(Metrics).values() if isinstance(each, Family)]
         self._families = tuple(each.empty_copy() for each in declared)
         # The class attributes are only templates. Each node gets its own copies.

@@ -61,6 +61,7 @@ from mufakat_server.services.operations import scrape
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.operations.history import record_history
 from mufakat_server.services.operations.limits import watch_limits
+from mufakat_server.services.operations.requests import Requests
 from mufakat_server.services.operations.status import is_alone
 from mufakat_server.services.process import OnFatal, Process
 from mufakat_server.services.redis.port import RedisPort
@@ -209,7 +210,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     scrape.watch_idempotency(context.metrics, nodes)
     watch_limits(context)
     watch_versions(context.metrics, nodes)
-    scrape.watch_requests(context.metrics, OPERATIONS)
+    context.metrics.watch(Requests(context.metrics, OPERATIONS).scrape)
     listener = await _listen_to_peers(app, nodes, peers)
     for group, node in nodes.items():
         attach_versions(node, partial(peers.known_by, group))

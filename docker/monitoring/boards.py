@@ -37,10 +37,10 @@ class Board(NamedTuple):
     lines: tuple[tuple[Panel, ...], ...]
 
 
-def quantile(share: float, histogram: str, by: str = "") -> str:
+def quantile(share: float, histogram: str, by: str = "", matching: str = "@") -> str:
     """Returns the query for the quantile `share` of a histogram."""
     labels = f"{by}, le" if by else "le"
-    return f"histogram_quantile({share}, sum by ({labels}) (rate({histogram}_bucket{{@}}[rate])))"
+    return f"histogram_quantile({share}, sum by ({labels}) (rate({histogram}_bucket{{{matching}}}[rate])))"
 
 
 def value(
@@ -50,11 +50,16 @@ def value(
     return Panel(title, what, {"": query}, unit, "value", yellow, red)
 
 
+#: Leaves out scrapes, health checks and the polling of the web page.
+OF_CLIENTS = '@, operation!~"node[.].+"'
+REQUEST_RATE = f"rate(mufakat_requests_total{{{OF_CLIENTS}}}[rate])"
+
 LEADERLESS = value(
     "Groups without a leader", "They refuse writes. An election takes about a second.",
-    # Also counts a group whose nodes are all down and report no metrics.
+    # Also counts a group whose nodes are all down and report no metrics. The node filter only selects the groups,
+    # because the leader may be another node.
     'count(max by (group) (last_over_time(mufakat_has_leader{@}[1d]) and on (instance) up{job="mufakat", @})'
-    " unless max by (group) (mufakat_has_leader{@}) == 1) or vector(0)", red=1,
+    ' unless max by (group) (mufakat_has_leader{cluster="$cluster"}) == 1) or vector(0)', red=1,
 )  # fmt: skip
 WHO_LEADS = Panel(
     "Raft roles", "Each node's role in each group. A group has one leader. A candidate asks for votes.",
@@ -73,8 +78,8 @@ OVERVIEW = Board("mufakat-overview", "Mufakat: overview", "Cluster health and ac
               'count(up{job="mufakat", @} == 0) or vector(0)', red=1),
         LEADERLESS,
         value("Failed requests", "Share of requests that failed because of the cluster.",
-              '(sum(rate(mufakat_requests_total{@, outcome="failed"}[rate])) or vector(0))'
-              " / (sum(rate(mufakat_requests_total{@}[rate])) > 0) or vector(0)",
+              f'(sum(rate(mufakat_requests_total{{{OF_CLIENTS}, outcome="failed"}}[rate])) or vector(0))'
+              f" / (sum({REQUEST_RATE}) > 0) or vector(0)",
               unit="percentunit", yellow=0.001, red=0.01),
         value("Write latency", "99% of writes finished within this time.",
               quantile(0.99, "raft_propose_seconds"), unit="s", yellow=0.2, red=0.5),
@@ -83,10 +88,12 @@ OVERVIEW = Board("mufakat-overview", "Mufakat: overview", "Cluster health and ac
     ),
     (WHO_LEADS,),
     (
-        Panel("Requests by operation", "Client requests over HTTP and streams.",
-              {"{{operation}}": "sum by (operation) (rate(mufakat_requests_total{@}[rate])) > 0"}, "reqps", "stack"),
+        Panel("Requests by operation", "Client requests over HTTP, streams, Redis and SQS.",
+              {"{{operation}}": f"sum by (operation) ({REQUEST_RATE}) > 0"}, "reqps", "stack"),
         Panel("Requests by outcome", "The results of the requests.",
-              {"{{outcome}}": "sum by (outcome) (rate(mufakat_requests_total{@}[rate]))"}, "reqps", "stack"),
+              {"{{outcome}}": f"sum by (outcome) ({REQUEST_RATE})"}, "reqps", "stack"),
+        Panel("Response time", "99th percentile. It includes the time that a request waits for a lock or a message.",
+              {"{{operation}}": quantile(0.99, "mufakat_request_seconds", "operation", OF_CLIENTS) + " > 0"}, "s"),
         Panel("Write latency", "Time from command to response, including disk and network.",
               {"{{group}}, p99": quantile(0.99, "raft_propose_seconds", "group"),
                "{{group}}, median": quantile(0.5, "raft_propose_seconds", "group")}, "s"),
@@ -97,8 +104,9 @@ OVERVIEW = Board("mufakat-overview", "Mufakat: overview", "Cluster health and ac
         Panel("Memory", "Resident memory of the node.",
               {"{{instance}}": 'process_resident_memory_bytes{job="mufakat", @}'}, "bytes"),
         LOOP_LAG,
-        Panel("Client connections", "Includes streams.",
-              {"{{instance}}": 'http_connections{@, listener="clients"}'}),
+        Panel("Client connections", "HTTP includes streams and SQS.",
+              {"{{instance}} HTTP": 'http_connections{@, listener="clients"}',
+               "{{instance}} Redis": "redis_connections{@}"}),
     ),
 ))  # fmt: skip
 

@@ -5,28 +5,20 @@ metric. Each service registers its own columns in its `attach` function.
 """
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
 from typing import Annotated
 
 from msgspec import Meta, Struct
 
 from mufakat_server.common.history import INTERVAL_SECONDS, SAMPLES_MAX, Durations, Rates
-from mufakat_server.common.metric_families import SECONDS_BOUNDS
 from mufakat_server.common.metrics import Metrics
-from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST
 from mufakat_server.services.api.answers import Answer
 from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.operation import Kind, Operations, get
+from mufakat_server.services.api.operation import Operations, get
 from mufakat_server.services.api.table import Table
 from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.operations.scrape import RequestSeries, request_series
-
-#: This status and all 5xx statuses count as temporary rejections.
-TOO_MANY_REQUESTS = 429
-
-#: The `counts` of an empty histogram.
-EMPTY_COUNTS = [0] * (len(SECONDS_BOUNDS) + 1)
+from mufakat_server.services.operations.requests import Requests
 
 operations = Operations()
 
@@ -41,7 +33,7 @@ class ToldHistory(Answer, kw_only=True):
     """`columns` maps each metric to its values, oldest first. All lists have the same length. A value covers one
     interval of length `seconds`. It is null if the node was stalled, had just started, or had nothing to measure.
     `ends_at` is the end of the newest interval, in seconds since 1970 by this node's clock. Each Raft group has
-    these columns: `requests_per_s` (HTTP and WebSocket responses); `refused_per_s` (responses with 429 or 5xx);
+    these columns: `requests_per_s` (all protocols, without the page's reads); `refused_per_s` (429, 5xx or alike);
     `write_p50_ms` and `write_p99_ms` (from proposal to result); `read_p50_ms` and `read_p99_ms` (read-only requests).
     The latencies exclude waiting for a lock or a message. They include the time that a cache read waits for another
     client to compute the value. The other columns are `lock.held`, `lock.waiting`; `queue.depth`, `queue.in_flight`
@@ -95,46 +87,3 @@ def watch_node(context: NodeContext, table: Table) -> None:
 
 def writes_of(metrics: Metrics, group: str) -> list[int]:
     return metrics.raft_propose_seconds.labels(group).counts
-
-
-class Requests:
-    """Aggregates the histograms of HTTP and WebSocket ("stream") requests by Raft group."""
-
-    def __init__(self, metrics: Metrics, table: Table) -> None:
-        self._metrics = metrics
-        self._by_http = metrics.http_request_seconds.children()
-        self._by_stream = metrics.mufakat_stream_request_seconds.children()
-        self._table = table
-        #: Caches the histograms of each group. `_known` is the total number of histograms when the cache was built.
-        self._counted: dict[str, list[RequestSeries]] = {}
-        self._known = 0
-
-    def totals(self, group: str) -> tuple[int, int]:
-        """Returns the number of requests and the number of temporary rejections."""
-        total = refused = 0
-        for _, status, histogram in self._of(group):
-            count = sum(histogram.counts)
-            total += count
-            if status >= 500 or status == TOO_MANY_REQUESTS:
-                refused += count
-        return total, refused
-
-    def reads(self, group: str) -> list[int]:
-        """Returns the combined histogram `counts` of the group's read-only requests."""
-        found = [histogram.counts for operation, _, histogram in self._of(group) if operation.right == "reader"]
-        return [sum(counts) for counts in zip(EMPTY_COUNTS, *found, strict=True)]
-
-    def _of(self, group: str) -> Sequence[RequestSeries]:
-        known = len(self._by_http) + len(self._by_stream)
-        if known != self._known:
-            # A new combination of operation and status has appeared. Rebuild the cache.
-            self._known, self._counted = known, {}
-            for each in self._all():
-                self._counted.setdefault(each[0].group, []).append(each)
-        return self._counted.get(group, ())
-
-    def _all(self) -> Iterator[RequestSeries]:
-        """Yields the request histograms. Skips operations that stream their response, and aborted requests."""
-        for operation, status, histogram in request_series(self._metrics, self._table):
-            if operation.kind is Kind.ANSWER and status != CLIENT_CLOSED_REQUEST:
-                yield operation, status, histogram

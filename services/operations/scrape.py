@@ -4,7 +4,7 @@ A scrape must not slow down clients. It only reads existing counters and the sta
 Scrapes are encoded one at a time. A scrape waits only for other scrapes.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -12,17 +12,15 @@ from msgspec import Meta, Struct
 from prometheus_client.core import Metric
 from prometheus_client.exposition import choose_encoder
 
-from mufakat_server.common.metric_families import CounterFamily, GaugeFamily, Histogram, Row
+from mufakat_server.common.metric_families import CounterFamily, GaugeFamily, Row
 from mufakat_server.common.metrics import RPC_OPERATIONS, Metrics, Sample, Scrape
-from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST
 from mufakat_server.common.names import Name, check_name
 from mufakat_server.raft.core.types import NO_NODE, NodeId
 from mufakat_server.raft.observers import Observers
 from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.api.answers import Answer
 from mufakat_server.services.api.call import Call
-from mufakat_server.services.api.operation import GET, Operation, Operations, Text, get
-from mufakat_server.services.api.table import Table
+from mufakat_server.services.api.operation import Operations, Text, get
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.status import ROLE_NUMBERS
 from mufakat_server.services.replicated.idempotency import IdempotencyTable
@@ -43,9 +41,6 @@ QUEUES_NAMED_MAX = 30
 _OPENMETRICS = "application/openmetrics-text"
 #: The terminator of OpenMetrics text. The Prometheus format has none.
 _END = b"# EOF\n"
-
-#: `(operation, response status, latency histogram)`, for requests over HTTP or over a WebSocket.
-RequestSeries = tuple[Operation, int, Histogram]
 
 operations = Operations()
 
@@ -183,42 +178,6 @@ def watch_links(metrics: Metrics, links: Mapping[NodeId, "PeerLink"]) -> None:
     metrics.mufakat_peer_connected.watch(connected)
     # Export a zero, so that the series exists before the first message is dropped.
     metrics.mufakat_peer_messages_dropped_total.watch(lambda: [((peer,), 0) for peer in links])
-
-
-def request_series(metrics: Metrics, table: Table) -> Iterator[RequestSeries]:
-    """Yields the latency histogram of each operation and response status."""
-    for (route, method, status), histogram in metrics.http_request_seconds.children():
-        # HEAD runs the same operation as GET.
-        operation = table.by_path.get((GET if method == "HEAD" else method, route))
-        if operation is not None:
-            yield operation, int(status), histogram
-    for (name, status), histogram in metrics.mufakat_stream_request_seconds.children():
-        yield table.by_name[name], int(status), histogram
-
-
-def watch_requests(metrics: Metrics, table: Table) -> None:
-    """Exports request counts by operation and outcome. They are derived from the latency histograms.
-
-    The histograms count status 200 as "done", even with `"ok": false`. Such responses are moved to "declined".
-    """
-
-    def read(_: Collection[str]) -> Iterable[Sample]:
-        family = metrics.mufakat_requests_total
-        for operation, status, histogram in request_series(metrics, table):
-            yield family, (operation.name, outcome_of(status)), sum(histogram.counts)
-        for name, count in metrics.declined.items():
-            yield family, (name, "declined"), count
-            yield family, (name, "done"), -count
-
-    metrics.watch(read)
-
-
-def outcome_of(status: int) -> str:
-    if status < 400:
-        return "done"
-    if status == CLIENT_CLOSED_REQUEST:
-        return "gone"
-    return "refused" if status < 500 else "failed"
 
 
 class _SingleMetric:

@@ -13,18 +13,19 @@ replies, the connection stops running commands.
 import asyncio
 from collections import Counter
 from collections.abc import Callable
+from time import perf_counter
 from typing import Any, cast
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.runtime import settle
 from mufakat_server.common.usage import Usage
-from mufakat_server.raft.errors import OutcomeUnknown
 from mufakat_server.services.api.errors import from_raft, refused
 from mufakat_server.services.cache.databases import name_in, stored_prefixes
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
-from mufakat_server.services.redis.errors import code_of, from_api
+from mufakat_server.services.redis.counting import CommandCounts
+from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.finishing import Finisher
 from mufakat_server.services.redis.output import HELD_BYTES_MAX, Output
 from mufakat_server.services.redis.pauses import Pauses
@@ -107,8 +108,8 @@ class RedisConnection(Output, asyncio.Protocol):
         coherence: Coherence = context.parts[Coherence]
         self._hit = coherence.hit
         self._hits = context.metrics.cache_hit_total.labels()
-        self._count_commands = context.metrics.redis_commands_total.labels
-        self._gets = self._count_commands("get", "ok")
+        self._counts: CommandCounts = context.parts[CommandCounts]
+        self._get_buckets = self._counts.done("get").counts
         self._served = context.metrics.served
         self._pauses: Pauses = context.parts[Pauses]
         self._update_fast_path(session)
@@ -184,7 +185,7 @@ class RedisConnection(Output, asyncio.Protocol):
     def _end_wait(self) -> None:
         """Ends a blocking command. The connection then closes without a reply."""
         if self.session is not None and self.session.waiter is not None:
-            self.session.waiter.end(OutcomeUnknown("the connection is closing"))
+            self.session.waiter.end(refused("cancelled" if self._finisher is None else "outcome_unknown"))
 
     def push_soon(self, build_message: Callable[[], Any]) -> None:
         """Schedules a push message. The callback builds it, or returns None to send nothing.
@@ -281,7 +282,8 @@ class RedisConnection(Output, asyncio.Protocol):
             return None
         self._served.cache_reads += 1
         self._hits.value += 1
-        self._gets.value += 1
+        # A local hit takes a few microseconds. Reading the clock would slow it down, so use the first bucket.
+        self._get_buckets[0] += 1
         self.usage.requests += 1
         return held.redis_answer or held.keep("redis_answer", encode(from_json(value), 2))
 
@@ -373,12 +375,13 @@ class RedisConnection(Output, asyncio.Protocol):
         """Runs the commands in a batch, without a task. Used when no other command is buffered."""
 
         def on_answered(answered: asyncio.Future[list[Any]]) -> None:
-            rest = self._reply_all(session, batch, answered.result())
+            rest = self._reply_all(session, batch, answered.result(), began)
             if rest:
                 self.task = asyncio.create_task(self._serve(session, transport, rest, None), name=TASK_NAME)
             else:
                 self._begin(session, transport)
 
+        began = perf_counter()
         session.run(batch).add_done_callback(on_answered)
 
     async def _serve(
@@ -391,7 +394,8 @@ class RedisConnection(Output, asyncio.Protocol):
                     # Send the finished replies as soon as the next command has to wait.
                     asyncio.get_running_loop().call_soon(self._write)
                 if batch:
-                    batch = self._reply_all(session, batch, await session.run(batch))
+                    began = perf_counter()
+                    batch = self._reply_all(session, batch, await session.run(batch), began)
                 elif following is not None:
                     await self._answer(session, following)
                     following = None
@@ -429,47 +433,50 @@ class RedisConnection(Output, asyncio.Protocol):
         self._end(session, transport)
 
     async def _answer(self, session: Session, arguments: Arguments) -> None:
+        began = perf_counter()
         try:
             reply = await session.answer(arguments)
         except Exception as error:
-            self._reply_error(session, metric_name_of(arguments), error)
+            self._reply_error(session, metric_name_of(arguments), error, perf_counter() - began)
         else:
-            self._count_commands(metric_name_of(arguments), "ok").add()
+            self._counts.replied(metric_name_of(arguments), reply, perf_counter() - began)
             self._reply(session, reply)
 
-    def _reply_all(self, session: Session, batch: list[ClientCommand], outcomes: list[Any]) -> list[ClientCommand]:
+    def _reply_all(
+        self, session: Session, batch: list[ClientCommand], outcomes: list[Any], began: float
+    ) -> list[ClientCommand]:
         """Buffers a reply for each outcome (result or exception). Returns the commands that must still run."""
+        seconds = perf_counter() - began
         done: Counter[str] = Counter()
         for (command, _), outcome in zip(batch, outcomes, strict=False):
             if isinstance(outcome, Exception):
-                self._reply_error(session, command.name, outcome)
+                self._reply_error(session, command.name, outcome, seconds)
                 if session.is_ending:
                     break
             else:
                 done[command.name] += 1
                 self._reply(session, outcome)
         for name, count in done.items():
-            self._count_commands(name, "ok").add(count)
+            self._counts.done(name).observe(seconds, count)
         return [] if session.is_ending else batch[len(outcomes) :]
 
-    def _reply_error(self, session: Session, name: str, error: Exception) -> None:
+    def _reply_error(self, session: Session, name: str, error: Exception, seconds: float) -> None:
         """Buffers the error reply to a command.
 
         If the outcome is unknown, closes the connection instead, because Redis clients assume that a command with
-        an error reply had no effect.
+        an error reply had no effect. A blocking command that `_end_wait` has cancelled gets no reply either.
         """
-        rejection: Exception | None = error if isinstance(error, ApiError | RedisError) else from_raft(error)
+        rejection = error if isinstance(error, ApiError | RedisError) else from_raft(error)
         if rejection is None:
             log.error("a command failed", repr(type(error)), command=name, exc_info=error)
             rejection = refused("internal")
-        is_unknown = isinstance(rejection, ApiError) and rejection.reason == "outcome_unknown"
-        if isinstance(rejection, ApiError):
-            rejection = from_api(rejection)
-        self._count_commands(name, code_of(rejection)).add()
-        if is_unknown:
+        self._counts.rejected(name, rejection, seconds)
+        if isinstance(rejection, RedisError):
+            self._reply(session, rejection)
+        elif rejection.reason in ("outcome_unknown", "cancelled"):
             session.is_ending = True
         else:
-            self._reply(session, rejection)
+            self._reply(session, from_api(rejection))
 
     def _reply(self, session: Session, reply: Any) -> None:
         encoded = encode(reply, session.protocol)

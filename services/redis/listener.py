@@ -19,6 +19,7 @@ from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.channels import SWITCHED, Channels
 from mufakat_server.services.redis.commands.client_tracking import forget
 from mufakat_server.services.redis.connection import RedisConnection
+from mufakat_server.services.redis.counting import CommandCounts
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.pauses import TICK_SECONDS, Pauses
 from mufakat_server.services.redis.registry import Registry
@@ -70,6 +71,7 @@ class RedisListener:
         context.parts[Watches] = Watches(context.nodes[GROUP])
         context.parts[Batches] = Batches(context)
         self._sessions = context.parts[Sessions] = Sessions()
+        context.parts[CommandCounts] = CommandCounts(context.metrics)
         context.parts[QueuedBytes] = QueuedBytes()
         self._pauses = context.parts[Pauses] = Pauses()
         self.sentinel = context.parts[Sentinel] = Sentinel(context, self._channels, self._on_declining)

@@ -27,6 +27,10 @@ class Replies(list[Any]):
     """Several separate replies to one command."""
 
 
+class Unavailable(Replies):
+    """Wraps one ordinary reply which tells the client that no node can serve it. The metrics count a failure."""
+
+
 class Members(list[bytes]):
     """A set. RESP2 encodes it as an array."""
 

@@ -7,15 +7,18 @@ sends a form. An error is returned in the protocol of the request. Its status or
 import asyncio
 import re
 from contextlib import nullcontext, suppress
+from dataclasses import dataclass
 from functools import partial
 from math import inf
+from time import perf_counter
 
 from aiohttp import hdrs, web
 from multidict import istr
 
 from mufakat_server.common.http_fast_path import usage_of
 from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
-from mufakat_server.common.middleware import unexpected_error
+from mufakat_server.common.metrics import RequestKind
+from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST, unexpected_error
 from mufakat_server.common.tokens import Token
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.services.api.access import check_role
@@ -39,6 +42,8 @@ ANY_OPERATION = "/{account}/{queue}"
 #: The `route` labels for all other requests, by operation.
 OF_OPERATION = {name: f"/{TARGET}{name}" for name in OPERATIONS}
 ROUTES = (ANY_OPERATION, *OF_OPERATION.values())
+_KINDS = {name: RequestKind(f"sqs.{name}", GROUP, is_read=row.right == "reader") for name, row in OPERATIONS.items()}
+_UNKNOWN_KIND = RequestKind("sqs.unknown", GROUP)
 
 #: Size limit of a request that sends messages, used instead of the setting `body_bytes_max`. JSON can escape one
 #: byte as six (`<` as `\u003c`), hence the factor. The extra 256 KiB are for ids and names.
@@ -52,6 +57,14 @@ _TARGET = istr("X-Amz-Target")
 _ASK_AGAIN = {"X-Accel-Redirect": "@mufakat"}
 
 Protocol = type[JsonRequest] | type[QueryRequest]
+
+
+@dataclass(slots=True)
+class _Counted:
+    """How the metrics count a request. Without a `kind`, the client gets no SQS response and nothing is counted."""
+
+    kind: RequestKind | None
+    status: int = CLIENT_CLOSED_REQUEST
 
 
 class SqsResource(web.DynamicResource):
@@ -79,27 +92,36 @@ class SqsResource(web.DynamicResource):
         protocol: Protocol = JsonRequest if _TARGET in request.headers else QueryRequest
         request_id = f"{self._context.environment.random.getrandbits(128):032x}"
         headers = {hdrs.CONTENT_TYPE: protocol.content_type, "x-amzn-RequestId": request_id}
+        began = perf_counter()
+        counted = _Counted(_KINDS.get(request.headers.get(_TARGET, "").removeprefix(TARGET), _UNKNOWN_KIND))
         try:
-            return await self._answer(request, protocol, request_id, headers)
+            response = await self._answer(request, protocol, request_id, headers, counted)
+            counted.status = response.status
+            return response
         except (web.HTTPMethodNotAllowed, ConnectionError):
             # Leave these to aiohttp: the request is not an SQS request, or the client has disconnected.
             raise
         except Exception as error:
             route = request.match_info.route.resource or self
             refusal = as_sqs(error) or from_api(unexpected_error(error, route.canonical))
+            counted.status = 429 if refusal.code == "RequestThrottled" else refusal.kind.status
             # Even with JSON, an SDK reports the error code of the query protocol, which it reads from this header.
             headers["x-amzn-query-error"] = f"{refusal.query_code};{refusal.fault}"
             return web.Response(
                 body=protocol.refuse(refusal, request_id), status=refusal.kind.status, headers=headers
             )
+        finally:
+            if counted.kind is not None:
+                self._context.metrics.requests[counted.kind, counted.status].observe(perf_counter() - began)
 
     async def _answer(
-        self, request: web.Request, protocol: Protocol, request_id: str, headers: dict[str, str]
+        self, request: web.Request, protocol: Protocol, request_id: str, headers: dict[str, str], counted: _Counted
     ) -> web.Response:
         self._guard.check(request.headers, "public")
         body = await self._read(request)
         if protocol is QueryRequest and request.path == "/" and b"Action=" not in body:
             # Reject a form that is not an SQS request. curl, for example, labels any body as a form by default.
+            counted.kind = None
             raise web.HTTPMethodNotAllowed(request.method, {hdrs.METH_GET})
         usage = usage_of(request.protocol)
         usage.protocol = "sqs"
@@ -107,6 +129,7 @@ class SqsResource(web.DynamicResource):
         usage.user = None if token is None else token.name
         asked = protocol(request.headers.get(_TARGET, request.rel_url.raw_path), body)
         row = self._find(asked.operation)
+        counted.kind = _KINDS[asked.operation]
         if len(body) > request.client_max_size and asked.operation not in _SENDS:
             raise _too_large(asked.operation, request.client_max_size)
         call = SqsCall(self._context, request, token)
@@ -122,6 +145,7 @@ class SqsResource(web.DynamicResource):
                 result = await self._carry_out(row, call, params)
             if call.is_unfinished:
                 headers |= _ASK_AGAIN
+                counted.kind = None
             response = web.Response(body=asked.answer(result, request_id), headers=headers)
         except BaseException:
             if call.undo is not None:

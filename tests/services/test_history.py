@@ -8,7 +8,7 @@ import aiohttp
 from mufakat_server.common.history import INTERVAL_SECONDS
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.services.operations.catalogue import OPERATIONS
-from mufakat_server.services.operations.history import EMPTY_COUNTS, Requests
+from mufakat_server.services.operations.requests import EMPTY_COUNTS, Requests
 from mufakat_server.services.queue.local import history as queue_history
 from mufakat_server.services.simulation.world import World, mufakat_world
 

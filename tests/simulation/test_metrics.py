@@ -12,9 +12,13 @@ from prometheus_client.parser import text_string_to_metric_families
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST
 from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.api.errors import refused
 from mufakat_server.services.http.openapi.operations import refusals_of
 from mufakat_server.services.operations.catalogue import OPERATIONS
 from mufakat_server.services.queue.replicated.commands import Enqueue
+from mufakat_server.services.redis.counting import CommandCounts
+from mufakat_server.services.redis.errors import CODES
+from mufakat_server.services.redis.table import COMMANDS
 from mufakat_server.services.simulation.world import World, mufakat_world
 from tests.test_docs import REFERENCE
 
@@ -94,8 +98,8 @@ def test_requests_are_counted_by_outcome(world: World) -> None:
         each = ("done", "declined", "refused", "failed", "gone")
         return [numbers.get(("mufakat_requests_total", operation, outcome)) for outcome in each]
 
-    assert outcomes("lock.acquire") == [1, 2, 1, None, None]
-    assert outcomes("cache.line") == [0, 1, None, None, None]
+    assert outcomes("lock.acquire") == [1, 2, 1, 0, None]
+    assert outcomes("cache.line") == [0, 1, None, 0, None]
 
 
 def test_scrape_can_select_queues_by_name(world: World) -> None:
@@ -114,16 +118,19 @@ def test_number_of_series_is_bounded() -> None:
         machine = here.nodes["queue"].machine
         for number in range(10_000):
             machine.inner.apply(ApplyContext(1, 1), Enqueue(f"queue {number}", b"1", 0, 0, 0))
-        usual = series(here.metrics)
+        usual, counts = series(here.metrics), CommandCounts(here.metrics)
         for operation in OPERATIONS:
             for status in (200, CLIENT_CLOSED_REQUEST, *refusals_of(operation)):
                 here.metrics.mufakat_stream_request_seconds.labels(operation.name, str(status))
                 for path in operation.paths:
                     here.metrics.http_request_seconds.labels(path, operation.at.method, str(status))
+        for name in COMMANDS:
+            for reason in CODES:
+                counts.rejected(name.decode().lower(), refused(reason, "why"), 0)
         most = series(here.metrics)
 
     assert usual < 2_000 and "under 2,000 series" in REFERENCE
-    assert most < 35_000 and "at most 35,000" in REFERENCE
+    assert most < 45_000 and "at most 45,000" in REFERENCE
 
 
 def test_remaining_nodes_report_a_dead_peer_and_a_missing_leader() -> None:

@@ -155,10 +155,10 @@ spec:
     - name: mufakat-clients
       rules:
         # Failures during a node replacement stay in the rate for three more minutes, so they end before the alert
-        # fires.
+        # fires. The operations `node.*` are scrapes, health checks and the polling of the web page.
         - alert: MufakatRequestsFail
           expr: |
-            sum by (cluster, operation) (rate(mufakat_requests_total{outcome="failed"}[3m]))
+            sum by (cluster, operation) (rate(mufakat_requests_total{operation!~"node[.].+", outcome="failed"}[3m]))
               / sum by (cluster, operation) (rate(mufakat_requests_total[3m])) > 0.01
               and sum by (cluster, operation) (increase(mufakat_requests_total{outcome="failed"}[5m])) > 5
           for: 5m

@@ -17,13 +17,14 @@ from contextlib import aclosing
 from time import perf_counter
 from typing import Annotated, Any, ClassVar
 
-from aiohttp import WSCloseCode, WSMsgType, web
+from aiohttp import WSCloseCode, WSMsgType, hdrs, web
 from msgspec import Meta, Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request, internal_error
 from mufakat_server.common.http_fast_path import usage_of
 from mufakat_server.common.keepalive import set_tcp_options
 from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.metrics import RequestKind
 from mufakat_server.common.tokens import Token
 from mufakat_server.common.web import decode_body, has_hung_up
 from mufakat_server.raft.errors import NoLeader, NoQuorum
@@ -32,7 +33,7 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.yielding import in_batches
 from mufakat_server.services.api.call import CREDIT_MAX, Call
 from mufakat_server.services.api.errors import from_raft, refused
-from mufakat_server.services.api.operation import Kind, Operation, Text
+from mufakat_server.services.api.operation import GET, Kind, Operation, Text
 from mufakat_server.services.http.stream.frames import (
     EVENT_STATUS,
     ID_MAX,
@@ -63,6 +64,11 @@ SILENCE_MS = 60_000
 
 #: Control operations, which the stream handles itself.
 CANCEL, CREDIT = "$cancel", "$credit"
+
+#: The web page offers this subprotocol, which relays pass on. The metrics count all reads of such a stream as one
+#: operation, so that an open page does not look like the traffic of an application.
+PAGE_SUBPROTOCOL = "mufakat.page"
+PAGE_READ = RequestKind("node.page")
 
 Find = Callable[[str, "Stream"], Operation]
 
@@ -174,6 +180,8 @@ class Stream:
         self.asked_from = asked_from
         self._request = request
         self._usage = usage_of(request.protocol)
+        offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL, "")
+        self._is_page = PAGE_SUBPROTOCOL in map(str.strip, offered.split(","))
         self._socket = socket
         self._find = find
         self._outbox = Outbox(socket, self.is_disconnected, self._on_overflow)
@@ -339,12 +347,11 @@ class Stream:
         """Runs a request and queues its response or its error."""
         began = perf_counter()
         call = StreamCall(self, operation.group, asked)
-        status = 200
+        status, is_declined = 200, False
         try:
             answer = await work(call, operation, asked)
             encoded = encode_response(asked.id, status, answer)
-            if not getattr(answer, "ok", True):
-                self.context.metrics.declined[operation.name] += 1
+            is_declined = not getattr(answer, "ok", True)
         except (Exception, asyncio.CancelledError) as error:
             call.is_over = True
             # Undo the operation's effect, if it had one, because the client receives an error.
@@ -356,8 +363,16 @@ class Stream:
         finally:
             del self._tasks[asked.id]
         self._outbox.send(encoded, call.undo)
-        seconds = self.context.metrics.mufakat_stream_request_seconds.labels(operation.name, str(status))
-        seconds.observe(perf_counter() - began)
+        self._count(operation, status, perf_counter() - began, is_declined=is_declined)
+
+    def _count(self, operation: Operation, status: int, seconds: float, *, is_declined: bool) -> None:
+        metrics = self.context.metrics
+        if self._is_page and (operation.right == "reader" or operation.at.method == GET):
+            metrics.requests[PAGE_READ, status].observe(seconds)
+            return
+        metrics.mufakat_stream_request_seconds.labels(operation.name, str(status)).observe(seconds)
+        if is_declined:
+            metrics.declined[operation.name] += 1
 
     async def _execute(self, call: StreamCall, operation: Operation, asked: StreamRequest) -> Any:
         body = decode_body(bytes(asked.body), operation.body)

@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.common.parsers import Address
+from mufakat_server.services.redis.replies import RedisError, Unavailable
 from mufakat_server.services.redis.sentinel import Sentinel, run_id
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import Arguments, connection
@@ -13,6 +14,12 @@ async def ask_sentinel(session: Session, arguments: Arguments) -> Any:
     sentinel, reached = session.call.context.parts[Sentinel], session.reached
     await sentinel.availability.is_complete.wait()
     sentinel.look()
+    reply = _sentinel_reply(sentinel, reached, arguments)
+    # A client that finds no master sends no other command. So only this command can show its failure.
+    return Unavailable([reply]) if sentinel.master("", reached) is None else reply
+
+
+def _sentinel_reply(sentinel: Sentinel, reached: Address, arguments: Arguments) -> Any:
     subcommand = arguments[1].upper()
     if len(arguments) == 2:
         if subcommand == b"MASTERS":

@@ -32,7 +32,8 @@ export class Stream {
   ended;
 
   constructor(url, token) {
-    const protocols = token ? ["mufakat", `mufakat.token.${base64url(token)}`] : ["mufakat"];
+    // `mufakat.page` keeps the page's polling out of the request rates.
+    const protocols = ["mufakat", "mufakat.page", ...token ? [`mufakat.token.${base64url(token)}`] : []];
     this.#socket = new WebSocket(url, protocols);
     const greeted = Promise.withResolvers();
     const ended = Promise.withResolvers();

@@ -1,0 +1,53 @@
+"""Records the outcome and the duration of Redis commands in the metrics."""
+
+from collections.abc import Iterable
+
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.metric_families import Histogram, Row
+from mufakat_server.common.metrics import Metrics, RequestKind
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.redis.errors import code_of, from_api
+from mufakat_server.services.redis.replies import RedisError, Unavailable
+from mufakat_server.services.redis.table import COMMANDS
+
+#: The HTTP status that corresponds to an error code. All other codes mean a mistake of the client.
+_STATUSES = {"TRYAGAIN": 429, "OOM": 429, "NOQUORUM": 503}
+
+
+class CommandCounts:
+    def __init__(self, metrics: Metrics) -> None:
+        self._metrics = metrics
+        self._done: dict[str, Histogram] = {}
+        metrics.redis_commands_total.watch(self._done_rows)
+
+    def done(self, name: str) -> Histogram:
+        """Returns the histogram in which the caller records the successful commands with this name."""
+        histogram = self._done.get(name)
+        if histogram is None:
+            histogram = self._done[name] = self._metrics.requests[_kind_of(name), 200]
+        return histogram
+
+    def replied(self, name: str, reply: object, seconds: float) -> None:
+        if type(reply) is Unavailable:
+            self._count(name, "ok", 503, seconds)
+        else:
+            self.done(name).observe(seconds)
+
+    def rejected(self, name: str, error: ApiError | RedisError, seconds: float) -> None:
+        code = code_of(from_api(error) if isinstance(error, ApiError) else error)
+        status = error.status if isinstance(error, ApiError) else _STATUSES.get(code, 400)
+        self._count(name, code, status, seconds)
+
+    def _count(self, name: str, code: str, status: int, seconds: float) -> None:
+        self._metrics.redis_commands_total.labels(name, code).add()
+        self._metrics.requests[_kind_of(name), status].observe(seconds)
+
+    def _done_rows(self) -> Iterable[Row]:
+        return [((name, "ok"), sum(histogram.counts)) for name, histogram in self._done.items()]
+
+
+def _kind_of(name: str) -> RequestKind:
+    command = COMMANDS.get(name.upper().encode())
+    # A command that runs on the session may block, as `XREAD` does. Waiting is not latency.
+    is_read = command is not None and command.is_read and command.on_session is None
+    return RequestKind(f"redis.{name}", GROUP, is_read)
