@@ -54,6 +54,9 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
 .PHONY: base-image release lock clean
 
+# These targets run `mufakat`, which then gives its advice as make commands.
+up down status logs kill-leader scale monitoring: export _MUFAKAT_CALLER := make
+
 help:  ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' Makefile
 
@@ -70,8 +73,8 @@ status: $(RUN)  ## show the nodes and the leaders
 logs: $(RUN)  ## follow the logs of all nodes, or of one: NODE=node1
 	@$(BIN)/mufakat logs --follow $(NODE)
 
-kill-leader: $(RUN)  ## kill the leader of GROUP=lock|queue|cache and show the new leader
-	@$(BIN)/mufakat kill-leader --group $(GROUP)
+kill-leader: $(RUN)  ## kill the leader of GROUP=lock|queue|cache and show the new leader; FORCE=1 never asks
+	@$(BIN)/mufakat kill-leader --group $(GROUP) $(if $(filter 1,$(FORCE)),--force)
 
 scale: $(RUN)  ## resize GROUP=lock|queue|cache to N=3 to 9 nodes; removes only added nodes
 	@$(BIN)/mufakat scale --group $(GROUP) $(or $(N),3)

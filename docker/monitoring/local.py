@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from docker.monitoring.server import HOST, PORT, MonitoringFailed, prometheus, write_settings, write_targets
+from mufakat_cli.advice import advice
 from mufakat_server.common.parsers import join_address
 from mufakat_server.services.launcher.access import Access
 from mufakat_server.services.launcher.calls import Calls
@@ -31,7 +32,7 @@ def watch(surroundings: LauncherContext, folder: Path, port: int) -> None:
     """
     access = follow(surroundings, folder)
     if not is_port_free(HOST, port):
-        raise MonitoringFailed(f"Port {port} is already in use. Choose another: `make monitoring PORT=9095`.")
+        raise MonitoringFailed(f"Port {port} is already in use. Choose another: `make monitoring PORT={port + 5}`.")
     write_settings(folder, token=access.token or "", ca=access.ca, interval=INTERVAL)
     with prometheus(folder, port) as (server, process):
         print(
@@ -74,7 +75,7 @@ def main() -> int:
     except KeyboardInterrupt:
         print()
     except (ClusterError, MonitoringFailed) as error:
-        print(error, file=sys.stderr)
+        print(advice(str(error)), file=sys.stderr)
         return 1
     return 0
 

@@ -14,6 +14,7 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
+from mufakat_cli.advice import MAKE_VARIABLES, advice, is_make
 from mufakat_cli.live import repeat, watch_option
 from mufakat_server.common.config import SETTINGS, Setting
 from mufakat_server.common.fatal_signals import on_fatal_signals, print_signal
@@ -28,7 +29,7 @@ from mufakat_server.services.launcher.home import DOWN
 from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, check_processes_possible, down, up
 from mufakat_server.services.launcher.log_view import LogView, by_time, wants_colours
 from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
-from mufakat_server.services.launcher.printing import advice, echo
+from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.status import next_steps, status_json, status_text
 from mufakat_server.services.launcher.topology import TOPOLOGIES
 from mufakat_server.services.process_file import INHERITED_VARIABLE
@@ -49,6 +50,13 @@ class Commands(click.Group):
             return super().invoke(context)
         except ClusterError as error:
             click.echo(advice(str(error)), err=True)
+            context.exit(error.exit_code)
+        except click.BadParameter as error:
+            if not is_make() or error.param is None:
+                raise
+            # The usage text of click shows flags, which make rejects.
+            error.param_hint = MAKE_VARIABLES.get(error.param.opts[0])
+            click.echo(f"{error.format_message()} See `make help`.", err=True)
             context.exit(error.exit_code)
         except BrokenPipeError:
             # The reader has closed the pipe. Redirect stdout, so that the flush at exit does not fail.

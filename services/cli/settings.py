@@ -4,6 +4,7 @@ from pathlib import Path
 
 import click
 
+from mufakat_cli.advice import assignment
 from mufakat_server.common.parsers import parse_host, parse_node_id
 from mufakat_server.services.launcher.configuring import set_settings, show_settings
 from mufakat_server.services.launcher.errors import ClusterError, UsageError
@@ -80,7 +81,8 @@ def certs_command(nodes: tuple[str, ...], folder: Path | None, days: int, is_use
         set_settings(context, settings)
     else:
         echo("\n".join(["", "Nodes use them with these settings:", "", *settings]))
-    echo(f"\nClients reach the nodes at https://, and trust them with\n\nexport MUFAKAT_TLS_CA={target / 'ca.pem'}\n")
+    trusting = assignment("MUFAKAT_TLS_CA", str(target / "ca.pem"))
+    echo(f"\nClients reach the nodes at https://, and trust them with\n\n{trusting}\n")
     echo(f"Keep {target / 'ca.key'} secret: anyone who has it can impersonate any node.")
 
 

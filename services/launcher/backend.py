@@ -3,7 +3,7 @@
 import os
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Generator, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from dataclasses import dataclass
 
 from mufakat_server.common.ports import CONNECTIONS, occupant
@@ -13,13 +13,16 @@ from mufakat_server.services.launcher.home import Cluster, Home
 from mufakat_server.services.launcher.log_view import LogView, by_time
 from mufakat_server.services.launcher.probe import ask_health, of_cluster
 from mufakat_server.services.launcher.processes import is_port_free
-from mufakat_server.services.launcher.topology import Node
+from mufakat_server.services.launcher.topology import PORT_MAX, Node
 
 #: Time that a node has to stop gracefully before it is killed.
 STOP_GRACE_SECONDS = 15.0
 
 #: Polling interval of `logs --follow`.
 FOLLOW_SECONDS = 0.25
+
+#: The distances by which a cluster with a busy port is advised to move, best first.
+MOVES = range(1_000, 10_000, 1_000)
 
 
 @dataclass(frozen=True, slots=True)
@@ -137,6 +140,17 @@ class Backend(ABC):
     def follow_log(self, node: Node, lines: int) -> Generator[list[str], None, None]:
         """Yields the last lines of the log, then the new lines on each iteration. The caller must close it."""
 
+    def moving_advice(self) -> str:
+        """Returns the commands that start this cluster on other ports, which are free if possible."""
+        record, topology = self.cluster.record, self.topology
+        assert record is not None
+        ports = [port for node in topology.nodes for port in (node.client_port, topology.peer_port(node))]
+        moves = (move for move in MOVES if max(ports) + move <= PORT_MAX)
+        move = next((move for move in moves if all(is_port_free(self.host, port + move) for port in ports)), MOVES[0])
+        # Repeat all options, because a failed `up` does not store them.
+        up = f"`mufakat up --topology {topology.name} --mode {self.mode} --port-offset {record.port_offset + move}`"
+        return f"`mufakat down`, then {up}" if self._home.record() else up
+
     def show_logs(self, nodes: Sequence[Node], *, follow: bool, lines: int, view: LogView) -> None:
         """Prints the last lines of the nodes' logs, merged by time. With `follow`, continues until interrupted."""
         if not follow:
@@ -154,7 +168,7 @@ class Backend(ABC):
                 log.close()
 
 
-def check_ports(host: str, wanted: Sequence[tuple[int, Node]]) -> None:
+def check_ports(host: str, wanted: Sequence[tuple[int, Node]], moving_advice: Callable[[], str]) -> None:
     """Raises Conflict if one of the ports is in use."""
     taken = {port: node for port, node in wanted if not is_port_free(host, port)}
     if not taken:
@@ -170,7 +184,7 @@ def check_ports(host: str, wanted: Sequence[tuple[int, Node]]) -> None:
             cause = f"{_describe_listener(host, ports)}. Stop it"
         lines.append(
             f"{'Port' if len(ports) == 1 else 'Ports'} {named} on {host}: taken by {cause}, or move the whole "
-            "cluster to other ports with `--port-offset 1000`."
+            f"cluster to other ports: {moving_advice()}."
         )
     raise Conflict("\n".join(lines))
 

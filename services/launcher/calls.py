@@ -74,8 +74,8 @@ class Calls:
         if not is_ours or id != node.id:
             raise Conflict(
                 f"{join_address(*self.address(node))} is {id or 'a node'} of {of_cluster(cluster)}, not {node.id} of "
-                f"this cluster ({ours or 'without an id'}). Stop it, or move this cluster: `mufakat down`, then "
-                "`mufakat up --port-offset 1000`."
+                f"this cluster ({ours or 'without an id'}). Stop it, or move this cluster: "
+                f"{self._backend.moving_advice()}."
             )
 
 

@@ -152,13 +152,13 @@ class DockerBackend(Backend):
                 f"and were not started by this command. Remove them with `{' '.join(self._engine.compose)} -p "
                 f"{self._project} down` in docker/ first."
             )
-        check_ports(self.publish, [(node.client_port, node) for node in self.topology.nodes])
+        check_ports(self.publish, [(node.client_port, node) for node in self.topology.nodes], self.moving_advice)
         if prebuilt := self._environ.get(IMAGE_VARIABLE):
             ensure_image(prebuilt)
         elif self._compose("build"):
             raise ImageNotBuilt(
-                "The image could not be built; the lines above say why. If the base image cannot be fetched, use a "
-                "local one: MUFAKAT_BASE_IMAGE=NAME (Debian or similar, with Python 3.11 and venv)."
+                "The image could not be built; the lines above say why. If the base image cannot be fetched, name a "
+                "local one in the environment variable MUFAKAT_BASE_IMAGE (like Debian, with Python 3.11 and venv)."
             )
         self._check_volumes()
 

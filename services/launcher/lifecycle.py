@@ -124,8 +124,7 @@ def choose_mode(context: LauncherContext, asked: str | None, last: str | None = 
         return "docker"
     if wanted == "docker":
         raise ClusterError(
-            f"Docker mode cannot be used: {engine}. Local mode needs no Docker: "
-            "`mufakat up --mode local` (`make up MODE=local`)."
+            f"Docker mode cannot be used: {engine}. Local mode needs no Docker: `mufakat up --mode local`."
         )
     check_processes_possible()
     echo(f"Mode: local, because {engine}.")
@@ -255,8 +254,7 @@ def _up_running(context: LauncherContext, cluster: Cluster, request: Request) ->
     wanted = request.record(record, request.mode or record.mode)
     if wanted != record:
         raise Conflict(
-            f"A cluster is already up: {record}; you asked for {wanted}. Stop it first with `mufakat down` "
-            "(`make down`)."
+            f"A cluster is already up: {record}; you asked for {wanted}. Stop it first with `mufakat down`."
         )
     backend = context.backend(cluster)
     wait_for_shutdown(backend, backend.topology.nodes)

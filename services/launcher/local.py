@@ -69,7 +69,8 @@ class LocalBackend(Backend):
         processes = self.processes()
         missing = [node for node in self.topology.nodes if not processes[node.id].is_running]
         peer_port = self.topology.peer_port
-        check_ports(LOCAL_HOST, [(port, node) for node in missing for port in (node.client_port, peer_port(node))])
+        wanted = [(port, node) for node in missing for port in (node.client_port, peer_port(node))]
+        check_ports(LOCAL_HOST, wanted, self.moving_advice)
 
     def node_environ(self, node: Node) -> dict[str, str]:
         """Returns the environment of a node's process.

@@ -3,12 +3,12 @@
 The output is plain text without colours. A terminal gets a progress bar; other outputs get a line now and then.
 """
 
-import os
-import shlex
 import sys
 import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
+
+from mufakat_cli.advice import advice
 
 if TYPE_CHECKING:
     from rich.progress import Progress
@@ -16,22 +16,6 @@ if TYPE_CHECKING:
 #: Interval of progress lines when the output is not a terminal.
 PROGRESS_SECONDS = 5.0
 BAR_WIDTH = 20
-
-
-def program() -> str:
-    """Returns the shell-quoted command that runs this program from the working directory."""
-    called = sys.argv[0]
-    if os.path.basename(called) != "mufakat" or os.sep != "/":
-        # On Windows, always use the plain name: a shell there treats a quoted path as a string, not as a command.
-        return "mufakat"
-    return shlex.quote(min(called, os.path.relpath(called), key=len))
-
-
-def advice(text: str) -> str:
-    """Replaces `mufakat` in suggested commands with the program's path, so that users can copy the commands."""
-    called = "`mufakat "
-    # Call `program()` only if the text suggests a command, because the call is slower than printing a line.
-    return text.replace(called, f"`{program()} ") if called in text else text
 
 
 def echo(text: str) -> None:

@@ -5,6 +5,7 @@ import shlex
 from dataclasses import asdict
 from typing import Any
 
+from mufakat_cli.advice import command_line
 from mufakat_cli.output import in_bytes
 from mufakat_cli.version import differing
 from mufakat_server.common.parsers import join_address
@@ -12,7 +13,7 @@ from mufakat_server.services.launcher.access import access
 from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.cluster_view import ClusterMember, ClusterView
 from mufakat_server.services.launcher.exits import Exit
-from mufakat_server.services.launcher.printing import program, table
+from mufakat_server.services.launcher.printing import table
 from mufakat_server.services.launcher.probe import GroupReport
 from mufakat_server.services.version import VERSION
 
@@ -229,5 +230,5 @@ def next_steps(backend: Backend) -> str:
     return f"""Try next:
   open {url}/ in a browser
   curl -s {trusting}{url}/lock/acquire -H 'Content-Type: application/json' -d '{{"key": "A", "client_id": "client1"}}'
-  {program()} status
-  {program()} kill-leader --group lock"""
+  {command_line("status")}
+  {command_line("kill-leader --group lock")}"""

@@ -66,7 +66,7 @@ def test_the_launcher_tells_a_connection_from_a_listener():
     with connection_from_a_port() as first, socket.create_server(("127.0.0.1", 0)) as server:
         second = server.getsockname()[1]
         with pytest.raises(Conflict) as raised:
-            check_ports("127.0.0.1", [(first, COMBINED.nodes[0]), (second, COMBINED.nodes[1])])
+            check_ports("127.0.0.1", [(first, COMBINED.nodes[0]), (second, COMBINED.nodes[1])], lambda: "")
     connection, listener = str(raised.value).splitlines()
     assert connection.startswith(f"Port {first} (node1) on 127.0.0.1: taken by an outgoing connection")
     assert listener.startswith(f"Port {second} (node2) on 127.0.0.1: taken by another program")

@@ -11,6 +11,7 @@
     live                      views that refresh, and `--watch`
     output                    prints tables, values and JSON, and escapes control characters
     values                    parses durations, commands and values
+    advice                    rewrites suggested commands for make and Compose
     errors                    errors and their exit codes
 
 This package is separate from the library package `mufakat`, because that package imports aiohttp, which is slow.

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from mufakat_cli.advice import advice
 from mufakat_cli.connection import GROUP, Cluster, with_cluster_and_json
 from mufakat_cli.errors import CommandFailed
 from mufakat_cli.output import visible
@@ -39,9 +40,9 @@ def command(cluster: Cluster, data_dir: Path | None) -> None:
 
     def show() -> None:
         for each in found:
-            click.echo(visible(f"- {each.what}"))
+            click.echo(visible(f"- {advice(each.what)}"))
             if each.advice:
-                click.echo(visible(f"  {each.advice}"))
+                click.echo(visible(f"  {advice(each.advice)}"))
         if not found:
             click.echo(visible(well))
 

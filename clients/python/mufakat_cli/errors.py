@@ -16,6 +16,7 @@ from typing import IO, Any
 
 import click
 
+from mufakat_cli.advice import advice
 from mufakat_cli.output import visible
 
 TOKEN_WANTED = "The cluster requires a valid token. Use --token or MUFAKAT_TOKEN."
@@ -37,7 +38,7 @@ class CommandFailed(click.ClickException):
 
     def show(self, file: IO[Any] | None = None) -> None:
         """Prints the message without click's "Error:" prefix."""
-        click.echo(visible(self.message), file=file, err=True)
+        click.echo(visible(advice(self.message)), file=file, err=True)
 
 
 class BadUsage(CommandFailed):

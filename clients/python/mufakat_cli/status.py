@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from mufakat_cli.advice import advice
 from mufakat_cli.connection import Cluster, with_cluster_and_json
 from mufakat_cli.live import repeat, watch_option
 from mufakat_cli.output import NONE, in_bytes, print_table, visible
@@ -49,7 +50,7 @@ def _print(responses: NodeResponses) -> None:
     print_table(HEADINGS, [_row(member) for member in members])
     reasons = (f"{_label(member)}: {member.why}" for member in members if member.why)
     for reason in dict.fromkeys(reasons):
-        click.echo(visible(reason))
+        click.echo(visible(advice(reason)))
     if versions := differing({node: each["version"] for node, each in responses.items() if isinstance(each, dict)}):
         click.echo(visible(versions))
 
