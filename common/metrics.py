@@ -128,7 +128,9 @@ class Metrics:
 
     queue_depth = GaugeFamily("Messages ready for delivery", "queue")
     queue_in_flight = GaugeFamily("Messages delivered and not yet acknowledged", "queue")
-    queue_dead = GaugeFamily("Dead letters", "queue")
+    queue_dead = GaugeFamily("Dead letters that are stored in their own queue", "queue")
+    mufakat_queue_dead_letters = GaugeFamily("Dead letters, including those in a dead-letter queue", "queue")
+    mufakat_queue_dead_lettered_total = CounterFamily("Messages that became dead letters", "queue")
     mufakat_queue_oldest_seconds = GaugeFamily("Waiting time of the oldest ready message, without delays", "queue")
     mufakat_queue_consumers = GaugeFamily("Requests at this node that wait for messages", "queue")
     mufakat_queue_delivered_total = CounterFamily("Messages that this node delivered to consumers", "queue")

@@ -28,7 +28,7 @@ tests:
       - {series: 'mufakat_disk_full{instance="a", group="lock"}', values: 0x60}
       - {series: 'mufakat_group_refused{instance="a", group="lock"}', values: 0x60}
       - {series: 'mufakat_group_too_new{instance="a", group="lock"}', values: 0x60}
-      - {series: 'queue_dead{instance="a", queue="mail"}', values: 7x60}
+      - {series: 'mufakat_queue_dead_lettered_total{instance="a", queue="mail"}', values: 7x60}
     promql_expr_test:
       - {expr: 'ALERTS', eval_time: 32m}
       - {expr: 'ALERTS', eval_time: 1h}
@@ -300,12 +300,12 @@ tests:
     interval: 1m
     input_series:
       - {series: 'up{job="mufakat", instance="a"}', values: 1x60}
-      - {series: 'queue_dead{instance="a", queue="mail"}', values: 2x10 3x10}
-      - {series: 'queue_dead{instance="b", queue="mail"}', values: 2x10 3x10}
-      - {series: 'queue_dead{instance="a", queue="purged"}', values: 2x10 0x10}
+      - {series: 'mufakat_queue_dead_lettered_total{instance="a", queue="mail"}', values: 2x10 3x10}
+      - {series: 'mufakat_queue_dead_lettered_total{instance="b", queue="mail"}', values: 2x10 3x10}
+      - {series: 'mufakat_queue_dead_lettered_total{instance="a", queue="purged"}', values: 2x10 0x10}
       # The node restarts, replays its log and reports two dead letters again.
-      - {series: 'queue_dead{instance="a", queue="kept"}', values: 2x10 _ 0 2x8}
-      - {series: 'queue_dead{instance="b", queue="kept"}', values: 2x20}
+      - {series: 'mufakat_queue_dead_lettered_total{instance="a", queue="kept"}', values: 2x10 _ 0 2x8}
+      - {series: 'mufakat_queue_dead_lettered_total{instance="b", queue="kept"}', values: 2x20}
     promql_expr_test:
       - expr: count by (alertname, queue) (ALERTS)
         eval_time: 15m

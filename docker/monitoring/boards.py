@@ -161,7 +161,7 @@ LOCKS_AND_QUEUES = Board("mufakat-services", "Mufakat: locks and queues", "How a
         value("Oldest message", "How long it has been waiting to be delivered.",
               "max(mufakat_queue_oldest_seconds{@})", unit="s", yellow=600, red=3_600),
         value("Dead letters", "Messages that failed permanently and need review.",
-              "sum(max by (queue) (queue_dead{@}))", yellow=1),
+              "sum(max by (queue) (mufakat_queue_dead_letters{@}))", yellow=1),
     ),
     (
         Panel("Locks", "Held locks and waiting requests.",
@@ -188,7 +188,7 @@ LOCKS_AND_QUEUES = Board("mufakat-services", "Mufakat: locks and queues", "How a
         Panel("Redeliveries", "Consumers died, were too slow, or gave messages back.",
               {"messages": "sum(rate(queue_redelivered_total{@}[rate]))"}, "ops"),
         Panel("Dead letters", "Messages that failed permanently.",
-              {"{{queue}}": "topk(10, max by (queue) (queue_dead{@}))"}),
+              {"{{queue}}": "topk(10, max by (queue) (mufakat_queue_dead_letters{@}))"}),
     ),
 ))  # fmt: skip
 

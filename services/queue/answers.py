@@ -199,6 +199,8 @@ class QueueState(Struct, kw_only=True):
     in_flight: int
     delayed: int
     dead: int
+    #: Dead letters of this queue that are now messages of another queue, usually its `dead_letter_queue`.
+    dead_elsewhere: int
     #: Age of the oldest ready message.
     oldest_age_s: float | None
     bytes: int
@@ -230,6 +232,7 @@ class Totals(Struct):
     in_flight: int = 0
     delayed: int = 0
     dead: int = 0
+    dead_elsewhere: int = 0
 
 
 class Listed(Answer, kw_only=True):

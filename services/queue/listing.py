@@ -30,8 +30,11 @@ class ListQuery(Struct, forbid_unknown_fields=True):
     limit: Annotated[int, Meta(ge=1, le=LIST_MAX)] = 100
     contains: Annotated[str, Meta(description="text that the name must contain; case-sensitive")] = ""
     sort: Annotated[
-        Literal["name", "ready", "in_flight", "delayed", "dead", "oldest"],
-        Meta(description="by name, by message count in a state (most first), or by the oldest ready message"),
+        Literal["name", "ready", "in_flight", "delayed", "dead", "dead_letters", "oldest"],
+        Meta(
+            description="by name, by message count in a state (most first), or by the oldest ready message; "
+            "`dead_letters` is `dead` plus `dead_elsewhere`"
+        ),
     ] = "name"
     totals: Annotated[bool, Meta(description="also return the totals of all matching queues")] = False
 
@@ -43,6 +46,7 @@ _NUMBERS: dict[str, Callable[[QueueStore, Queue], int]] = {
     "in_flight": lambda store, queue: -len(queue.in_flight),
     "delayed": lambda store, queue: -len(queue.delayed),
     "dead": lambda store, queue: -len(queue.dead),
+    "dead_letters": lambda store, queue: -queries.dead_letters(store, queue),
     "oldest": lambda store, queue: _oldest_ms(store, queue),
 }
 
@@ -87,7 +91,7 @@ def _sort_keys(store: QueueStore, query: ListQuery, prefixes: Prefixes, totals: 
             if query.contains in queue.name and queue.name.startswith(prefixes)
         ]
         if query.totals:
-            _add(totals, found)
+            _add(totals, store, found)
         yield [(number_of(store, queue), queue.name) for queue in found]
 
 
@@ -97,10 +101,11 @@ def _oldest_ms(store: QueueStore, queue: Queue) -> int:
     return ENDLESS_MS if oldest_ms is None else oldest_ms
 
 
-def _add(totals: Totals, queues: list[Queue]) -> None:
+def _add(totals: Totals, store: QueueStore, queues: list[Queue]) -> None:
     totals.queues += len(queues)
     for queue in queues:
         totals.ready += queue.ready
         totals.in_flight += len(queue.in_flight)
         totals.delayed += len(queue.delayed)
         totals.dead += len(queue.dead)
+        totals.dead_elsewhere += store.dead_elsewhere.get(queue.name, 0)

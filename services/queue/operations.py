@@ -82,11 +82,17 @@ def attach(context: NodeContext, node: RaftNode) -> None:
     def read(named: Collection[str]) -> Iterable[Sample]:
         for queue, count in deliveries.rows(named):
             yield context.metrics.mufakat_queue_delivered_total, (queue,), count
-        yield from measure(context.metrics, store_of(node), wait_lists, named, node.cluster_time_ms())
+        for sample in measure(context.metrics, store_of(node), wait_lists, named, node.cluster_time_ms()):
+            # This counter rises while a restarted node replays its log, which would look like new dead letters.
+            if sample[0] is not context.metrics.mufakat_queue_dead_lettered_total or node.is_current:
+                yield sample
+
+    def totals(seconds: float) -> tuple[int, int, int]:
+        found = queries.totals(store_of(node))
+        return found.ready, found.in_flight, found.dead_letters
 
     context.metrics.watch(read)
-    columns = ("queue.depth", "queue.in_flight", "queue.dead")
-    context.history.watch(columns, lambda seconds: queries.totals(store_of(node)))
+    context.history.watch(("queue.depth", "queue.in_flight", "queue.dead"), totals)
     history = context.parts[QueueHistory] = QueueHistory(node)
     context.history.follow(history.take_sample)
 

@@ -175,8 +175,9 @@ def test_queue_list_links_to_the_dead_letter_queue(page, site):
     ask(port, "/queue/config", {"queue": "orders", "dead_letter_queue": "letters"})
     reject(port, "orders", 1, "No such customer.")
 
-    page.goto("/#/queues?queue=other&text=user-7&contains=orders")
-    page.get_by_role("link", name="elsewhere").click()
+    page.goto("/#/queues?queue=other&text=user-7&contains=orders&sort=dead")
+    expect(page.get_by_role("link", name="1 dead letter", exact=True)).to_be_visible()
+    page.get_by_role("link", name="1 elsewhere").click()
 
     expect(page.get_by_text("No such customer.")).to_be_visible()
     expect(page.get_by_role("searchbox", name="Name contains")).to_have_value("orders")

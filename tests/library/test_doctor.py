@@ -39,13 +39,14 @@ def elections(now: float = 1_000.0, count: int = 1) -> dict[str, Any]:
 
 def findings(
     *, default: dict[str, Any] | None = None, elected: Answers | None = None, dead: int = 0, ready: int = 6,
-    holds: int = 79,
+    holds: int = 79, dead_elsewhere: int = 0,
     addresses: tuple[str, ...] = LOCAL, groups: tuple[str, ...] = ("lock",), **nodes: dict[str, Any] | NoResponse,
 ) -> str:  # fmt: skip
     """Returns the findings for a cluster that is healthy except for the given changes."""
     answers: Answers = {**dict.fromkeys(NODES, default or status()), **nodes}
     queue = {"queue": "jobs", "dead": dead, "ready": ready, "in_flight": 1, "delayed": 0, "bytes": 300}
-    queue["settings"] = {"max_messages": 10, "max_bytes": 1_000}
+    queue["settings"] = {"max_messages": 10, "max_bytes": 1_000, "dead_letter_queue": "failed"}
+    queue["dead_elsewhere"] = dead_elsewhere
     limits = {"a": {"groups": {"lock": {"holds_max": {"used": holds, "value": 100}}}}, "b": AWAY}
     found = findings_of(answers, elected or {"a": elections()}, [queue], addresses, groups, limits)
     return "\n".join(each.what for each in found)
@@ -84,6 +85,7 @@ DAMAGED = {**LEADERLESS, "groups": {}, "refused": {"lock": "a checksum is wrong"
         ({"elected": {"a": elections(), "b": elections(1_060.0)}}, "clock of b is 1 min ahead of the clock of a."),
         ({"ready": 7}, "The queue `jobs` uses 8 of 10 (limit `max_messages`)."),
         ({"holds": 80}, "`lock` uses 80 of 100 (limit `holds_max`)."),
+        ({"dead_elsewhere": DEAD_LETTERS_MANY}, f"The queue `jobs` has {DEAD_LETTERS_MANY} dead letters in `failed`"),
         ({"dead": DEAD_LETTERS_MANY}, f"The queue `jobs` has {DEAD_LETTERS_MANY} dead letters"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",

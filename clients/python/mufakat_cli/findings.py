@@ -336,3 +336,7 @@ def _dead_letters(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
             what = f"The queue `{name}` has {queue['dead']} dead letters (messages that are no longer retried)."
             look = f"`mufakat queue peek {name} --state dead` shows them"
             yield Finding(what, f"{look}, and `mufakat queue redrive {name}` requeues them.")
+        if queue.get("dead_elsewhere", 0) >= DEAD_LETTERS_MANY and (other := queue["settings"]["dead_letter_queue"]):
+            what = f"The queue `{queue['queue']}` has {queue['dead_elsewhere']} dead letters in `{other}`."
+            look = f"`mufakat queue peek {other}` shows them"
+            yield Finding(what, f"{look}, and `mufakat queue move {other}` sends them back.")

@@ -213,12 +213,20 @@ spec:
 
     - name: mufakat-services
       rules:
+        # The counter also finds dead letters that are consumed or dropped at once. The gauge finds those that a queue
+        # had before its first scrape.
         - alert: MufakatDeadLetters
-          expr: max by (cluster, queue) (queue_dead) > max by (cluster, queue) (min_over_time(queue_dead[15m]))
+          expr: |
+            max by (cluster, queue) (mufakat_queue_dead_lettered_total)
+              > max by (cluster, queue) (min_over_time(mufakat_queue_dead_lettered_total[15m]))
+            or (
+              max by (cluster, queue) (mufakat_queue_dead_letters) > 0
+                unless max by (cluster, queue) (max_over_time(mufakat_queue_dead_letters[1h] offset 15m)) > 0
+            )
           labels: {severity: warning}
           annotations:
             summary: Messages of the queue {{ $labels.queue }} fail permanently
-            description: "It has {{ $value }} dead letters. The number rose in the last 15 minutes."
+            description: Prometheus has found new dead letters in the last 15 minutes.
             runbook_url: docs/monitoring.md#mufakatdeadletters
 
         - alert: MufakatQueueWithoutConsumers

@@ -4,6 +4,7 @@ from itertools import islice
 
 from mufakat_server.common.item_history import ItemHistory
 from mufakat_server.raft.node import RaftNode
+from mufakat_server.services.queue.replicated.queries import dead_letters
 from mufakat_server.services.queue.replicated.store import QueueStore
 
 #: This many queues are always recorded: the oldest, so that the selection is stable. Others are recorded on request.
@@ -31,5 +32,5 @@ class QueueHistory(ItemHistory):
         if queue is None:
             return (0,) * (len(_GAUGES) + len(_COUNTERS))
         totals = queue.counters
-        counts = queue.ready, len(queue.in_flight), len(queue.delayed), len(queue.dead)
+        counts = queue.ready, len(queue.in_flight), len(queue.delayed), dead_letters(self._store, queue)
         return *counts, totals.enqueued, totals.delivered, totals.acknowledged

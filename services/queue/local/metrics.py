@@ -67,9 +67,10 @@ def count_deliveries(call: Call, queue: str, deliveries: list[int]) -> None:
 def measure(
     metrics: Metrics, store: QueueStore, wait_lists: WaitLists, named: Collection[str], now_ms: int
 ) -> Iterable[Sample]:
-    """Yields the gauges of each queue, such as its depth and its waiting consumers. `now_ms` is cluster time."""
-    gauges = (
-        metrics.queue_depth, metrics.queue_in_flight, metrics.queue_dead, metrics.mufakat_queue_consumers,
+    """Yields the samples of each queue, such as its depth and its waiting consumers. `now_ms` is cluster time."""
+    families = (
+        metrics.queue_depth, metrics.queue_in_flight, metrics.queue_dead, metrics.mufakat_queue_dead_letters,
+        metrics.mufakat_queue_dead_lettered_total, metrics.mufakat_queue_consumers,
     )  # fmt: skip
     others = [*queries.totals(store), wait_lists.waiting]
     named = [each for each in named or islice(store.queues, QUEUE_LABELS_MAX) if each != OTHER_QUEUES]
@@ -77,7 +78,7 @@ def measure(
         numbers = (*queries.counts(store, name), wait_lists.waiting_for(name))
         for index, number in enumerate(numbers):
             others[index] -= number
-            yield gauges[index], (name,), number
+            yield families[index], (name,), number
         yield metrics.mufakat_queue_oldest_seconds, (name,), queries.oldest_ready_s(store, name, now_ms)
-    for gauge, number in zip(gauges, others, strict=True):
-        yield gauge, (OTHER_QUEUES,), number
+    for family, number in zip(families, others, strict=True):
+        yield family, (OTHER_QUEUES,), number

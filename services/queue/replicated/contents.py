@@ -67,6 +67,8 @@ class QueueContents:
         self.next_receipt = 1
         #: The part of `bytes` that dead letters take.
         self.dead_bytes = 0
+        #: Queue name -> number of its dead letters that are now messages of another queue. Derived from the messages.
+        self.dead_elsewhere: dict[str, int] = {}
         #: Cluster time of the last entry. Cluster time is the clock that the leader writes into each entry.
         self.time_ms = 0
         self.calendar: DeadlineCalendar[int] = DeadlineCalendar()
@@ -201,6 +203,9 @@ class QueueContents:
             self.bytes += size
         if new.details is not None:
             self._move_details(queue, message_id, new)
+            self._count_for_source(new, 1)
+        if old.details is not None:
+            self._count_for_source(old, -1)
         if old.consumer is not None:
             self.consumers.remove_message(old.consumer)
         if new.consumer is not None:
@@ -307,6 +312,7 @@ class QueueContents:
 
     def _add_details(self, queue: Queue, message_id: int, message: Message) -> None:
         assert message.details is not None, "the message has details"
+        self._count_for_source(message, 1)
         if message.state != DEAD and (dedup_id := message.details.reserved_id):
             queue.ids.reserve_until_done(dedup_id, message_id)
         if message.state == READY:
@@ -321,9 +327,17 @@ class QueueContents:
 
     def _drop_details(self, queue: Queue, message_id: int, message: Message) -> None:
         assert message.details is not None, "the message has details"
+        self._count_for_source(message, -1)
         if message.state != DEAD and (dedup_id := message.details.reserved_id):
             queue.ids.release(dedup_id, message_id)
         self._note_group(queue, message)
+
+    def _count_for_source(self, message: Message, change: int) -> None:
+        """Updates `dead_elsewhere`. A message that has failed again is a dead letter of its current queue instead."""
+        if message.details is not None and (source := message.details.source) and message.state != DEAD:
+            count = self.dead_elsewhere.pop(source, 0) + change
+            if count:
+                self.dead_elsewhere[source] = count
 
     def _note_group(self, queue: Queue, message: Message) -> None:
         if message.details is not None and message.details.group:

@@ -57,21 +57,38 @@ def may_have_ready(store: QueueStore, name: str, now_ms: int) -> bool:
     return has_ready(store, name) or (due_ms is not None and due_ms <= now_ms)
 
 
-def counts(store: QueueStore, name: str) -> tuple[int, int, int]:
-    """Returns the numbers of ready, in-flight and dead messages of one queue."""
+class Counts(NamedTuple):
+    ready: int
+    in_flight: int
+    dead: int
+    #: `dead` and the dead letters that are in a `dead_letter_queue`.
+    dead_letters: int
+    #: Messages that have ever become dead letters.
+    dead_lettered: int
+
+
+def counts(store: QueueStore, name: str) -> Counts:
     queue = store.queues.get(name)
-    return (0, 0, 0) if queue is None else (queue.ready, len(queue.in_flight), len(queue.dead))
+    if queue is None:
+        return Counts(0, 0, 0, store.dead_elsewhere.get(name, 0), 0)
+    letters = dead_letters(store, queue)
+    return Counts(queue.ready, len(queue.in_flight), len(queue.dead), letters, queue.counters.dead_lettered)
 
 
-def totals(store: QueueStore) -> tuple[int, int, int]:
-    """Returns the numbers of ready, in-flight and dead messages of all queues."""
-    ready = in_flight = dead = 0
+def totals(store: QueueStore) -> Counts:
+    ready = in_flight = dead = dead_lettered = 0
     for queue in store.queues.values():
+        dead_lettered += queue.counters.dead_lettered
         if queue.bytes:
             ready += queue.ready
             in_flight += len(queue.in_flight)
             dead += len(queue.dead) if queue.dead_bytes else 0
-    return ready, in_flight, dead
+    return Counts(ready, in_flight, dead, dead + sum(store.dead_elsewhere.values()), dead_lettered)
+
+
+def dead_letters(store: QueueStore, queue: Queue) -> int:
+    """Returns the number of the queue's dead letters, including those in a `dead_letter_queue`."""
+    return len(queue.dead) + store.dead_elsewhere.get(queue.name, 0)
 
 
 def oldest_ready_s(store: QueueStore, name: str, now_ms: int) -> float:
@@ -108,6 +125,7 @@ def _described(store: QueueStore, queue: Queue, now_ms: int) -> dict[str, Any]:
         "in_flight": len(queue.in_flight),
         "delayed": len(queue.delayed),
         "dead": len(queue.dead),
+        "dead_elsewhere": store.dead_elsewhere.get(queue.name, 0),
         "oldest_age_s": _oldest_age_s(store, queue, now_ms),
         "bytes": queue.shown_bytes,
         "dead_bytes": queue.dead_bytes,

@@ -35,7 +35,8 @@ export function Queues({ site, asked }) {
 
 function List({ site, asked }) {
   const contains = filterOf(asked);
-  const body = withoutEmpty({ contains, sort: asked.sort, after: asked.after, limit: ROWS_MAX, totals: true });
+  const sort = asked.sort === "dead" ? "dead_letters" : asked.sort;
+  const body = withoutEmpty({ contains, sort, after: asked.after, limit: ROWS_MAX, totals: true });
   const { answer, isOld, problem, at } = useAnswer(site, "queue.list", body, { isKept: true });
   const measured = useRates(answer?.queues, at);
   const rates = problem ? {} : measured;
@@ -69,17 +70,20 @@ function List({ site, asked }) {
   </section>`;
 }
 
-/** Shows the number of dead letters, or a link to the queue's dead-letter queue. */
-function DeadLetters({ of: { queue, dead, settings } }) {
-  if (dead) return html`<a href=${toQueue(queue, "dead")}>${count(dead)}</a>`;
+/** Shows the number of dead letters. Each part links to the queue that stores it. */
+function DeadLetters({ of: { queue, dead, dead_elsewhere: moved, settings } }) {
+  const here = html`<a href=${toQueue(queue, "dead")}>${count(dead)}</a>`;
+  if (!moved) return dead ? here : 0;
   const letters = settings.dead_letter_queue;
-  return letters ? html`<a href=${toQueue(letters)}>elsewhere</a>` : 0;
+  const text = `${count(moved)} elsewhere`;
+  return html`${dead ? html`${here} + ` : null}${letters ? html`<a href=${toQueue(letters)}>${text}</a>` : text}`;
 }
 
 function Totals({ of, asked }) {
-  const dead = plural(of.dead, "dead letter");
+  const number = of.dead + (of.dead_elsewhere ?? 0);
+  const dead = plural(number, "dead letter");
   return html`<p>${plural(of.queues, "queue")}: ${count(of.ready)} ready, ${count(of.in_flight)} in flight, ${
-    count(of.delayed)} delayed, ${of.dead ? html`<a href=${to("queues", { ...asked, sort: "dead", after: "" })}>${dead}</a>` : dead}</p>`;
+    count(of.delayed)} delayed, ${number ? html`<a href=${to("queues", { ...asked, sort: "dead", after: "" })}>${dead}</a>` : dead}</p>`;
 }
 
 /** Returns the messages per second of each queue, computed from the counters of the last two responses. */

@@ -15,8 +15,9 @@ const AGAIN_MS = 10_000;
 const SOURCES = {
   lock: ["lock.list", "locks", ({ key, holder_count: holders, queue_length: waiting }) => [
     key, to("locks", { key }), `${plural(holders, "holder")}, ${count(waiting)} waiting`]],
-  queue: ["queue.list", "queues", ({ queue, ready, in_flight: inFlight, dead }) => [
-    queue, to("queues", { queue }), `${count(ready)} ready, ${count(inFlight)} in flight, ${plural(dead, "dead letter")}`]],
+  queue: ["queue.list", "queues", ({ queue, ready, in_flight: inFlight, dead, dead_elsewhere: moved = 0 }) => [
+    queue, to("queues", { queue }),
+    `${count(ready)} ready, ${count(inFlight)} in flight, ${plural(dead + moved, "dead letter")}`]],
   cache: ["cache.lines", "lines", ({ key, type, bytes: size }) => [key, to("cache", { key }), `${type ?? "string"}, ${bytes(size)}`]],
 };
 const NOTHING = { lock: "No held lock", queue: "No queue", cache: "No key" };

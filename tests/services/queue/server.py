@@ -22,6 +22,8 @@ from tests.services.over_stream import Over, over_http
 class LoneNode(Replica):
     """Applies each proposal in a later iteration of the event loop, like a single-node Raft group."""
 
+    is_current = True
+
     def __init__(self) -> None:
         super().__init__("node1", SharedLog("queue"))
         #: Total number of proposals.

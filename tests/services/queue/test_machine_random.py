@@ -164,6 +164,9 @@ def assert_balanced(driver: Driver, queue: str) -> None:
         counters = held.counters
         ended = counters.acknowledged + counters.expired + counters.dead_dropped + counters.purged + counters.moved
         assert counters.enqueued == len(held) + ended
+    store = driver.machine.store
+    details = [each.details for _, each in store.messages.items() if each.details and each.state != State.DEAD]
+    assert store.dead_elsewhere == dict(Counter(each.source for each in details if each.source))
 
 
 def assert_groups_in_order(driver: Driver, twin: ReferenceQueues, queue: str) -> None:

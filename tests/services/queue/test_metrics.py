@@ -12,7 +12,7 @@ from mufakat_server.services.queue.local.metrics import (
     measure,
 )
 from mufakat_server.services.queue.local.waiting import WaitLists
-from mufakat_server.services.queue.replicated.commands import Delete, Dequeue, Enqueue
+from mufakat_server.services.queue.replicated.commands import Configure, Delete, Dequeue, Enqueue
 from tests.services.queue.driver import Driver
 from tests.services.queue.server import LoneNode
 
@@ -77,3 +77,20 @@ def test_delivery_counters_never_decrease():
 
     assert [len(each) for each in before] == [QUEUE_LABELS_MAX + 1, 3, 2]
     assert {sum(each.values()) for each in before} == {2 * (QUEUES_COUNTED_MAX + 50) + 549}
+
+
+@pytest.mark.parametrize(("named", "label"), [((), "jobs"), (("failed",), OTHER_QUEUES)])
+def test_messages_in_a_dead_letter_queue_count_for_their_source(queue, named, label):
+    def letters():
+        found = measured(queue, *named)
+        assert found["mufakat_queue_dead_letters"].get("failed", 0) == found["queue_dead"][label] == 0
+        return found["mufakat_queue_dead_letters"][label], found["mufakat_queue_dead_lettered_total"][label]
+
+    queue(Configure("jobs", max_deliveries=1, dead_letter_queue="failed"))
+    queue(Enqueue("jobs", b"1"))
+    queue(Dequeue("jobs"))
+    queue(Enqueue("failed", b'"not a dead letter"'), after_ms=3_600_000)
+    assert letters() == (1, 1)
+
+    queue(Delete("failed", True))
+    assert letters() == (0, 1)
