@@ -8,6 +8,7 @@ By default the oldest queues are labelled, so that a new queue never takes the l
 from collections.abc import Collection, Iterable, Iterator
 from itertools import islice
 
+from mufakat_server.common.metric_families import CounterFamily, GaugeFamily
 from mufakat_server.common.metrics import Metrics, Sample
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.queue.local.waiting import WaitLists
@@ -68,7 +69,7 @@ def measure(
     metrics: Metrics, store: QueueStore, wait_lists: WaitLists, named: Collection[str], now_ms: int
 ) -> Iterable[Sample]:
     """Yields the samples of each queue, such as its depth and its waiting consumers. `now_ms` is cluster time."""
-    families = (
+    families: tuple[GaugeFamily | CounterFamily, ...] = (
         metrics.queue_depth, metrics.queue_in_flight, metrics.queue_dead, metrics.mufakat_queue_dead_letters,
         metrics.mufakat_queue_dead_lettered_total, metrics.mufakat_queue_consumers,
     )  # fmt: skip
