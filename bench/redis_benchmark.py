@@ -1,6 +1,7 @@
 """Compares a Mufakat node with Redis: the throughput of `redis-benchmark`, and the memory per element.
 
     python -m bench.redis_benchmark [--rounds 5] [--seconds 1.5]      (`make bench-redis`)
+    python -m bench.redis_benchmark --base COMMIT --only GET          compares with that commit instead of Redis
 
 Both systems acknowledge a write only after fsync: Redis on one server (`appendfsync always`), Mufakat on a majority
 of three nodes. All processes run on this host.
@@ -10,16 +11,19 @@ import argparse
 import csv
 import subprocess
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
 
+from bench.checkout import HERE, code_path, programs, temporary_worktree
 from bench.costs.elements import memory_rows
 from bench.nodes import Nodes
 from bench.program import run_program
 from bench.report import rate, spread, table
-from bench.systems.mufakat import free_addresses
+from bench.systems import WRITE
+from bench.systems.mufakat import free_addresses, leader_first
 from bench.systems.programs import from_debian
 from bench.systems.redis import Redis
 from bench.users import Refused
@@ -36,12 +40,12 @@ COUNT = "redis.call('set', KEYS[1], (redis.call('get', KEYS[1]) or 0) + 1)"
 GROWING = "growing"
 
 #: The arguments of `redis-benchmark` for each row: a built-in test, or a command that may contain `__rand_int__`.
-#: The reads come after the writes, because a write leaves the value in the node's local cache.
 ROWS = {
     "`SET`": ("-t", "set"),
     "`SET`, pipelines of 16": ("-P", "16", "-t", "set"),
     "`GET`": ("-t", "get"),
     "`GET`, pipelines of 16": ("-P", "16", "-t", "get"),
+    "`GET` of a missing key": ("get", "missing:__rand_int__"),
     "`EVAL` that increments one key": ("eval", COUNT, "1", "count"),
     "`EVAL` that increments one of 1,000 keys": ("eval", COUNT, "1", "count:__rand_int__"),
     "`APPEND` to one key": ("append", GROWING, "x"),
@@ -82,27 +86,46 @@ def compare(ports: tuple[int, int], words: Sequence[str], rounds: int, seconds: 
     return [rate(median(ours)), rate(median(theirs)), spread(ratios)]
 
 
+@contextmanager
+def cluster_of(checkout: Path) -> Iterator[int]:
+    """Runs three nodes with the code of `checkout`, and yields the Redis port of the cache's leader."""
+    addresses = free_addresses(6)
+    nodes, ports = addresses[:3], [port for _, port in addresses[3:]]
+    mufakat = programs(checkout) / "mufakat"
+    with (
+        TemporaryDirectory(prefix="mufakat-bench-") as home,
+        Nodes(Path(home), nodes, mufakat=mufakat, redis_ports=ports, PYTHONPATH=code_path(checkout)).running(),
+    ):
+        # The first entries of a new log are slower.
+        time.sleep(1)
+        yield ports[nodes.index(leader_first(nodes, WRITE)[0])]
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.redis_benchmark", description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=5, help="measurements per server [%(default)s]")
     parser.add_argument("--seconds", type=float, default=1.5, help="duration of a measurement [%(default)s]")
+    parser.add_argument("--base", help="a git revision to compare with, instead of Redis")
+    parser.add_argument("--only", default="", help="measure only the rows whose name contains this text")
     options = parser.parse_args()
-    addresses = free_addresses(6)
-    our_ports = [port for _, port in addresses[3:]]
-    with (
-        Redis(replicated=False).running(1) as [(_, their_port)],
-        TemporaryDirectory(prefix="mufakat-bench-") as home,
-        Nodes(Path(home), addresses[:3], redis_ports=our_ports).running(),
-    ):
-        # The first entries of a new log are slower.
-        time.sleep(1)
-        print(table(["", "Mufakat", "Redis", "ratio"], []), flush=True)
+    with ExitStack() as stack:
+        if options.base:
+            their_port = stack.enter_context(cluster_of(stack.enter_context(temporary_worktree(options.base))))
+        else:
+            [(_, their_port)] = stack.enter_context(Redis(replicated=False).running(1))
+        ports = stack.enter_context(cluster_of(HERE)), their_port
+        for port in ports:
+            # Create the keys for the reads. A write also leaves the value in the node's local cache.
+            per_second(port, ("-t", "set"), 20 * KEYS)
+        print(table(["", "Mufakat", options.base or "Redis", "ratio"], []), flush=True)
         for name, words in ROWS.items():
-            cells = compare((our_ports[0], their_port), words, options.rounds, options.seconds)
-            print(f"| {' | '.join([name, *cells])} |", flush=True)
-        print("\n" + table(["memory per element", "Mufakat", "Redis", "ratio"], []), flush=True)
-        for cells in memory_rows(their_port):
-            print(f"| {' | '.join(cells)} |", flush=True)
+            if options.only in name:
+                cells = compare(ports, words, options.rounds, options.seconds)
+                print(f"| {' | '.join([name, *cells])} |", flush=True)
+        if not options.base and not options.only:
+            print("\n" + table(["memory per element", "Mufakat", "Redis", "ratio"], []), flush=True)
+            for cells in memory_rows(their_port):
+                print(f"| {' | '.join(cells)} |", flush=True)
     return 0
 
 
