@@ -133,6 +133,11 @@ class Settings:
     redis_port: int = _setting(
         0, "Port for Redis clients on listen_host, if the node hosts the cache. 0: disabled.", bounds=(0, 65_535)
     )
+    redis_port_busy: int = _setting(
+        0,
+        "Set by `mufakat up` to this node's Redis port if that port is in use. The node reports it as a warning.",
+        bounds=(0, 65_535),
+    )
     redis_site: Mapping[str, Address] = _setting(
         {},
         "Addresses at which Redis clients reach the cache nodes: cache1=host:port,... Empty: only this node, at the "

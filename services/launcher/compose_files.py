@@ -1,22 +1,25 @@
-"""Selects the compose file for a topology (a named set of nodes), and generates a second file for added nodes.
+"""Selects the compose file for a topology (a named set of nodes), and generates the files that extend it.
 
 A node that `mufakat member add` creates is an ordinary compose service, so compose starts, stops and deletes it
 with the others. Common container settings are defined only in the files in docker/. The generated file starts with
 a copy of these settings, because YAML anchors do not work across files.
 """
 
+import json
 from pathlib import Path
 
 from mufakat_server.common.config import PORT_VARIABLE_PREFIX, REDIS_PORT_VARIABLE_PREFIX
 from mufakat_server.services.launcher.engine import COMPOSE_FOLDER
-from mufakat_server.services.launcher.home import Home, write_file
+from mufakat_server.services.launcher.home import Cluster, Home, write_file
+from mufakat_server.services.launcher.redis_ports import redis_environ
 from mufakat_server.services.launcher.topology import REDIS_PORT, SEPARATED, Node, Topology
 
 #: Separates the common settings of a compose file from its services.
 SERVICES = "\nservices:\n"
 
-#: Name of the generated file in the cluster's home folder.
+#: Names of the generated files in the cluster's home folder.
 ADDED_FILE = "compose-added.yml"
+REDIS_FILE = "compose-redis.yml"
 
 SERVICE = """
   "{node.id}":
@@ -68,6 +71,18 @@ def compose_files(home: Home, topology: Topology, port_offset: int) -> tuple[Pat
     common = founding.read_text(encoding="utf-8").partition(SERVICES)[0]
     write_file(path, common + SERVICES + _services(topology, added, port_offset))
     return founding, path
+
+
+def busy_redis_files(home: Home, cluster: Cluster, host: str) -> tuple[Path, ...]:
+    """Generates and returns a file that turns off the busy Redis ports, if there are any. Raises OSError."""
+    path = home.root / REDIS_FILE
+    if not cluster.busy_redis_ports:
+        path.unlink(missing_ok=True)
+        return ()
+    nodes = cluster.nodes().members("cache")
+    services = {node.id: {"environment": redis_environ(cluster, node, host)} for node in nodes}
+    write_file(path, json.dumps({"services": services}, indent=2))
+    return (path,)
 
 
 def _redis_port_line(node: Node) -> str:

@@ -16,7 +16,13 @@ from mufakat_cli.version import VARIABLE as VERSION_VARIABLE
 from mufakat_server.common.config import AUDIT_NAME, REDIS_PORT_VARIABLE_PREFIX
 from mufakat_server.raft.storage.cluster import CLUSTER_NAME
 from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
-from mufakat_server.services.launcher.compose_files import address, compose_files, port_variable, volume_prefix
+from mufakat_server.services.launcher.compose_files import (
+    address,
+    busy_redis_files,
+    compose_files,
+    port_variable,
+    volume_prefix,
+)
 from mufakat_server.services.launcher.engine import (
     IMAGE_DEFAULT,
     IMAGE_VARIABLE,
@@ -90,6 +96,7 @@ class DockerBackend(Backend):
 
     def _compose(self, *arguments: str, profile: str = "") -> int:
         files = compose_files(self._home, self.topology, self._port_offset)
+        files += busy_redis_files(self._home, self.cluster, self.host)
         named = (each for file in files for each in ("-f", str(file)))
         command = (*self._engine.compose, "-p", self._project, *named, *arguments)
         return run_logged(

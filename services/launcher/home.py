@@ -81,8 +81,8 @@ class Cluster:
     #: Nodes that were added on this host, by topology name. `Record.port_offset` must still be added to their ports.
     #: The exception is a node that the user started manually: its port is stored as it is.
     added: Mapping[str, tuple[Node, ...]] = field(default_factory=dict)
-    #: True if the Redis ports are disabled because one of them was in use (`services.launcher.redis_ports`).
-    is_without_redis: bool = False
+    #: The Redis ports that were in use when the cluster started (`services.launcher.redis_ports`).
+    busy_redis_ports: tuple[int, ...] = ()
 
     def nodes(self) -> Topology:
         """Returns the topology with the added nodes and the port offset. The cluster must have run before."""
@@ -109,7 +109,7 @@ class _Content(msgspec.Struct):
     settings: dict[str, str]
     record: Record | None
     added: dict[str, tuple[Node, ...]]
-    is_without_redis: bool = False
+    busy_redis_ports: tuple[int, ...] = ()
 
 
 def new_cluster() -> Cluster:
@@ -198,7 +198,7 @@ class Home:
             dict(cluster.settings),
             cluster.record,
             dict(cluster.added),
-            cluster.is_without_redis,
+            cluster.busy_redis_ports,
         )
         text = msgspec.json.format(msgspec.json.encode(content)).decode() + "\n"
         if not self.cluster_path.exists() or self.cluster_path.read_text(encoding="utf-8", errors="replace") != text:
@@ -226,7 +226,7 @@ class Home:
                 # The folder was copied or moved. Forget manually started nodes, which may serve the original cluster.
                 added = {name: tuple(node for node in nodes if not node.data_dir) for name, nodes in added.items()}
             cluster = Cluster(
-                content.id, content.settings, content.record, self._state(), added, content.is_without_redis
+                content.id, content.settings, content.record, self._state(), added, content.busy_redis_ports
             )
         if cluster.record is not None:
             # Validate the topology name: this call raises KeyError if the name is unknown.

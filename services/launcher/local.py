@@ -23,7 +23,7 @@ from mufakat_server.services.launcher.home import Cluster, Home
 from mufakat_server.services.launcher.log_tail import LogTail
 from mufakat_server.services.launcher.printing import echo
 from mufakat_server.services.launcher.processes import Process, end_all, holder, kill_all, spawn
-from mufakat_server.services.launcher.redis_ports import REDIS_VARIABLE, redis_port, redis_site
+from mufakat_server.services.launcher.redis_ports import REDIS_VARIABLE, redis_environ, redis_port
 from mufakat_server.services.launcher.settings import ID_VARIABLE, PEER_OFFSET_VARIABLE, SECRET_VARIABLE
 from mufakat_server.services.launcher.stop_script import keep_stop_script
 from mufakat_server.services.launcher.topology import TOPOLOGIES, Node
@@ -92,7 +92,7 @@ class LocalBackend(Backend):
             "MUFAKAT_DATA_DIR": str(self.data_dir(node)),
             "MUFAKAT_LOG_FILE": str(self.log_path(node)),
             REDIS_VARIABLE: str(redis_port(self.cluster, node)),
-            "MUFAKAT_REDIS_SITE": redis_site(self.cluster, lambda _, port: f"{LOCAL_HOST}:{port}"),
+            **redis_environ(self.cluster, node, LOCAL_HOST),
             **({"MUFAKAT_JOIN": "true"} if self._joins(node) else {}),
             # Pass the offset only if it is not the default, because older releases do not know this setting.
             **({PEER_OFFSET_VARIABLE: str(peer_offset)} if peer_offset != PEER_PORT_OFFSET else {}),

@@ -54,6 +54,8 @@ class NodeReport(Struct, frozen=True):
     disk: Disk | None = None
     #: host:port of the Redis listener, if it is enabled.
     redis: str | None = None
+    #: Why the Redis listener is off although it is enabled, with advice.
+    redis_problem: str | None = None
     groups: dict[str, GroupReport] = {}
     #: The reasons why the node is not ready, by group. Empty if the node is ready.
     not_ready: dict[str, str] = {}

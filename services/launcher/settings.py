@@ -25,7 +25,7 @@ from mufakat_server.common.parsers import parse_cluster_id
 from mufakat_server.common.placeholders import check_secrets
 from mufakat_server.services.launcher.errors import Conflict, UsageError
 from mufakat_server.services.launcher.home import Cluster
-from mufakat_server.services.launcher.redis_ports import REDIS_VARIABLE
+from mufakat_server.services.launcher.redis_ports import BUSY_VARIABLE, REDIS_VARIABLE
 from mufakat_server.services.launcher.topology import REDIS_PORT
 
 PEER_OFFSET_VARIABLE = "MUFAKAT_PEER_PORT_OFFSET"
@@ -41,6 +41,7 @@ OWN_VARIABLES = frozenset(
         "MUFAKAT_PEER_PORT",
         PEER_OFFSET_VARIABLE,
         "MUFAKAT_REDIS_SITE",
+        BUSY_VARIABLE,
         "MUFAKAT_DATA_DIR",
         "MUFAKAT_LISTEN_HOST",
         "MUFAKAT_PEER_LISTEN_HOST",
@@ -120,8 +121,7 @@ def changed(cluster: Cluster, given: Mapping[str, str]) -> Cluster:
     wanted = {**cluster.settings, **given}
     settings = {variable: wanted[variable] for variable in SHARED if wanted.get(variable)}
     _check(settings)
-    is_without_redis = cluster.is_without_redis and REDIS_VARIABLE not in given
-    return replace(cluster, settings=settings, is_without_redis=is_without_redis)
+    return replace(cluster, settings=settings)
 
 
 def full_name(name: str) -> str:

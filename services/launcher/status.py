@@ -140,6 +140,7 @@ def _remarks(backend: Backend, view: ClusterView) -> list[str]:
     if addresses := [report.redis for report in reports if report.redis]:
         scheme = "rediss" if access(backend.cluster.settings).is_encrypted else "redis"
         remarks.append(f"Redis's clients: {scheme}://{addresses[0]}")
+    remarks += [f"Warning: {report.redis_problem}." for report in reports if report.redis_problem]
     frees = [report.disk.free_bytes for report in reports if report.disk]
     if frees:
         differ = len({in_bytes(free) for free in frees}) > 1

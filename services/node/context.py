@@ -45,6 +45,8 @@ class NodeContext:
     #: An error text if another node has the same id, otherwise empty.
     namesake: str = ""
     serves_redis: bool = False
+    #: Why the Redis port is closed although it is enabled, and how to open it.
+    redis_problem: str | None = None
     cluster: ClusterId = field(default_factory=ClusterId)
     #: The local (not replicated) state of each service, keyed by its class.
     parts: dict[type, Any] = field(default_factory=dict)

@@ -125,14 +125,14 @@ class Status(Answer, kw_only=True):
     required. `disk` has the `free_bytes` and `total_bytes` of the data directory's file system, measured a few
     seconds ago, or is null if they are unknown. `cluster` is as in `/health`. `pid` and `data_dir` describe the
     node's process. `certificates` has the seconds until the [TLS](tls.md) certificates for `clients` and `peers`
-    expire. `redis` is the `host:port` of the Redis listener, or null if it is disabled. `refused` maps each group
-    with damaged data to the problem. `too_new` maps each group with data from a newer release to the release to
-    install. Each item of `groups` has these fields, among others. `life` is the [group identity](membership.md), or
-    null until there is one. `membership` is `voter`, `learner` or `none`. `lag` counts the committed entries that
-    this node has not applied. On the leader, `peer_lags` has the number of entries that each other member lacks.
-    It is a lower bound for a member that has never answered this leader.
-    `disk_full` tells whether the disk is full. `known` is the highest
-    [log version](design.md#versions) that this node supports. `version` is the one in use; all members support it."""
+    expire. `redis` is the `host:port` of the Redis listener, or null if it is disabled. `redis_problem` says why an
+    enabled listener is off, or is null. `refused` maps each group with damaged data to the problem. `too_new` maps
+    each group with data from a newer release to the release to install. Each item of `groups` has these fields, among
+    others. `life` is the [group identity](membership.md), or null until there is one. `membership` is `voter`,
+    `learner` or `none`. `lag` counts the committed entries that this node has not applied. On the leader, `peer_lags`
+    has the number of entries that each other member lacks. It is a lower bound for a member that has never answered
+    this leader. `disk_full` tells whether the disk is full. `known` is the highest [log version](design.md#versions)
+    that this node supports. `version` is the one in use; all members support it."""
 
     id: str
     node: str
@@ -150,6 +150,7 @@ class Status(Answer, kw_only=True):
     disk: Disk | None
     certificates: dict[str, float]
     redis: str | None
+    redis_problem: str | None
     warnings: list[str]
 
 
@@ -203,6 +204,7 @@ async def status(call: Call, body: NoQuery) -> Status:
         disk=None if context.disk_space is None else msgspec.convert(asdict(context.disk_space), Disk),
         certificates=context.encryption.seconds_left(context.environment.wall_us() / 1_000_000),
         redis=context.settings.redis_address if context.serves_redis else None,
+        redis_problem=context.redis_problem,
         warnings=warnings(context),
     )
 
@@ -211,6 +213,8 @@ def warnings(context: NodeContext) -> list[str]:
     """Returns warnings about risky configuration of this node."""
     settings = context.settings
     found = context.encryption.warnings(context.environment.wall_us() / 1_000_000, is_optional=settings.tls_optional)
+    if context.redis_problem:
+        found.append(context.redis_problem)
     if not settings.auth_tokens:
         found.append("authentication is off: any client of this port has full access; set MUFAKAT_AUTH_TOKENS")
     if is_alone(context):

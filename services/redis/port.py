@@ -1,6 +1,6 @@
 """Opens the Redis port on a node that hosts the cache. At shutdown, redirects the clients before closing the port.
 
-If the port is unavailable, the node logs a warning and keeps running, because its other protocols still work.
+If the port is unavailable, the node reports a warning and keeps running, because its other protocols still work.
 """
 
 from mufakat_server.common.descriptors import ConnectionQuotas
@@ -31,6 +31,12 @@ class RedisPort:
             return
         context.nodes[GROUP].queries.probes[b""] = lambda: NO_PORT
         if not settings.redis_port:
+            if busy := settings.redis_port_busy:
+                context.redis_problem = (
+                    f"the Redis port of {context.node_id} is off, because port {busy} was in use when the cluster "
+                    f"started. Free that port, or choose others with `mufakat config set redis-port={busy + 10}`. "
+                    "Then run `mufakat down` and `mufakat up`"
+                )
             return
         listener = RedisListener(context, self._quotas.clients)
         self._tasks.start("check Redis clients", listener.look())
@@ -48,6 +54,10 @@ class RedisPort:
                 "cannot open the Redis port",
                 problem=str(error),
                 advice=f"{advice_for(error)}; MUFAKAT_REDIS_PORT=0 disables the port",
+            )
+            context.redis_problem = (
+                f"the Redis port of {context.node_id} is off, because port {settings.redis_port} could not be opened "
+                f"({advice_for(error)}). The node tries again at its next start"
             )
             return
         self._opened = listener, port

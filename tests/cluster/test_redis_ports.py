@@ -1,10 +1,13 @@
-"""Tests how services/launcher/redis_ports.py assigns Redis ports. Uses stub nodes."""
+"""Tests how services/launcher/redis_ports.py assigns Redis ports."""
 
 import socket
 from dataclasses import replace
 
 import pytest
+import redis
+from click.testing import CliRunner
 
+from mufakat_cli.commands import DATA
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.configuring import set_settings
 from mufakat_server.services.launcher.errors import UsageError
@@ -14,7 +17,7 @@ from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
 from mufakat_server.services.launcher.redis_ports import redis_port, redis_site, with_free_redis_ports
 from mufakat_server.services.launcher.status import status_text
 from mufakat_server.services.launcher.topology import Node
-from tests.cluster.tools import free_port_offset
+from tests.cluster.tools import call, cluster_in, free_port_offset, mufakat
 
 
 def cluster(topology: str = "separated", offset: int = 0, **settings: str) -> Cluster:
@@ -65,20 +68,54 @@ def test_conflicting_or_out_of_range_ports_are_rejected(port, why):
 
 
 @pytest.mark.cluster
-def test_cluster_starts_without_redis_if_a_redis_port_is_in_use(surroundings, request_combined, capsys):
-    """A real Redis may own the port. A client that a node redirected to that port would write to the wrong server."""
+@pytest.mark.long
+def test_busy_port_is_reported_everywhere_and_never_given_to_clients(tmp_path, request_combined):
+    """A real Redis may own the port. A client that a node directed to that port would write to the wrong server."""
+    busy, http = 6380 + request_combined.port_offset, 8001 + request_combined.port_offset
+    with socket.create_server(("127.0.0.1", busy)), cluster_in(tmp_path) as context:
+        up(context, request_combined)
+
+        outputs = [
+            *(mufakat(context.home, name).output for name in ("up", "status")),
+            *(CliRunner().invoke(DATA, [name, f"--node=127.0.0.1:{http}"]).output for name in ("status", "doctor")),
+            # The web page shows the warnings.
+            "\n".join(call(http, "/status")[1]["warnings"]),
+        ]
+        with redis.Redis("127.0.0.1", busy + 1, protocol=2) as client:
+            assert client.set("key", "value")
+            (sentinel,) = client.execute_command("SENTINEL", "SENTINELS", "mufakat")
+
+    assert busy + 2 == int(sentinel[sentinel.index(b"port") + 1])
+    for output in outputs:
+        assert f"Redis port of node1 is off, because port {busy} was in use" in output
+        assert f"`mufakat config set redis-port={busy + 10}`. Then run `mufakat down` and `mufakat up`" in output
+
+
+@pytest.mark.cluster
+@pytest.mark.long
+def test_port_that_was_taken_during_a_restart_is_reported(combined):
+    busy = 6380 + combined.port_offset
+    stop_nodes(combined.surroundings, ["node1"])
+
+    with socket.create_server(("127.0.0.1", busy)):
+        combined.start("node1")
+
+    output = mufakat(combined.surroundings.home, "status").output
+    assert f"the Redis port of node1 is off, because port {busy} could not be opened (another program" in output
+
+
+@pytest.mark.cluster
+def test_only_the_busy_port_is_off_until_the_cluster_restarts(surroundings, request_combined):
     first = 6380 + request_combined.port_offset
+    expected = [f"127.0.0.1:{first}", None, f"127.0.0.1:{first + 2}"]
     with socket.create_server(("127.0.0.1", first + 1)):
-        backend = up(surroundings, request_combined)
+        up(surroundings, request_combined)
+    assert expected == served(surroundings)
 
-        assert [None] * 3 == served(surroundings)
-        assert f"another program uses port {first + 1} on 127.0.0.1" in capsys.readouterr().out
-        assert "redis://" not in status_text(backend, cluster_view_of(backend))
-
-    # The port is free again. Restarting one node does not enable Redis, because its peers would not know.
-    stop_nodes(surroundings, ["node1"])
-    start_nodes(surroundings, ["node1"])
-    assert [None] * 3 == served(surroundings)
+    # The port is free again. Restarting one node does not open it, because the peers do not have its address.
+    stop_nodes(surroundings, ["node2"])
+    start_nodes(surroundings, ["node2"])
+    assert expected == served(surroundings)
 
     down(surroundings, wipe=False)
     backend = up(surroundings, request_combined)

@@ -103,6 +103,7 @@ def findings_of(
             _nodes_down(status, members, responses, groups),
             _disconnected_from_leader(responses),
             _not_ready(members, too_new),
+            _redis_ports(responses),
             _disks(responses),
             _limits(limits),
             _full_queues(queues),
@@ -214,6 +215,13 @@ def _not_ready(members: Sequence[Member], too_new: Mapping[str, Mapping[str, str
     for (node, why), named in groups.items():
         advice = next((text for part, text in _ADVICE if part in why), "See `mufakat logs {node}`.")
         yield Finding(f"{node} is not ready for {', '.join(named)}: {why}.", advice.format(node=node))
+
+
+def _redis_ports(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+    for response in responses.values():
+        # Older releases do not report this field.
+        if problem := response.get("redis_problem"):
+            yield Finding(f"{problem[0].upper()}{problem[1:]}.")
 
 
 def _disks(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:

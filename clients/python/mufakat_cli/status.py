@@ -51,6 +51,9 @@ def _print(responses: NodeResponses) -> None:
     reasons = (f"{_label(member)}: {member.why}" for member in members if member.why)
     for reason in dict.fromkeys(reasons):
         click.echo(visible(advice(reason)))
+    for response in responses.values():
+        if isinstance(response, dict) and (problem := response.get("redis_problem")):
+            click.echo(visible(advice(f"Warning: {problem}.")))
     if versions := differing({node: each["version"] for node, each in responses.items() if isinstance(each, dict)}):
         click.echo(visible(versions))
 
