@@ -112,21 +112,43 @@ def test_queue_at_its_limit_is_tagged_as_full(page, site, limit):
         ask(port, "/queue/delete", {"queue": "narrow"})
 
 
-def test_only_limits_that_reject_requests_cause_a_warning(page):
+def test_fixed_limit_causes_a_warning_unless_it_evicts(page):
+    def used_up(body: dict[str, Any]) -> None:
+        for limits in body.get("fixed", {}).values():
+            for name in limits.keys() & {"schedules_max", "consumers_max", "script_bytes_max"}:
+                limits[name]["used"] = limits[name]["value"]
+
+    edit_bodies(page, used_up)
+    page.goto("/")
+
+    expect(page.get_by_role("status").first).to_have_text(ALL_WELL)
+    warnings = [re.compile("schedules_max .* are rejected"), re.compile("consumers_max .* removed early")]
+    expect(page.locator(".summary.warned")).to_have_text(warnings)
+    page.get_by_role("link", name="See the limits").first.click()
+    expect(page.get_by_role("row", name=re.compile("^schedules_max")).get_by_role("cell").last).to_have_text("fixed")
+
+
+@pytest.mark.parametrize("is_older_release", [False, True])
+def test_only_limits_that_reject_requests_or_lose_data_cause_a_warning(page, is_older_release):
     def nearly_used_up(body: dict[str, Any]) -> None:
         if "not_ready" in body or not isinstance(body.get("groups"), dict):
             return
         for limits in body["groups"].values():
             for name in limits.keys() & {"queues_max", "lines_max", "dead_bytes_max", "idempotency_keys_max"}:
                 limits[name]["used"] = limits[name]["value"] * 0.8
+                if is_older_release:
+                    del limits[name]["when_full"]
+                    body.pop("fixed", None)
 
     edit_bodies(page, nearly_used_up)
     page.goto("/")
 
     expect(page.get_by_role("status").first).to_have_text(ALL_WELL)
-    expect(page.locator(".summary.warned")).to_have_text([re.compile("Queues: 80 % of queues_max is used.")])
+    expect(page.locator(".summary.warned")).to_have_count(2)
+    expect(page.get_by_text("Queues: 80 % of queues_max is used.")).to_contain_text("requests are rejected")
+    expect(page.get_by_text("Queues: 80 % of dead_bytes_max is used.")).to_contain_text("data is removed early")
     check_on_all_screens(page)
-    page.get_by_role("link", name="See the limits").click()
+    page.get_by_role("link", name="See the limits").first.click()
     for name, effect in (("queues_max", "New requests are rejected"), ("lines_max", "keys are removed at once")):
         page.get_by_role("row", name=re.compile(f"^{name}")).get_by_role("button", name="Change").click()
         page.get_by_label("New limit").fill("1")

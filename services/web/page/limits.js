@@ -12,24 +12,39 @@ const UNITS = { GiB: 2 ** 30, MiB: 2 ** 20, KiB: 2 ** 10, B: 1 };
 /** The cluster view asks for the usage this often. */
 const WARNINGS_AGAIN_MS = 10_000;
 
-/** Returns what a limit removes when it is exceeded, or null if it rejects requests instead. */
-function evictionOf(group, name) {
-  if (name.startsWith("idempotency_")) return "The oldest stored responses are removed at once.";
-  if (group === "cache" && ["lines_max", "bytes_max"].includes(name)) return "The oldest keys are removed at once.";
-  return name === "dead_bytes_max" ? "The oldest dead letters will be removed." : null;
+/** The warning for a limit that is nearly used up, by its `when_full`. Eviction is normal and needs no warning. */
+const AT_LIMIT = { rejects: "At the limit, new requests are rejected.", forgets: "At the limit, data is removed early." };
+/** The effect of a limit that is set below its usage. */
+const ABOVE_LIMIT = {
+  rejects: "New requests are rejected until the usage is below it.",
+  forgets: "The oldest data will be removed early.",
+  evicts: "The oldest keys are removed at once.",
+};
+
+/** Older releases do not report `when_full`, so the name decides for them. */
+function whenFull(group, name, limit) {
+  if (limit.when_full) return limit.when_full;
+  if (name.startsWith("idempotency_") || (group === "cache" && ["lines_max", "bytes_max"].includes(name))) return "evicts";
+  return name === "dead_bytes_max" ? "forgets" : "rejects";
+}
+
+/** Returns [name, limit] for the limits that can be set, and for the fixed limits whose usage is measured. */
+function limitsOf(answer, group) {
+  const fixed = Object.entries(answer?.fixed?.[group] ?? {}).filter(([, { used }]) => used !== null);
+  return [...Object.entries(answer?.groups[group] ?? {}), ...fixed];
 }
 
 function percentOf({ used, value }) {
   return value ? Math.floor((100 * used) / value) : 100;
 }
 
-/** Warns of each limit of a group that is nearly used up and will then reject requests. */
+/** Warns of each limit of a group that is nearly used up and will then reject requests or lose data. */
 export function LimitWarnings({ site, group }) {
   const { answer } = useAnswer(site, site.may("cluster") ? "admin.limits" : null, { group }, { group, every: WARNINGS_AGAIN_MS });
-  const high = Object.entries(answer?.groups[group] ?? {}).filter(
-    ([name, limit]) => limit.used && percentOf(limit) >= HIGH_PERCENT && !evictionOf(group, name));
+  const high = limitsOf(answer, group).filter(
+    ([name, limit]) => limit.used && percentOf(limit) >= HIGH_PERCENT && whenFull(group, name, limit) in AT_LIMIT);
   return high.map(([name, limit]) => html`<p class="summary warned" key=${name}>
-    ${TITLES[group]}: ${count(percentOf(limit))} % of <code>${name}</code> is used. At the limit, new requests are rejected.${
+    ${TITLES[group]}: ${count(percentOf(limit))} % of <code>${name}</code> is used. ${AT_LIMIT[whenFull(group, name, limit)]}${
       " "}<a href=${to("admin", { show: "limits" })}>See the limits</a></p>`);
 }
 
@@ -52,12 +67,13 @@ function Group({ site, group }) {
     ${answer ? html`<table class="limits stacked">
       <thead><tr><th scope="col">Name</th><th scope="col">Used</th><th scope="col" class="number">Limit</th>
         <th scope="col" class="number">Default</th><td></td></tr></thead>
-      <tbody>${Object.entries(answer.groups[group]).map(([name, limit]) => html`<tr key=${name}>
+      <tbody>${limitsOf(answer, group).map(([name, limit]) => html`<tr key=${name}>
         <th scope="row"><code>${name}</code><div class="quiet"><${Said} text=${limit.what} /></div></th>
         <td class="wide" data-name="Used"><${Usage} limit=${limit} say=${formatOf(name)} /></td>
         <td class="number" data-name="Limit">${formatOf(name)(limit.value)}</td>
         <td class="number quiet" data-name="Default">${formatOf(name)(limit.default)}</td>
-        <td class="action"><${Change} group=${group} name=${name} limit=${limit} onSet=${set} /></td>
+        <td class="action">${"default" in limit ? html`<${Change} group=${group} name=${name} limit=${limit} onSet=${set} />`
+          : html`<span class="quiet">fixed</span>`}</td>
       </tr>`)}</tbody>
     </table>` : null}
   </section>`;
@@ -100,6 +116,6 @@ function Change({ group, name, limit, onSet }) {
     </div>
     <p>Applies to the whole group at once: ${say(limit.value)} → <strong>${say(value)}</strong>.</p>
     ${limit.used > value ? html`<p class="caution">The current usage, ${say(limit.used)}, is above this limit. ${
-      evictionOf(group, name) ?? "New requests are rejected until the usage is below it."}</p>` : null}
+      ABOVE_LIMIT[whenFull(group, name, limit)]}</p>` : null}
   <//>`;
 }
