@@ -5,7 +5,7 @@ import { Details } from "./details.js";
 import { bytes, count } from "./format.js";
 import { useHistories } from "./histories.js";
 import { escapedPrefix, Name } from "./names.js";
-import { Countdown, Pager, Problem, Search, useAnswer } from "./parts.js";
+import { Countdown, LastSeen, Pager, Problem, Search, useAnswer } from "./parts.js";
 import { Past } from "./past.js";
 import { change, to, withoutEmpty } from "./route.js";
 import { Value } from "./value.js";
@@ -73,7 +73,7 @@ function Grid({ site, asked }) {
     ${answer && !lines.length ? html`<p class="quiet">Nothing is cached${asked.db ? " in this database" : ""}${asked.prefix ? " with this prefix" : ""}.</p>` : null}
     ${lines.length ? html`<div class="scroll" tabindex="0" role="group" aria-label="Lines"><table class="grid">
       <thead><tr><th scope="col">Key</th><th scope="col">Type</th>
-        ${nodes.map((id) => html`<th scope="col" class="cell">${id}</th>`)}
+        ${nodes.map((id) => html`<th scope="col" class="cell">${id}<${LastSeen} node=${site.nodes.get(id)} /></th>`)}
         <th scope="col" class="number">Version</th><th scope="col" class="number">Size</th>
         <th scope="col" class="number">TTL</th><th scope="col">Invalidations</th></tr></thead>
       <tbody>${lines.map((line) => html`<tr key=${line.key} class=${line.key === asked.key ? "chosen" : null}>

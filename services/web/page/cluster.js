@@ -5,7 +5,7 @@ import { Elections, Takeovers, electionsOf } from "./elections.js";
 import { bytes, count, duration, plural } from "./format.js";
 import { useHistories } from "./histories.js";
 import { LimitWarnings } from "./limits.js";
-import { Said, Tag, Unreached } from "./parts.js";
+import { LastSeen, Said, Tag, Unreached } from "./parts.js";
 import { notReady } from "./quorum.js";
 import { to } from "./route.js";
 import { ROLES_SECONDS, TITLES } from "./site.js";
@@ -85,6 +85,8 @@ function Trouble({ group, measured }) {
 function Group({ site, group, histories }) {
   const nodes = site.of(group);
   const leader = leaderOf(site, group);
+  const leading = site.nodes.get(leader);
+  const lags = leading?.stream ? leading.status?.groups[group]?.peer_lags : null;
   const term = Math.max(0, ...nodes.map((node) => node.status?.groups[group]?.term ?? 0));
   return html`<section class="card" aria-labelledby="group-${group}">
     <div class="title">
@@ -98,7 +100,7 @@ function Group({ site, group, histories }) {
           <th scope="col">Node</th><th scope="col">Role</th><th scope="col" class="strip">Last two minutes</th>
           ${Object.keys(FACTS).map((name) => html`<th scope="col" class="number">${name}</th>`)}
         </tr></thead>
-        <tbody>${nodes.map((node) => html`<${Row} key=${node.id} node=${node} group=${group} />`)}</tbody>
+        <tbody>${nodes.map((node) => html`<${Row} key=${node.id} node=${node} group=${group} lacks=${lags?.[node.id]} />`)}</tbody>
       </table>
     </div>
   </section>`;
@@ -117,27 +119,37 @@ function lastDigits(index) {
   return `…${count(index).slice(-7)}`;
 }
 
+/**
+ * A node that is down or cut off does not know what it has missed, but the leader does. `lacks` is the leader's count.
+ * It is a lower bound if the node has not responded to this leader. Older releases do not report it.
+ */
+function behind(node, is, lacks) {
+  if (node.stream && is) return fitted(Math.max(is.lag, lacks ?? 0), compact.format);
+  return lacks === undefined ? "–" : html`≥ ${fitted(lacks, compact.format)}`;
+}
+
 /** The columns of the node table. Each function formats a value from `is`, the node's status for the group. */
 const FACTS = {
   Term: (_, is) => count(is?.term),
   Committed: (_, is) => fitted(is?.commit_index, lastDigits),
   Applied: (_, is) => fitted(is?.applied_index, lastDigits),
-  Behind: (_, is) => fitted(is?.lag, compact.format),
+  Behind: behind,
   Log: (_, is) => bytes(is?.log_bytes),
   "Disk free": (node) => bytes(node.status?.disk?.free_bytes),
   "Read lease": (node, is) => (!node.stream ? "–" : is?.read_lease_ms === null ? "not used" : is?.read_lease_ms ? "valid" : "none"),
   Up: (node, is) => (node.stream ? duration(is?.uptime_s) : "–"),
 };
 
-function Row({ node, group }) {
+function Row({ node, group, lacks }) {
   const is = node.status?.groups[group];
   const role = node.isGone ? "gone" : node.status ? (is?.role_name ?? "absent") : "asked";
   const reason = node.stream ? node.status?.not_ready[group] : null;
   return html`<tr class="${role} ${reason ? "explained" : ""}">
     <th scope="row">${node.id}</th>
-    <td><${Tag} kind=${role}>${ROLE_WORDS[role]}<//></td>
+    <td><${Tag} kind=${role}>${ROLE_WORDS[role]}<//><${LastSeen} node=${node} /></td>
     <td class="strip"><${Strip} spans=${node.roles[group] ?? []} id=${node.id} /></td>
-    ${Object.entries(FACTS).map(([name, tell]) => html`<td class="number" data-name=${name}>${tell(node, is)}</td>`)}
+    ${Object.entries(FACTS).map(([name, tell]) => html`
+      <td class="number ${node.isGone && tell !== behind ? "old" : ""}" data-name=${name}>${tell(node, is, lacks)}</td>`)}
   </tr>
   ${reason ? html`<tr><td class="reason wide" colspan=${3 + Object.keys(FACTS).length}>${node.id}: <${Said} text=${sentence(reason)} /></td></tr>` : null}`;
 }

@@ -40,7 +40,8 @@ function percentOf({ used, value }) {
 
 /** Warns of each limit of a group that is nearly used up and will then reject requests or lose data. */
 export function LimitWarnings({ site, group }) {
-  const { answer } = useAnswer(site, site.may("cluster") ? "admin.limits" : null, { group }, { group, every: WARNINGS_AGAIN_MS });
+  const options = { group, every: WARNINGS_AGAIN_MS, isOptional: true };
+  const { answer } = useAnswer(site, site.may("cluster") ? "admin.limits" : null, { group }, options);
   const high = limitsOf(answer, group).filter(
     ([name, limit]) => limit.used && percentOf(limit) >= HIGH_PERCENT && whenFull(group, name, limit) in AT_LIMIT);
   return high.map(([name, limit]) => html`<p class="summary warned" key=${name}>

@@ -6,23 +6,27 @@ import { Cache } from "./cache.js";
 import { Charts } from "./charts.js";
 import { Cluster } from "./cluster.js";
 import { Locks } from "./locks.js";
+import { Outdated } from "./outdated.js";
 import { useSite } from "./parts.js";
 import { Queues } from "./queues.js";
 import { to, useRoute } from "./route.js";
 import { Results, SearchField } from "./search.js";
-import { Site } from "./site.js";
+import { GROUPS, Site } from "./site.js";
 import { TryIt, describe } from "./try.js";
 
-/** Maps the view name in the URL to [menu label, component]. The search has a field instead of a menu item. */
+/**
+ * Maps the view name in the URL to [menu label, component, the groups whose replicated data it shows]. The search has
+ * a field instead of a menu item.
+ */
 const VIEWS = {
   cluster: ["Cluster", Cluster],
-  locks: ["Locks", Locks],
-  queues: ["Queues", Queues],
-  cache: ["Cache", Cache],
-  charts: ["Charts", Charts],
+  locks: ["Locks", Locks, ["lock"]],
+  queues: ["Queues", Queues, ["queue"]],
+  cache: ["Cache", Cache, ["cache"]],
+  charts: ["Charts", Charts, GROUPS],
   admin: ["Admin", Admin],
   try: ["Try it", TryIt],
-  search: ["Search", Results],
+  search: ["Search", Results, GROUPS],
 };
 /** The token is kept only in session storage, so it is deleted when the tab closes. */
 const TOKEN = "mufakat.token";
@@ -32,7 +36,7 @@ function Page() {
   const [token, setToken] = useState(() => sessionStorage.getItem(TOKEN) ?? "");
   const site = useMemo(() => new Site(token), [token]);
   const { view, asked } = useRoute();
-  const [title, View] = Object.hasOwn(VIEWS, view) ? VIEWS[view] : VIEWS.cluster;
+  const [title, View, groups = []] = Object.hasOwn(VIEWS, view) ? VIEWS[view] : VIEWS.cluster;
   useSite(site);
   useEffect(() => {
     site.start();
@@ -63,9 +67,10 @@ function Page() {
         ${token ? html`<button onClick=${() => keepToken("")}>Forget token</button>` : null}
       </div>
     </header>
+    ${site.nodes.size && !site.needsToken ? html`<${Outdated} site=${site} groups=${groups} />` : null}
     <main id="main" tabindex="-1">
       ${site.needsToken ? html`<${AskToken} problem=${token ? site.problem : null} onToken=${keepToken} />`
-        : site.nodes.size ? html`<${Lost} site=${site} /><${Limited} site=${site} /><${View} site=${site} asked=${asked} />`
+        : site.nodes.size ? html`<${Limited} site=${site} /><${View} site=${site} asked=${asked} />`
         : html`<p class=${site.problem ? "problem" : "quiet"} role="status">${site.problem ?? "Connecting…"}</p>`}
     </main>
     <footer>
@@ -88,11 +93,6 @@ function skip(event) {
   document.getElementById("main").focus();
 }
 
-function Lost({ site }) {
-  if (site.door) return null;
-  return html`<p class="problem" role="alert">The connection is lost, so the data below is outdated. Trying again.</p>`;
-}
-
 function Limited({ site }) {
   if (!site.prefixes) return null;
   return html`<p class="hint">Your token shows only names that begin with ${site.prefixes.map((prefix, index) => html`${
@@ -101,12 +101,7 @@ function Limited({ site }) {
 
 /** Button that pauses the page's updates. The cluster is not affected. */
 function Freeze({ site }) {
-  const [isFrozen, setFrozen] = useState(site.isFrozen);
-  const turn = () => {
-    site.isFrozen = !isFrozen;
-    setFrozen(!isFrozen);
-  };
-  return html`<button aria-pressed=${isFrozen} onClick=${turn}>Freeze page</button>`;
+  return html`<button aria-pressed=${site.isFrozen} onClick=${() => site.freeze(!site.isFrozen)}>Freeze page</button>`;
 }
 
 function Theme() {

@@ -3,7 +3,7 @@
 import { html } from "../vendor/htm-preact/standalone.module.js";
 import { Ago, useBackups } from "./backups.js";
 import { dateAndTime, duration } from "./format.js";
-import { Problem, Tag } from "./parts.js";
+import { LastSeen, Problem, Tag } from "./parts.js";
 import { TITLES } from "./site.js";
 
 /** A node warns about its certificate this long before it expires. */
@@ -36,8 +36,9 @@ function Row({ site, node, backups }) {
   ];
   return html`<tr>
     <th scope="row">${id} <span class="quiet">${status?.members[id]}</span>${
-      node.isGone ? html` <${Tag} kind="gone">unreachable<//>` : null}</th>
-    ${cells.map((cell, index) => html`<td class=${index < 2 ? null : "wide"} data-name=${COLUMNS[index + 1]}>${cell}</td>`)}
+      node.isGone ? html` <${Tag} kind="gone">unreachable<//>` : null}<${LastSeen} node=${node} /></th>
+    ${cells.map((cell, index) => html`<td class="${index < 2 ? "" : "wide"} ${node.isGone ? "old" : ""}"
+      data-name=${COLUMNS[index + 1]}>${cell}</td>`)}
   </tr>`;
 }
 

@@ -1,11 +1,14 @@
 // Small components and hooks that several views use.
 
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact/standalone.module.js";
-import { duration } from "./format.js";
+import { duration, timeOfDay } from "./format.js";
 import { visible } from "./names.js";
 import { explain, isOutage } from "./problems.js";
 import { to } from "./route.js";
 import { TITLES } from "./site.js";
+
+/** A polled response counts as old if the next one is this late. */
+const LATE_MS = 4000;
 
 /** Renders the component again whenever the site changes. */
 export function useSite(site) {
@@ -16,9 +19,10 @@ export function useSite(site) {
 /**
  * Polls an operation every `every` milliseconds, and returns `{answer, problem, again}`. The last response is kept
  * until a new one arrives. With `isKept`, it is also kept when the request changes, so the focused element stays;
- * `isOld` is then true. If `operation` is null, no request is sent.
+ * `isOld` is then true. If `operation` is null, no request is sent. The page shows a notice while the response
+ * is outdated. With `isOptional`, the response is dropped instead when a request fails.
  */
-export function useAnswer(site, operation, body, { every = 2000, node, group, isKept } = {}) {
+export function useAnswer(site, operation, body, { every = 2000, node, group, isKept, isOptional } = {}) {
   const [found, setFound] = useState({ answer: null, problem: null });
   const asked = JSON.stringify([operation, body, node]);
   const [round, setRound] = useState(0);
@@ -32,10 +36,10 @@ export function useAnswer(site, operation, body, { every = 2000, node, group, is
         isFirst = false;
         try {
           const answer = await site.ask(operation, body, { node, group });
-          if (!isOver) setFound({ answer, problem: null, asked, at: performance.now() });
+          if (!isOver) setFound({ answer, problem: null, asked, at: performance.now(), answeredAt: Date.now() });
         } catch (problem) {
           problem.isPolled = every > 0;
-          if (!isOver) setFound((before) => ({ ...(before.asked === asked ? before : { answer: null }), problem, asked }));
+          if (!isOver) setFound((before) => ({ ...(before.asked === asked && !isOptional ? before : { answer: null }), problem, asked }));
         }
       }
       if (!isOver && every) timer = setTimeout(ask, every);
@@ -47,6 +51,12 @@ export function useAnswer(site, operation, body, { every = 2000, node, group, is
     };
   }, [site, asked, round, site.isFrozen]);
   const isOurs = found.asked === asked;
+  useEffect(() => {
+    if (!isOurs || !found.answer || isOptional || !(every || found.problem)) return undefined;
+    const poll = { answeredAt: found.answeredAt, dueAt: found.problem ? 0 : found.answeredAt + every + LATE_MS };
+    site.polls.add(poll);
+    return () => site.polls.delete(poll);
+  }, [site, found, isOurs]);
   return {
     answer: isOurs || isKept ? found.answer : null,
     problem: isOurs ? found.problem : null,
@@ -100,6 +110,11 @@ export function Unreached({ site }) {
   return site.unreached.map((group) => html`<p class="problem" role="alert" key=${group}>
     ${TITLES[group]}: none of the known nodes responds. If they were all replaced, restart ${
       site.greeting.node} with the current <code>MUFAKAT_SITE_NODES</code>.</p>`);
+}
+
+/** Says how old the values of an unreachable node are. Give these values the class `old`. */
+export function LastSeen({ node }) {
+  return node.isGone && node.status ? html`<div class="last-seen">last seen ${timeOfDay(node.statusAt)}</div>` : null;
 }
 
 /** Shows a text and renders its `backticked` parts as code. */

@@ -79,6 +79,13 @@ export class Site {
     this.problem = null;
     this.needsToken = false;
     this.isFrozen = false;
+    /** The polled responses on the screen, as `{answeredAt, dueAt}`. A response counts as old from `dueAt` on. */
+    this.polls = new Set();
+  }
+
+  freeze(isFrozen) {
+    this.isFrozen = isFrozen;
+    this.#changed();
   }
 
   start() {
