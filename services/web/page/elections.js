@@ -65,7 +65,7 @@ export function Elections({ site, elections, asked }) {
     <div class="title"><h2 id="elections" tabindex="-1">Elections</h2><p>as the nodes report them</p></div>
     ${found.length ? html`
       <${Picture} election=${chosen} nodes=${site.of(chosen.group).map(({ id }) => id)} />
-      <div class="scroll low" tabindex="0" role="group" aria-label="The last elections"><table>
+      <div class="scroll low" tabindex="0" role="group" aria-label="The last elections"><table class="elections">
         <thead><tr><th scope="col">When</th><th scope="col">Group</th><th scope="col">Term</th><th scope="col">Leader</th>
           <th scope="col" class="number">Without a leader</th></tr></thead>
         <tbody>${found.map((each) => html`<tr key=${each.id} class=${each === chosen ? "chosen" : null}>
