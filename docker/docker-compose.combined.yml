@@ -9,6 +9,8 @@
 
 x-node: &node
   image: ${MUFAKAT_IMAGE:-mufakat:local}
+  # node1 builds or pulls the image for all nodes. Compose would otherwise try to pull it before it is built.
+  pull_policy: never
   restart: "no"
   stop_grace_period: 20s
   # A node writes only to its volume and needs no kernel capabilities.
@@ -41,6 +43,8 @@ x-environment: &environment
   MUFAKAT_REDIS_SITE: "node1=127.0.0.1:${MUFAKAT_REDIS_PORT_NODE1:-6380},\
     node2=127.0.0.1:${MUFAKAT_REDIS_PORT_NODE2:-6381},\
     node3=127.0.0.1:${MUFAKAT_REDIS_PORT_NODE3:-6382}"
+  # For `mufakat` commands in a container: this sets the syntax of their advice, and MUFAKAT_NODES their node.
+  _MUFAKAT_CALLER: ${_MUFAKAT_CALLER:-docker compose -f docker-compose.combined.yml}
   # These settings are passed through from the environment. If one is not set, the node uses its default.
   MUFAKAT_HEARTBEAT_MS:
   MUFAKAT_ELECTION_TIMEOUT_MIN_MS:
@@ -87,6 +91,7 @@ x-all-groups: &all-groups
 services:
   node1:
     <<: *node
+    pull_policy: if_not_present
     # Only this service builds the shared image, because parallel builds of the same image name conflict.
     build:
       context: ..
@@ -100,6 +105,7 @@ services:
       <<: *all-groups
       MUFAKAT_NODE_ID: node1
       MUFAKAT_CLIENT_PORT: 8001
+      MUFAKAT_NODES: 127.0.0.1:8001
     ports:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE1:-8001}:8001"
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_NODE1:-6380}:6380"
@@ -113,6 +119,7 @@ services:
       <<: *all-groups
       MUFAKAT_NODE_ID: node2
       MUFAKAT_CLIENT_PORT: 8002
+      MUFAKAT_NODES: 127.0.0.1:8002
     ports:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE2:-8002}:8002"
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_NODE2:-6381}:6380"
@@ -126,6 +133,7 @@ services:
       <<: *all-groups
       MUFAKAT_NODE_ID: node3
       MUFAKAT_CLIENT_PORT: 8003
+      MUFAKAT_NODES: 127.0.0.1:8003
     ports:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE3:-8003}:8003"
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_NODE3:-6382}:6380"

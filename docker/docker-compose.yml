@@ -9,6 +9,8 @@
 
 x-node: &node
   image: ${MUFAKAT_IMAGE:-mufakat:local}
+  # node1 builds or pulls the image for all nodes. Compose would otherwise try to pull it before it is built.
+  pull_policy: never
   restart: "no"
   stop_grace_period: 20s
   # A node writes only to its volume and needs no kernel capabilities.
@@ -45,6 +47,8 @@ x-environment: &environment
   MUFAKAT_REDIS_SITE: "cache1=127.0.0.1:${MUFAKAT_REDIS_PORT_CACHE1:-6380},\
     cache2=127.0.0.1:${MUFAKAT_REDIS_PORT_CACHE2:-6381},\
     cache3=127.0.0.1:${MUFAKAT_REDIS_PORT_CACHE3:-6382}"
+  # For `mufakat` commands in a container: this sets the syntax of their advice, and MUFAKAT_NODES their node.
+  _MUFAKAT_CALLER: ${_MUFAKAT_CALLER:-docker compose}
   # These settings are passed through from the environment. If one is not set, the node uses its default.
   MUFAKAT_HEARTBEAT_MS:
   MUFAKAT_ELECTION_TIMEOUT_MIN_MS:
@@ -101,6 +105,7 @@ x-cache: &cache
 services:
   node1:
     <<: *node
+    pull_policy: if_not_present
     # Only this service builds the shared image, because parallel builds of the same image name conflict.
     build:
       context: ..
@@ -114,6 +119,7 @@ services:
       <<: *lock
       MUFAKAT_NODE_ID: node1
       MUFAKAT_CLIENT_PORT: 8000
+      MUFAKAT_NODES: 127.0.0.1:8000
     ports:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE1:-8000}:8000"
     volumes:
@@ -126,6 +132,7 @@ services:
       <<: *lock
       MUFAKAT_NODE_ID: node2
       MUFAKAT_CLIENT_PORT: 8001
+      MUFAKAT_NODES: 127.0.0.1:8001
     ports:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE2:-8001}:8001"
     volumes:
@@ -138,6 +145,7 @@ services:
       <<: *lock
       MUFAKAT_NODE_ID: node3
       MUFAKAT_CLIENT_PORT: 8002
+      MUFAKAT_NODES: 127.0.0.1:8002
     ports:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_NODE3:-8002}:8002"
     volumes:
@@ -150,6 +158,7 @@ services:
       <<: *queue
       MUFAKAT_NODE_ID: queue1
       MUFAKAT_CLIENT_PORT: 8100
+      MUFAKAT_NODES: 127.0.0.1:8100
     ports:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_QUEUE1:-8100}:8100"
     volumes:
@@ -162,6 +171,7 @@ services:
       <<: *queue
       MUFAKAT_NODE_ID: queue2
       MUFAKAT_CLIENT_PORT: 8101
+      MUFAKAT_NODES: 127.0.0.1:8101
     ports:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_QUEUE2:-8101}:8101"
     volumes:
@@ -174,6 +184,7 @@ services:
       <<: *queue
       MUFAKAT_NODE_ID: queue3
       MUFAKAT_CLIENT_PORT: 8102
+      MUFAKAT_NODES: 127.0.0.1:8102
     ports:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_QUEUE3:-8102}:8102"
     volumes:
@@ -186,6 +197,7 @@ services:
       <<: *cache
       MUFAKAT_NODE_ID: cache1
       MUFAKAT_CLIENT_PORT: 8200
+      MUFAKAT_NODES: 127.0.0.1:8200
     ports:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_CACHE1:-8200}:8200"
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_CACHE1:-6380}:6380"
@@ -199,6 +211,7 @@ services:
       <<: *cache
       MUFAKAT_NODE_ID: cache2
       MUFAKAT_CLIENT_PORT: 8201
+      MUFAKAT_NODES: 127.0.0.1:8201
     ports:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_CACHE2:-8201}:8201"
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_CACHE2:-6381}:6380"
@@ -212,6 +225,7 @@ services:
       <<: *cache
       MUFAKAT_NODE_ID: cache3
       MUFAKAT_CLIENT_PORT: 8202
+      MUFAKAT_NODES: 127.0.0.1:8202
     ports:
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_PORT_CACHE3:-8202}:8202"
       - "${MUFAKAT_PUBLISH:-127.0.0.1}:${MUFAKAT_REDIS_PORT_CACHE3:-6382}:6380"

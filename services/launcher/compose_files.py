@@ -31,6 +31,7 @@ SERVICE = """
       MUFAKAT_CLUSTER: {cluster}
       MUFAKAT_JOIN: "true"
       MUFAKAT_CLIENT_PORT: {port}
+      MUFAKAT_NODES: 127.0.0.1:{port}
     ports:
       - "${{MUFAKAT_PUBLISH:-127.0.0.1}}:${{{published}}}:{port}"
 {redis}    volumes:

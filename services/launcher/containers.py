@@ -12,6 +12,7 @@ from collections.abc import Generator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
+from mufakat_cli.advice import CALLER_VARIABLE
 from mufakat_cli.version import VARIABLE as VERSION_VARIABLE
 from mufakat_server.common.config import AUDIT_NAME, REDIS_PORT_VARIABLE_PREFIX
 from mufakat_server.raft.storage.cluster import CLUSTER_NAME
@@ -121,6 +122,8 @@ class DockerBackend(Backend):
             # Compose always publishes the Redis port. If Redis is disabled, we pass 0 and Docker picks a free port.
             **{variable: str(port) for variable, port in redis_ports.items()},
             CONTAINER_REDIS_VARIABLE: str(REDIS_PORT if any(redis_ports.values()) else 0),
+            # Commands in these containers must not advise plain Compose, which lacks this cluster's settings.
+            CALLER_VARIABLE: "mufakat",
             ID_VARIABLE: self.cluster.id,
             "MUFAKAT_PUBLISH": self.publish,
             SECRET_VARIABLE: self._home.cluster_secret(self._environ),

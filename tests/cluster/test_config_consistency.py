@@ -4,6 +4,7 @@ import re
 from dataclasses import replace
 
 import pytest
+import yaml
 
 from mufakat_server.common.config import SETTINGS
 from mufakat_server.services.cli.main import main
@@ -48,6 +49,7 @@ def test_compose_file_has_the_nodes_of_its_topology(topology, text):
         port, service = node.client_port, services[node.id]
         assert f"MUFAKAT_NODE_ID: {node.id}\n" in service
         assert f"MUFAKAT_CLIENT_PORT: {port}\n" in service
+        assert f"MUFAKAT_NODES: 127.0.0.1:{port}\n" in service
         published = f'"${{MUFAKAT_PUBLISH:-127.0.0.1}}:${{MUFAKAT_PORT_{node.id.upper()}:-{port}}}:{port}"'
         assert published in service
         cluster = ",".join(f"{other.id}={other.id}:{other.client_port}" for other in topology.companions(node))
@@ -67,6 +69,16 @@ def test_compose_file_publishes_the_redis_ports(topology, text):
 
     site = redis_site(cluster, lambda node, port: f"127.0.0.1:${{MUFAKAT_REDIS_PORT_{node.id.upper()}:-{port}}}")
     assert quoted(text, "MUFAKAT_REDIS_SITE") == site
+
+
+@pytest.mark.parametrize("path", sorted((ROOT / "docker").glob("*compose*.yml")), ids=lambda path: path.name)
+def test_only_the_service_that_builds_the_image_may_pull_it(path):
+    """The other services would print pull errors before the first build. One must pull a given MUFAKAT_IMAGE."""
+    services = yaml.safe_load(path.read_text())["services"]
+    nodes = {name: service for name, service in services.items() if "mufakat:local" in service.get("image", "")}
+
+    (builder,) = (name for name, service in nodes.items() if "build" in service)
+    assert [builder] == [name for name, service in nodes.items() if service.get("pull_policy") != "never"]
 
 
 @compose_files

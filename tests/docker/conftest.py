@@ -16,6 +16,12 @@ from tests.cluster.tools import NODES, Cluster, free_port_offset
 #: The Compose project name. It separates the tests' containers and volumes from those of a real cluster.
 PROJECT = "mufakat-test"
 
+#: Compose must use the same engine as the `docker` commands of the tests, so it gets DOCKER_HOST and the like.
+ENVIRON = {
+    **{name: value for name, value in os.environ.items() if name == "PATH" or name.startswith("DOCKER_")},
+    "COMPOSE_PROJECT_NAME": PROJECT,
+}
+
 BASE_IMAGE_DEFAULT = "python:3.13-slim"
 
 #: The name of the image that the compose files build.
@@ -45,7 +51,7 @@ def base_image() -> str:
 @pytest.fixture(scope="session")
 def built_image(tmp_path_factory: pytest.TempPathFactory, base_image: str) -> str:
     """Builds the image once for all clusters, as `mufakat up` does, and returns its name."""
-    environ = {"PATH": os.environ["PATH"], "COMPOSE_PROJECT_NAME": PROJECT, "MUFAKAT_BASE_IMAGE": base_image}
+    environ = {**ENVIRON, "MUFAKAT_BASE_IMAGE": base_image}
     surroundings = LauncherContext(Home(tmp_path_factory.mktemp("built")), environ)
     record = Record("docker", "combined", free_port_offset("combined"))
     surroundings.backend(replace(new_cluster(), record=record)).prepare()
@@ -53,7 +59,7 @@ def built_image(tmp_path_factory: pytest.TempPathFactory, base_image: str) -> st
 
 
 def _running(folder: Path, image: str, topology: str) -> Iterator[Cluster]:
-    environ = {"PATH": os.environ["PATH"], "COMPOSE_PROJECT_NAME": PROJECT, "MUFAKAT_IMAGE": image}
+    environ = {**ENVIRON, "MUFAKAT_IMAGE": image}
     surroundings = LauncherContext(Home(folder), environ)
     request = Request(topology, "docker", free_port_offset(topology))
     try:

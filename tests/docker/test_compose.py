@@ -1,0 +1,64 @@
+"""Tests the first start with Compose alone, and the compose file that the launcher generates for a busy port."""
+
+import socket
+import subprocess
+
+import pytest
+
+from mufakat_server.common.config import REDIS_PORT_VARIABLE_PREFIX
+from mufakat_server.services.launcher.compose_files import port_variable
+from mufakat_server.services.launcher.engine import COMPOSE_FOLDER, call_docker, detect_engine
+from mufakat_server.services.launcher.home import Home
+from mufakat_server.services.launcher.lifecycle import LauncherContext, Request, down, up
+from mufakat_server.services.launcher.topology import REDIS_PORT, TOPOLOGIES
+from tests.cluster.test_redis_ports import served
+from tests.cluster.tools import call, free_port_offset, is_ready, wait_until
+from tests.docker.conftest import ENVIRON
+
+pytestmark = pytest.mark.docker
+
+#: An image name that exists only during a test, so that Compose behaves as in a new clone.
+NEW_IMAGE = "mufakat:first-start"
+
+
+@pytest.mark.parametrize(("name", "flags"), [("separated", ""), ("combined", "-f docker-compose.combined.yml ")])
+def test_first_start_pulls_nothing_and_doctor_advises_compose(base_image, name, flags):
+    offset, engine = free_port_offset(name), detect_engine()
+    topology = TOPOLOGIES[name].shifted(offset)
+    environ = {**ENVIRON, "MUFAKAT_BASE_IMAGE": base_image, "MUFAKAT_IMAGE": NEW_IMAGE}
+    environ |= {port_variable(node): str(node.client_port) for node in topology.nodes}
+    for port, node in enumerate(topology.members("cache"), REDIS_PORT + offset):
+        environ[port_variable(node, REDIS_PORT_VARIABLE_PREFIX)] = str(port)
+
+    def compose(arguments: str, exit_code: int = 0) -> str:
+        done = subprocess.run(
+            [*engine.compose, *(flags + arguments).split()],
+            cwd=COMPOSE_FOLDER, env=environ, capture_output=True, text=True, check=False,
+        )  # fmt: skip
+        assert exit_code == done.returncode, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    try:
+        assert "Pulling" not in compose("up --build --detach")
+        wait_until(lambda: all(is_ready(node.client_port) for node in topology.nodes), timeout_seconds=90)
+        compose("kill node2")
+        assert f"`docker compose {flags}start node2`" in compose("exec -T node1 mufakat doctor", exit_code=1)
+    finally:
+        compose("--profile monitoring down --volumes")
+        call_docker("image", "rm", "--force", "--no-prune", NEW_IMAGE)
+
+
+def test_only_the_container_with_the_busy_redis_port_turns_it_off(tmp_path, built_image):
+    offset = free_port_offset("combined")
+    first = REDIS_PORT + offset
+    environ = {**ENVIRON, "MUFAKAT_IMAGE": built_image}
+    context = LauncherContext(Home(tmp_path), environ)
+
+    try:
+        with socket.create_server(("127.0.0.1", first + 1)):
+            up(context, Request("combined", "docker", offset))
+
+        assert [f"127.0.0.1:{first}", None, f"127.0.0.1:{first + 2}"] == served(context)
+        assert f"port {first + 1} was in use" in call(8002 + offset, "/status")[1]["redis_problem"]
+    finally:
+        down(context, wipe=True)
