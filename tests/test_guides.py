@@ -1,7 +1,6 @@
 """Tests the examples in the user guides that need no cluster: curl calls, SQL statements and error messages.
 
-tests/cluster/test_doc_examples.py runs the shell examples, and tests/simulation/test_powershell_docs.py runs the
-PowerShell examples.
+tests/cluster/test_doc_examples.py runs the shell examples, and tests/powershell/ runs the PowerShell examples.
 """
 
 import ast

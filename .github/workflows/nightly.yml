@@ -22,6 +22,8 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
+      - name: Check that the runner has PowerShell, without which tests/powershell would be skipped
+        run: sudo env "PATH=$PATH" pwsh -Version
       # Network namespaces and mounts need root. `-rfEs` makes pytest list each skipped test with its reason.
       - run: sudo env "PATH=$PATH" PYTEST_ADDOPTS=-rfEs make test-nightly
 

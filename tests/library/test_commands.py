@@ -31,8 +31,6 @@ from mufakat_cli.wait_graph import WaitGraph
 from tests.helpers import code_blocks
 from tests.library.adapters import BIN, MUFAKAT
 from tests.library.scripted import ReceivedRequest, ScriptedResponse, granted, scripted
-from tests.powershell.session import Session
-from tests.powershell.web import EDITIONS, Response
 
 PAGE = (Path(__file__).parents[2] / "docs" / "command-for-data.md").read_text("utf-8")
 
@@ -692,24 +690,3 @@ def test_cron_job_on_several_hosts_runs_once(node):
     runs = [shell(node, command) for _ in range(2)]
 
     assert [(0, "sent\n"), (0, "")] == [(run.returncode, run.stdout + run.stderr) for run in runs]
-
-
-@pytest.mark.parametrize("edition", EDITIONS, ids=lambda edition: edition.name)
-def test_windows_examples_in_the_docs_print_the_documented_output(cli, edition):
-    """Simulates how both PowerShell editions pass text to a program."""
-    script = "".join(code_blocks("command-for-data.md", "powershell"))
-
-    def call(words: list[str], given: bytes) -> bytes:
-        if words[0] == r"env\Scripts\mufakat":
-            assert "MUFAKAT_NODES" in session.environ
-            return cli(*words[1:], stdin=given).stdout_bytes
-        assert words in (["py", "-m", "venv", "env"], [r"env\Scripts\pip", "install", r".\clients\python"])
-        return b""
-
-    session = Session(edition, ask=lambda _: Response(404, ""), run=call)
-
-    assert re.findall("# -> (.+)$", script, re.MULTILINE) == session.type(script)[-1:]
-    # The docs warn that Windows PowerShell strips the quotes. The command rejects the damaged value.
-    session.type(r"""env\Scripts\mufakat cache put user:44 '{"a": 1}'""")
-    (told,) = session.type(r"env\Scripts\mufakat cache get user:44")
-    assert ('{"name": "Zoë"}' if edition.is_windows else '{"a": 1}') == told
