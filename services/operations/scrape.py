@@ -6,6 +6,7 @@ Scrapes are encoded one at a time. A scrape waits only for other scrapes.
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import asdict
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 from msgspec import Meta, Struct
@@ -17,6 +18,7 @@ from mufakat_server.common.metrics import RPC_OPERATIONS, Metrics, Sample, Scrap
 from mufakat_server.common.names import Name, check_name
 from mufakat_server.raft.core.types import NO_NODE, NodeId
 from mufakat_server.raft.observers import Observers
+from mufakat_server.raft.startup_read import CURRENT_TOPIC
 from mufakat_server.raft.yielding import in_slices
 from mufakat_server.services.api.answers import Answer
 from mufakat_server.services.api.call import Call
@@ -145,7 +147,7 @@ def watch_host(context: NodeContext) -> None:
 def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:
     """Exports the size of each group's idempotency table, which stores responses for requests that may be retried."""
 
-    def watch(family: GaugeFamily | CounterFamily, value: Callable[[IdempotencyTable], float]) -> None:
+    def watch(family: GaugeFamily, value: Callable[[IdempotencyTable], float]) -> None:
         def read() -> Iterable[Row]:
             return [((group,), value(machine_of(node).idempotency)) for group, node in nodes.items()]
 
@@ -153,7 +155,18 @@ def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None
 
     watch(metrics.mufakat_idempotency_bytes, lambda table: table.bytes + table.archive.bytes)
     watch(metrics.mufakat_idempotency_keys, lambda table: len(table) + len(table.archive))
-    watch(metrics.mufakat_idempotency_forgotten_early_total, lambda table: table.forgotten_early)
+
+    # A restarted node forgets the same keys again while it replays its log. They must not count as new losses.
+    def forgotten() -> Iterable[Row]:
+        for group, node in nodes.items():
+            yield (group,), machine_of(node).idempotency.forgotten_early if node.is_current else 0
+
+    def start_counting(node: "RaftNode", event: None) -> None:
+        machine_of(node).idempotency.forgotten_early = 0
+
+    metrics.mufakat_idempotency_forgotten_early_total.watch(forgotten)
+    for node in nodes.values():
+        node.subscribe(CURRENT_TOPIC, partial(start_counting, node))
 
 
 def link_observers(metrics: Metrics) -> Observers:
