@@ -53,9 +53,13 @@ groups:
           description: Other nodes can. This node refuses its clients.
           runbook_url: docs/monitoring.md#mufakatnodewithoutleader
 
-      # A rolling restart of five nodes changes the leader at most five times.
+      # A rolling restart of five nodes changes the leader at most five times. The counter also rises if a node finds
+      # the same leader again, but the term does not.
       - alert: MufakatLeaderChanges
-        expr: max by (cluster, group) (increase(raft_leader_changes_total[15m])) >= 6
+        expr: |
+          max by (cluster, group) (
+            increase(raft_leader_changes_total[15m]) and raft_term - min_over_time(raft_term[15m]) >= 6
+          ) >= 6
         labels: {severity: warning}
         annotations:
           summary: The group {{ $labels.group }} changes its leader often
@@ -170,12 +174,12 @@ groups:
           runbook_url: docs/monitoring.md#mufakatrequestsfail
 
       - alert: MufakatConnectionsRefused
-        expr: increase(http_refused_total{listener="clients", reason="too_many_connections"}[5m]) > 0
+        expr: increase(http_refused_total{listener=~"clients|redis", reason="too_many_connections"}[5m]) > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} refuses connections"
-          description: It has reached its connection limit.
+          description: Its listener for {{ $labels.listener }} has reached the connection limit.
           runbook_url: docs/monitoring.md#mufakatconnectionsrefused
 
       - alert: MufakatCertificateEnds
@@ -230,11 +234,15 @@ groups:
           description: Prometheus has found new dead letters in the last 15 minutes.
           runbook_url: docs/monitoring.md#mufakatdeadletters
 
+      # The counter of a queue appears with its first delivery, which `increase` therefore misses.
       - alert: MufakatQueueWithoutConsumers
         expr: |
           max by (cluster, queue) (mufakat_queue_oldest_seconds) > 600
             unless sum by (cluster, queue) (mufakat_queue_consumers) > 0
             unless sum by (cluster, queue) (increase(mufakat_queue_delivered_total[10m])) > 0
+            unless sum by (cluster, queue) (
+              mufakat_queue_delivered_total unless mufakat_queue_delivered_total offset 10m
+            ) > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -28,7 +28,7 @@ from mufakat_server.raft.storage.errors import DataDirectoryInUse
 from mufakat_server.raft.storage.files import Files
 from mufakat_server.services.simulation.inodes import Directory, Inode, Node, PowerLoss
 
-#: The capacity that the disk reports. Usage is not tracked; a test sets `is_full`.
+#: The capacity that the disk reports. Usage is not tracked; a test sets `is_full` or `free_bytes`.
 CAPACITY_BYTES = 1 << 30
 #: Interval at which a blocked operation checks whether the disk still hangs.
 HANG_STEP_SECONDS = 0.05
@@ -64,6 +64,8 @@ class Disk:
         self.bytes_per_s = 0
         #: If True, a file can only use the space that it has already written or preallocated.
         self.is_full = False
+        #: The free space that the disk reports unless it is full.
+        self.free_bytes = CAPACITY_BYTES
         #: Incremented when a process dies. Handles with an older value are invalid.
         self.generation = 0
         #: True if the disk hangs or the next sync will fail. While it is False, operations skip these two checks.
@@ -91,6 +93,7 @@ class Disk:
         """Removes all faults."""
         self.is_full = self._hangs = self._sync_fails = self.is_troubled = False
         self.delay_s, self.bytes_per_s = (0.0, 0.0), 0
+        self.free_bytes = CAPACITY_BYTES
 
     def wipe(self) -> None:
         """Replaces the disk with an empty one and invalidates all open files."""
@@ -107,7 +110,7 @@ class Disk:
 
     def space(self) -> DiskSpace:
         """Returns the free and the total space. Never blocks, even if the disk hangs."""
-        return DiskSpace(0 if self.is_full else CAPACITY_BYTES, CAPACITY_BYTES)
+        return DiskSpace(0 if self.is_full else self.free_bytes, CAPACITY_BYTES)
 
     def process_died(self) -> None:
         """Releases the locks of the process and invalidates its open files. Its writes stay readable."""

@@ -2,8 +2,6 @@
 
 import re
 import shutil
-import subprocess
-from pathlib import Path
 
 import pytest
 
@@ -13,6 +11,7 @@ from docker.monitoring.server import FOLDER, write_settings
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.services.launcher.topology import TOPOLOGIES
 from tests.helpers import code_blocks
+from tests.monitoring.recording import promtool
 
 ROOT = FOLDER.parents[1]
 ALERTS = (FOLDER / "alerts.yml").read_text("utf-8")
@@ -26,15 +25,9 @@ needs_promtool = pytest.mark.skipif(
 )
 
 
-def promtool(*arguments: str | Path) -> None:
-    done = subprocess.run(["promtool", *arguments], capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
 @needs_promtool
 @pytest.mark.long
-def test_each_alert_fires_when_it_should_and_at_no_other_time():
-    """`alerts_test.yml` has a scenario for each alert."""
+def test_rules_handle_the_borderline_cases():
     promtool("test", "rules", FOLDER / "alerts_test.yml")
 
 
@@ -60,10 +53,10 @@ def test_prometheus_can_read_the_examples_in_the_docs(place, tmp_path):
     promtool("check", "config", "--syntax-only", tmp_path / "shown.yml")
 
 
-def test_each_alert_has_a_test_in_which_it_fires():
-    expected = re.findall(r'alertname="(\w+)"[^\n]*value: 1', (FOLDER / "alerts_test.yml").read_text("utf-8"))
+def test_each_alert_has_a_scenario_in_which_real_metrics_fire_it():
+    scenarios = "".join(path.read_text("utf-8") for path in ROOT.glob("tests/monitoring/test_alerts_of_*.py"))
 
-    assert set(NAMES) == set(expected)
+    assert set(NAMES) == {f"Mufakat{name}" for name in re.findall(r'\balert\("(\w+)"', scenarios)}
 
 
 def test_each_alert_has_a_description_and_a_runbook_section():

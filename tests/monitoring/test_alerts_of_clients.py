@@ -1,0 +1,194 @@
+"""Runs clients that fail or misbehave, and checks which alerts the real metrics fire."""
+
+import asyncio
+from contextlib import ExitStack
+from functools import partial
+
+import pytest
+
+from mufakat_server.services.simulation.skipping import Skipping
+from mufakat_server.services.simulation.world import CLIENT_PORT, mufakat_world
+from tests.monitoring.actions import WITH_REDIS, call, post, redis, repeating, restart, sqs
+from tests.monitoring.recording import alert, recorded, recording_of
+from tests.simulation.plan import REDIS_PORT
+
+pytestmark = pytest.mark.nightly
+
+MAIL_URL = "http://n1/000000000000/mail"
+#: Requests of each protocol, by group and operation.
+REQUESTS = {
+    ("lock", "lock.acquire"): lambda world: post(world, "n1", "/lock/acquire", key="A", client_id="a"),
+    ("cache", "redis.get"): lambda world: redis(world, "n1", "GET", "k"),
+    ("cache", "redis.set"): lambda world: redis(world, "n1", "SET", "k", "v"),
+    ("queue", "sqs.SendMessage"): lambda world: sqs(world, "n1", "SendMessage", QueueUrl=MAIL_URL, MessageBody="a"),
+}
+
+
+def reject_a_message(world, queue):
+    call(world, "/queue/push", queue=queue, payload=1)
+    call(world, "/queue/reject", msg_id=call(world, "/queue/deq", queue=queue)["msg_id"])
+
+
+def test_traffic_and_a_rolling_restart_fire_nothing():
+    rounds = []
+
+    async def work(node):
+        # Two of the three clients find the lock taken. Like an invalid request, that is no failure of the cluster.
+        await post(world, node, "/lock/acquire", key="A", client_id=node, ttl=5)
+        await post(world, node, "/lock/acquire", key="")
+        await redis(world, node, "SET", "k", "v")
+        await redis(world, node, "INCR", "k")
+        await sqs(world, node, "SendMessage", QueueUrl=MAIL_URL, MessageBody="hello")
+        message = await post(world, node, "/queue/deq", queue="mail")
+        if message["ok"]:
+            await post(world, node, "/queue/ack", msg_id=message["msg_id"])
+            rounds.append(node)
+
+    with recorded("lock", "queue", "cache", **WITH_REDIS) as (world, alerts), ExitStack() as clients:
+        world.run(sqs(world, "n1", "CreateQueue", QueueName="mail"))
+        for name in world.nodes:
+            clients.enter_context(repeating(world, partial(work, name), 5))
+        alerts.after(1)
+        for node in world.nodes.values():
+            restart(world, node)
+        alerts.after(16)
+
+    assert all(rounds.count(name) > 200 for name in world.nodes)
+
+
+@pytest.mark.parametrize("pause_seconds", [0.5, 20], ids=["busy", "slow"])
+@pytest.mark.parametrize(("group", "operation"), REQUESTS)
+def test_only_client_fails_because_the_majority_is_lost(group, operation, pause_seconds):
+    outage = alert("NoLeader", group=group), alert("NodeDown", instance="n2"), alert("NodeDown", instance="n3")
+    with recorded(group, **WITH_REDIS) as (world, alerts):
+        if group == "queue":
+            world.run(sqs(world, "n1", "CreateQueue", QueueName="mail"))
+        with repeating(world, partial(REQUESTS[group, operation], world), pause_seconds):
+            alerts.after(1)
+            world.nodes["n2"].kill()
+            world.nodes["n3"].kill()
+            alerts.after(4.5, *outage)
+            alerts.after(4, *outage, alert("RequestsFail", operation=operation))
+
+            world.heal()
+            alerts.after(4)
+
+
+@pytest.mark.parametrize(("listener", "port"), [("clients", CLIENT_PORT), ("redis", REDIS_PORT)])
+def test_client_opens_too_many_connections(listener, port):
+    async def connect():
+        connections = [await asyncio.open_connection(world.nodes["n1"].host.address, port) for _ in range(30)]
+        await asyncio.sleep(1)
+        for _, writer in connections:
+            writer.close()
+
+    refused = alert("ConnectionsRefused", instance="n1", listener=listener, reason="too_many_connections")
+    with recorded("cache", nodes=1, MUFAKAT_CONNECTIONS_MAX="20", **WITH_REDIS) as (world, alerts):
+        with repeating(world, connect, 20):
+            alerts.after(4)
+            alerts.after(3, refused)
+        alerts.after(6)
+
+
+def test_only_limits_that_reject_data_are_reported():
+    with recorded("lock", "queue", "cache") as (world, alerts):
+        Skipping(world)
+        call(world, "/admin/limits", group="lock", limits={"holds_max": 20, "idempotency_keys_max": 10})
+        call(world, "/admin/limits", group="queue", limits={"queues_max": 25})
+        call(world, "/admin/limits", group="cache", limits={"lines_max": 10})
+        for name in map(str, range(19)):
+            call(world, "/lock/acquire", headers={"Idempotency-Key": name}, key=name, client_id="a", ttl=3600)
+            call(world, "/queue/config", queue=name, visibility=5)
+            call(world, "/cache/put", key=name, val=1)
+        alerts.after(14)
+        alerts.after(2, alert("LimitNear", group="lock", limit="holds_max"))
+
+        call(world, "/lock/release", key="0", client_id="a")
+        alerts.after(1)
+
+
+def test_forgotten_idempotency_keys_are_not_reported_again_when_nodes_replay_their_logs():
+    with recorded("lock", MUFAKAT_SNAPSHOT_ENTRIES="100") as (world, alerts):
+        Skipping(world)
+        call(world, "/admin/limits", limits={"idempotency_keys_max": 10, "idempotency_archive_bytes_max": 1000})
+        for name in map(str, range(180)):
+            call(world, "/lock/acquire", headers={"Idempotency-Key": name}, key=name, client_id="a")
+        alerts.after(1, alert("KeysForgotten", group="lock"))
+        alerts.after(15)
+
+        for node in world.nodes.values():
+            restart(world, node)
+        alerts.after(1)
+
+
+def test_dead_letter_is_not_reported_again_after_a_restart_or_a_purge():
+    with recorded("queue") as (world, alerts):
+        Skipping(world)
+        call(world, "/queue/config", queue="mail", visibility=5)
+        alerts.after(1)
+        reject_a_message(world, "mail")
+        alerts.after(1, alert("DeadLetters", queue="mail"))
+        alerts.after(16)
+
+        for node in world.nodes.values():
+            restart(world, node)
+        call(world, "/queue/purge", queue="mail")
+        alerts.after(1)
+
+
+def test_queue_has_a_dead_letter_before_its_first_scrape():
+    with mufakat_world(groups=("queue",)) as world:
+        Skipping(world)
+        reject_a_message(world, "older")
+        with recording_of(world) as alerts:
+            alerts.after(1.1, alert("DeadLetters", queue="older"))
+            alerts.after(15)
+
+            reject_a_message(world, "newer")
+            alerts.after(1, alert("DeadLetters", queue="newer"))
+            alerts.after(15)
+
+
+@pytest.mark.parametrize("is_consumed", [False, True])
+def test_message_moves_to_a_dead_letter_queue(is_consumed):
+    with recorded("queue") as (world, alerts):
+        Skipping(world)
+        call(world, "/queue/config", queue="failed", visibility=5)
+        call(world, "/queue/config", queue="mail", dead_letter_queue="failed")
+        alerts.after(1)
+        reject_a_message(world, "mail")
+        if is_consumed:
+            call(world, "/queue/ack", msg_id=call(world, "/queue/deq", queue="failed", wait=5)["msg_id"])
+        alerts.after(1, alert("DeadLetters", queue="mail"))
+
+
+def test_queue_has_no_consumer_while_others_are_slow_or_paused():
+    """The delivery counter of the slow queue first appears with the value 1."""
+    with recorded("queue") as (world, alerts):
+        Skipping(world)
+        for queue in ("mail", "slow", "paused") * 5:
+            call(world, "/queue/push", queue=queue, payload=1)
+        call(world, "/queue/config", queue="paused", paused=True)
+        with repeating(world, lambda: post(world, "n2", "/queue/deq", queue="paused", wait=100), 0):
+            alerts.after(8)
+            with repeating(world, lambda: post(world, "n3", "/queue/deq", queue="slow"), 9 * 60):
+                alerts.after(6)
+                alerts.after(20, alert("QueueWithoutConsumers", queue="mail"))
+
+                call(world, "/queue/deq", queue="mail")
+                alerts.after(1)
+
+
+def test_two_clients_wait_for_each_other():
+    with recorded("lock") as (world, alerts):
+        Skipping(world)
+        for name in "ab":
+            call(world, "/lock/acquire", key=name, client_id=name, ttl=3600)
+        with repeating(world, lambda: post(world, "n2", "/lock/acquire", key="b", client_id="a", wait=100), 0):
+            alerts.after(1)
+            world.run(post(world, "n3", "/lock/acquire", key="a", client_id="b", wait=5))
+        alerts.after(1, alert("Deadlocks"))
+        alerts.after(15)
+
+        restart(world, world.nodes["n3"])
+        alerts.after(1)
