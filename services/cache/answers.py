@@ -155,6 +155,40 @@ class Listed(Answer, kw_only=True):
     next: str | None
 
 
+class Element(Struct, kw_only=True):
+    """One element of a collection. `strings` has a list's value, a member, a field and its value, or all fields and
+    values of a stream entry. Each is text or `{"$bytes": "<base64>"}`. If the element is cut, `rest` is the cursor of
+    its next part. `first_string` is the index of the string in which this part starts."""
+
+    index: int
+    id: str | UnsetType = UNSET
+    score: float | str | UnsetType = UNSET
+    strings: list[Any]
+    first_string: int
+    cursor: str
+    rest: str | None
+
+
+class Elements(Answer, kw_only=True):
+    """A page of a collection that has `length` elements. `previous` and `next` are the cursors of the adjacent pages,
+    or null at the ends."""
+
+    type: str
+    version: int
+    length: int
+    elements: list[Element]
+    previous: str | None
+    next: str | None
+    stale: bool | UnsetType = UNSET
+
+
+class NoCollection(NotDone, kw_only=True):
+    """The key does not exist, or has the type `string`."""
+
+    reason: Literal["not_found"] = "not_found"
+    stale: bool | UnsetType = UNSET
+
+
 class Ready(Struct):
     """The watch has started and reports all changes after `position`."""
 

@@ -9,6 +9,7 @@ from msgspec import Meta, Raw, Struct, field
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.names import Name, check_name
+from mufakat_server.services.cache import cursors
 from mufakat_server.services.cache.databases import ESCAPE, is_escaped
 from mufakat_server.services.cache.replicated.commands import (
     KEYS_MAX,
@@ -22,7 +23,7 @@ from mufakat_server.services.cache.replicated.machine import INTEGER_MAX, INTEGE
 from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
 from mufakat_server.services.node.context import NodeContext
 
-#: Maximum number of rows in one response of `/cache/lines`.
+#: Maximum number of rows in one response of `/cache/lines` or `/cache/elements`.
 LINES_LIMIT_MAX = 1000
 #: Maximum time that a read waits for another client to compute a missing value, in seconds.
 WAIT_S_MAX = 300
@@ -35,6 +36,10 @@ Limit = Annotated[int, Meta(ge=1, le=LINES_LIMIT_MAX)]
 Wait = Annotated[float, Meta(ge=0, le=WAIT_S_MAX)]
 LeaseTtl = Annotated[float, Meta(gt=0, le=LEASE_MS_MAX / 1000)]
 TagList = Annotated[list[Name], Meta(max_length=TAGS_PER_LINE_MAX, description=f"up to {TAGS_PER_LINE_MAX}")]
+StaleOk = Annotated[
+    bool,
+    Meta(description='respond at once from this node\'s replica; a result that may be outdated has `"stale": true`'),
+]
 
 
 class ItemBody(Struct, forbid_unknown_fields=True):
@@ -80,13 +85,7 @@ class ReadBody(Struct, forbid_unknown_fields=True):
     NOT_BOTH: ClassVar = (("stale_ok", "wait"), ("stale_ok", "lease_ttl"))
 
     key: Name
-    stale_ok: Annotated[
-        bool,
-        Meta(
-            description="respond at once from this node's replica; a result that may be outdated has "
-            '`"stale": true`'
-        ),
-    ] = False
+    stale_ok: StaleOk = False
     wait: Wait | None = None
     lease_ttl: LeaseTtl | None = None
 
@@ -120,6 +119,18 @@ class LinesQuery(Struct, forbid_unknown_fields=True):
     after: str = ""
     limit: Limit = 100
     contains: Annotated[str, Meta(description="text that the key must contain; case-sensitive")] = ""
+
+
+class ElementsQuery(Struct, forbid_unknown_fields=True):
+    key: Name
+    cursor: Annotated[
+        Annotated[str, Meta(pattern=cursors.PATTERN)] | None,
+        Meta(description="start here: `next`, `previous`, `cursor` or `rest` of an earlier response"),
+    ] = None
+    skip: Annotated[int, Meta(ge=0, le=INTEGER_MAX, description="the number of elements to skip")] = 0
+    reverse: Annotated[bool, Meta(description="read from the last element to the first")] = False
+    limit: Limit = 100
+    stale_ok: StaleOk = False
 
 
 class WatchQuery(Struct, forbid_unknown_fields=True):

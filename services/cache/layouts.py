@@ -86,13 +86,16 @@ def json_of(value: bytes | Collection, share: int = 1) -> bytes:
         return value
     if value.kind == BITMAP:
         return encode(_bytes(b"".join(value.read(0, value.count)[1])))
-    start, stop = 0, value.count
-    if value.kind == SORTED_SET:
-        start = stop // 2
-    elif value.kind == STREAM:
-        start, stop = value.find(ENTRY)[0], stop - 1
+    start, stop = span_of(value)
     page = _first(value, start, min(stop, start + SHOWN_MAX // share), SHOWN_BYTES_MAX // share)
     return encode({"$type": type_of(value), "length": stop - start, "items": _items(value.kind, *page)})
+
+
+def span_of(value: Collection) -> tuple[int, int]:
+    """Returns the positions `(start, stop)` of the elements that a user sees, without indexes and metadata."""
+    if value.kind == STREAM:
+        return value.find(ENTRY)[0], value.count - 1
+    return value.count // 2 if value.kind == SORTED_SET else 0, value.count
 
 
 def _first(value: Collection, start: int, stop: int, bytes_left: int) -> Page:
@@ -113,23 +116,31 @@ def _items(kind: str, keys: list[bytes], values: list[bytes]) -> Any:
     if kind in (SMALL_HASH, HASH):
         return _object(keys, values)
     if kind in (SET, LIST):
-        return [*map(_text, sorted(keys) if kind == SET else values)]
+        return [*map(shown_text, sorted(keys) if kind == SET else values)]
     if kind == SORTED_SET:
-        scored = [(key[1 + SCORE_BYTES :], score_of(key[1 : 1 + SCORE_BYTES])) for key in keys]
-        # JSON has no number for infinity.
-        return [{"member": _text(member), "score": str(score) if isinf(score) else score} for member, score in scored]
+        return [{"member": shown_text(key[1 + SCORE_BYTES :]), "score": shown_score(key)} for key in keys]
     return [
-        {"id": id_text(int.from_bytes(key[1:])).decode(), "fields": _object(fields[::2], fields[1::2])}
+        {"id": shown_id(key), "fields": _object(fields[::2], fields[1::2])}
         for key, fields in zip(keys, map(unpack_fields, values), strict=True)
     ]
 
 
 def _object(fields: list[bytes], values: list[bytes]) -> dict[str, Any]:
     names = [field.decode("utf-8", "backslashreplace") for field in fields]
-    return dict(zip(names, map(_text, values), strict=True))
+    return dict(zip(names, map(shown_text, values), strict=True))
 
 
-def _text(data: bytes) -> Any:
+def shown_score(key: bytes) -> float | str:
+    score = score_of(key[1 : 1 + SCORE_BYTES])
+    # JSON has no number for infinity.
+    return str(score) if isinf(score) else score
+
+
+def shown_id(key: bytes) -> str:
+    return id_text(int.from_bytes(key[1:])).decode()
+
+
+def shown_text(data: bytes) -> Any:
     try:
         return data.decode()
     except UnicodeDecodeError:

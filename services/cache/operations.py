@@ -10,7 +10,7 @@ from contextlib import aclosing
 from typing import Any, TypeVar, get_args
 
 import msgspec
-from msgspec import Raw
+from msgspec import UNSET, Raw
 from msgspec.structs import replace
 
 from mufakat_server.common.api_error import bad_request
@@ -22,6 +22,8 @@ from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import LATER, READ, WRITE
 from mufakat_server.services.api.operation import Event, Operations, get, post
 from mufakat_server.services.cache import GROUP, answers, bodies
+from mufakat_server.services.cache.elements import elements_of
+from mufakat_server.services.cache.layouts import BITMAP
 from mufakat_server.services.cache.listing import page_of, row_of
 from mufakat_server.services.cache.local.changes import Changes
 from mufakat_server.services.cache.local.coherence import Coherence
@@ -29,7 +31,7 @@ from mufakat_server.services.cache.local.filling import FillCoordinator
 from mufakat_server.services.cache.local.history import PrefixHistory
 from mufakat_server.services.cache.local.invalidations import Invalidations
 from mufakat_server.services.cache.local.lines import make_local_lines
-from mufakat_server.services.cache.reading import find, read_many, read_one
+from mufakat_server.services.cache.reading import find, read_many, read_one, read_rows
 from mufakat_server.services.cache.replicated.commands import Delete, Incr, Invalidate, Put, PutMany
 from mufakat_server.services.cache.replicated.line import Invalidated as InvalidatedLines
 from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC
@@ -206,6 +208,21 @@ async def invalidate(call: Call, body: bodies.InvalidateBody) -> answers.Invalid
 
 async def _write(call: Call, command: Any, done: type[Done]) -> Done | NotKept:
     return done_of(await write(call, command), done)
+
+
+@cache.answers("cache.elements", get("/cache/elements"), refuses=WRITE, has_head=False, example=_KEY)
+async def elements(call: Call, body: bodies.ElementsQuery) -> answers.Elements | answers.NoCollection:
+    """Read a page of a Redis hash, list, set, sorted set or stream.
+
+    A page has at most 256 KiB of data. An element is cut if it exceeds its share, which is 256 KiB divided by
+    `limit`.
+    """
+    key = bodies.key_of(call.context, body.key)
+    row = call.context.parts[Coherence].machine.line(key) if body.stale_ok else (await read_rows(call, [key]))[key]
+    stale = body.stale_ok or UNSET
+    if row is None or isinstance(row.value, bytes) or row.value.kind == BITMAP:
+        return answers.NoCollection(stale=stale)
+    return replace(elements_of(row.value, row.version, body), stale=stale)
 
 
 @cache.answers("cache.line", get("/cache/line"), refuses=READ, example=_KEY)

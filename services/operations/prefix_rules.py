@@ -76,7 +76,7 @@ _NAMES: dict[str, Read] = {
 
 #: The cache keys that an operation names.
 _KEYS: dict[str, Read] = {
-    **_rules(_key, "cache.put cache.get cache.read cache.delete cache.incr cache.line"),
+    **_rules(_key, "cache.put cache.get cache.read cache.delete cache.incr cache.line cache.elements"),
     "cache.mget": lambda body: body.keys,
     "cache.mput": lambda body: (item.key for item in body.items),
     "cache.commit": lambda body: (*(item.key for item in body.items), *body.delete, *body.if_versions),

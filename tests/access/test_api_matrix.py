@@ -86,6 +86,7 @@ REQUESTS = {
     "cache.mput": ("client", {"items": [ITEM]}),
     "cache.commit": ("client", {"items": [ITEM], "delete": ["@b"], "if_versions": {"@missing": 0}}),
     "cache.invalidate": ("client", {"tag": "@tag"}),
+    "cache.elements": ("reader", {"key": "@key"}),
     "cache.line": ("reader", {"key": "@key"}),
     "cache.lines": ("reader", {}),
     "cache.watch": ("reader", {"key": "@key"}, {"prefix": "@"}),

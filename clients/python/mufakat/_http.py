@@ -51,7 +51,7 @@ TAKEN_MAX = 100
 GET_OPERATIONS = frozenset({
     "lock.status", "lock.list", "lock.graph", "queue.stats", "queue.list", "queue.peek", "cache.read", "cache.line",
     "cache.lines", "cache.watch", "queue.schedules", "queue.moves", "queue.sweeps", "admin.members", "admin.backup",
-    "admin.hash", "admin.limits", "admin.connections",
+    "admin.hash", "admin.limits", "admin.connections", "cache.elements",
 })  # fmt: skip
 
 _json = msgspec.json
