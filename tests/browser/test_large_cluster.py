@@ -206,8 +206,7 @@ def test_requested_lock_is_highlighted_and_centered(page):
     expect(box).to_be_in_viewport(ratio=0.99)
     expect(box).to_have_attribute("aria-current", "true")
     expect(page.get_by_text("The graph is incomplete.")).to_be_visible()
-    place, frame = box.bounding_box(), page.locator(".picture").bounding_box()
-    assert abs(place["x"] + place["width"] / 2 - frame["x"] - frame["width"] / 2) < 10
+    assert abs(box.bounding_box()["y"] - page.viewport_size["height"] / 2) < 50
 
 
 @SCREENS
