@@ -4,8 +4,8 @@
 import { html, useEffect, useRef } from "../vendor/htm-preact/standalone.module.js";
 import { Name } from "./names.js";
 
-/** `of` is the item's name, `says` is a short status text, and `tools` are the buttons. */
-export function Details({ of, says, tools, onClose, children }) {
+/** `of` is the item's name, `says` is a short status text, and `tools` are the buttons. `isWide` narrows the list. */
+export function Details({ of, says, tools, isWide, onClose, children }) {
   const heading = useRef();
   useEffect(() => {
     document.querySelector("tr.chosen")?.scrollIntoView({ block: "nearest" });
@@ -17,7 +17,7 @@ export function Details({ of, says, tools, onClose, children }) {
     addEventListener("hashchange", () => setTimeout(() => row?.focus()), { once: true });
     onClose();
   };
-  return html`<section class="card details" aria-labelledby="details">
+  return html`<section class="card details ${isWide ? "wide" : ""}" aria-labelledby="details">
     <div class="title">
       <h2 id="details" tabindex="-1" ref=${heading}><${Name} of=${of} /></h2>
       <p>${says}</p>

@@ -11,15 +11,15 @@ import { AskFirst, Countdown, Done, Pager, Problem, Search, Tag, useAnswer } fro
 import { Past } from "./past.js";
 import { Returning } from "./returning.js";
 import { change, read, to, withoutEmpty } from "./route.js";
+import { ExpandingHead, ExpandingRow } from "./rows.js";
 import { Settings } from "./settings.js";
 import { Sweeps, sweep } from "./sweeps.js";
+import { Json, Preview, Text, headline } from "./text.js";
 
 const ROWS_MAX = 20;
 const STATES = { ready: "Ready", in_flight: "In flight", delayed: "Delayed", dead: "Dead letters" };
 /** The tabs of a queue that are not message states. */
 const OTHERS = { history: "History", consumers: "Consumers", settings: "Settings" };
-/** Longer payloads are collapsed. */
-const LETTERS_MAX = 160;
 
 /** Returns the URL that opens a queue and keeps the current state of the list. */
 export function toQueue(queue, state) {
@@ -46,6 +46,9 @@ export function Messages({ site, asked }) {
   const is = stats.answer;
   const messages = peeked.answer?.messages ?? [];
   const shown = peeked.answer?.state ?? state;
+  // Failures need more columns. The panel then stays wide, so that its tabs and buttons do not move.
+  const isWide = useRef(false);
+  isWide.current ||= is?.dead > 0 || messages.some(({ failed }) => failed);
   const tell = (done) => {
     setTold(done);
     [stats, peeked].forEach((each) => each.again());
@@ -65,7 +68,7 @@ export function Messages({ site, asked }) {
   const mayCancel = (shown === "ready" || shown === "delayed") && site.may("client");
   const question = (number) => html`<p>${plural(number, "dead letter")} of <strong><${Name} of=${queue} /></strong>${
     " will be delivered again, as if for the first time."}</p><${Sweeps} site=${site} queue=${queue} />`;
-  return html`<${Details} of=${queue} says=${is ? html`<${Says} is=${is} />` : null}
+  return html`<${Details} of=${queue} isWide=${isWide.current} says=${is ? html`<${Says} is=${is} />` : null}
       tools=${is ? html`<${Actions} site=${site} queue=${queue} is=${is} tell=${tell} />` : null}
       onClose=${() => change({ queue: "", state: "", text: "", from: "" })}>
     <nav class="tabs" aria-label="Queue details">${Object.entries({ ...STATES, ...OTHERS }).map(([name, label]) => html`
@@ -129,28 +132,31 @@ function Table({ messages, state, at, chosen, setChosen, mayChoose }) {
   };
   const ids = messages.map(({ msg_id: id }) => id);
   const haveFailed = messages.some(({ failed }) => failed);
-  return html`<div class="scroll" tabindex="0" role="group" aria-label="Messages"><table>
+  const haveSource = messages.some(({ source }) => source);
+  return html`<div class="scroll" tabindex="0" role="group" aria-label="Messages"><table class="dense messages">
     <thead><tr>
-      ${mayChoose ? html`<th><input type="checkbox" aria-label="Choose all on this page"
+      <${ExpandingHead} />
+      ${mayChoose ? html`<th class="control"><input type="checkbox" aria-label="Choose all on this page"
         checked=${ids.every((id) => chosen.has(id))} onChange=${(event) => turn(ids, event.target.checked)} /></th>` : null}
       <th scope="col">Id</th>${haveFailed ? html`<th scope="col">Why it failed</th>` : null}<th scope="col">Payload</th>
+      ${haveSource ? html`<th scope="col">From</th>` : null}
       ${state === "in_flight" ? html`<th scope="col">Consumer</th>` : null}
       <th scope="col" class="number">Age</th><th scope="col" class="number">Deliveries</th>
       ${TIMES[state] ? html`<th scope="col" class="number">${TIMES[state][0]}</th>` : null}
     </tr></thead>
-    <tbody>${messages.map((each) => html`<tr key=${each.msg_id}>
-      ${mayChoose ? html`<td><input type="checkbox" aria-label="Choose ${each.msg_id}" checked=${chosen.has(each.msg_id)}
+    <tbody>${messages.map((each) => html`<${ExpandingRow} key=${each.msg_id} name=${each.msg_id} full=${html`<${Message} is=${each} />`}>
+      ${mayChoose ? html`<td class="control"><input type="checkbox" aria-label="Choose ${each.msg_id}" checked=${chosen.has(each.msg_id)}
         onChange=${(event) => turn([each.msg_id], event.target.checked)} /></td>` : null}
       <th scope="row" class="mono">${each.msg_id}</th>
-      ${haveFailed ? html`<td><${Failed} how=${each.failed} /></td>` : null}
-      <td><${Payload} value=${each.payload} />
-        ${each.source ? html`<div class="quiet">from <a href=${toQueue(each.source)}><${Name} of=${each.source} /></a></div>` : null}
-        ${each.group ? html`<div class="quiet">group <${Name} of=${each.group} /></div>` : null}</td>
-      ${state === "in_flight" ? html`<td>${each.consumer ? html`<${Name} of=${each.consumer} /> via ${each.node}` : "–"}</td>` : null}
-      <td class="number">${duration(each.age_s)}</td>
-      <td class="number">${count(each.deliveries)}</td>
-      ${TIMES[state] ? html`<td class="number"><${Countdown} seconds=${each[TIMES[state][1]]} at=${at} /></td>` : null}
-    </tr>`)}</tbody>
+      ${haveFailed ? html`<td class="preview"><${Failed} how=${each.failed} /></td>` : null}
+      <td class="preview">${each.group ? html`<span class="quiet">group <${Name} of=${each.group} /> </span>` : null}
+        <code><${Preview} of=${stringify(each.payload)} /></code></td>
+      ${haveSource ? html`<td data-name="From">${each.source ? html`<a href=${toQueue(each.source)}><${Name} of=${each.source} /></a>` : "–"}</td>` : null}
+      ${state === "in_flight" ? html`<td data-name="Consumer">${each.consumer ? html`<${Name} of=${each.consumer} /> via ${each.node}` : "–"}</td>` : null}
+      <td class="number" data-name="Age">${duration(each.age_s)}</td>
+      <td class="number" data-name="Deliveries">${count(each.deliveries)}</td>
+      ${TIMES[state] ? html`<td class="number" data-name=${TIMES[state][0]}><${Countdown} seconds=${each[TIMES[state][1]]} at=${at} /></td>` : null}
+    <//>`)}</tbody>
   </table></div>`;
 }
 
@@ -160,13 +166,18 @@ const TIMES = { in_flight: ["Times out in", "due_in_s"], delayed: ["Ready in", "
 /** Shows why the last delivery failed. */
 function Failed({ how }) {
   if (!how) return "–";
-  return html`${how.reason ? html`<${Name} of=${how.reason} />` : "No reason was given."}
-    <div class="quiet">${duration(how.ago_s)} ago${how.consumer ? html`, with <${Name} of=${how.consumer} />` : null}</div>`;
+  return html`<${Preview} of=${headline(how.reason ?? "") || "No reason was given."} /> <span class="quiet"><${When} how=${how} /></span>`;
 }
 
-function Payload({ value }) {
-  const text = stringify(value);
-  if (text.length <= LETTERS_MAX) return html`<code class="payload">${text}</code>`;
-  return html`<details><summary><code class="payload">${text.slice(0, LETTERS_MAX)}…</code></summary>
-    <pre>${stringify(value, 2)}</pre></details>`;
+function When({ how }) {
+  return html`${duration(how.ago_s)} ago${how.consumer ? html`, with <${Name} of=${how.consumer} />` : null}`;
+}
+
+/** Shows everything that the message's row may cut off. */
+function Message({ is: { failed, group, payload } }) {
+  return html`
+    ${failed ? html`<p class="quiet">Failed <${When} how=${failed} /></p>` : null}
+    ${failed?.reason ? html`<${Text} of=${failed.reason} />` : null}
+    <p class="quiet">Payload${group ? html`, in the group <${Name} of=${group} />` : null}</p>
+    <${Json} of=${payload} />`;
 }

@@ -6,6 +6,7 @@ import { parseWritten, stringify } from "./json.js";
 import { AskFirst, Said, Search, Tag } from "./parts.js";
 import { change, to } from "./route.js";
 import { LANGUAGES } from "./spoken.js";
+import { Json } from "./text.js";
 
 const FAMILIES = { lock: "Locks", queue: "Queues", cache: "Cache", node: "Every node", admin: "For operators" };
 /** Timeout for fetching `/openapi.json`, and the delay before a retry. */
@@ -129,10 +130,10 @@ function Operation({ site, operation }) {
         : asksFirst ? null : html`<button class="strong" disabled=${!isFit}>Send</button>`}
     </form>
     ${asksFirst && site.may(right) && !isFile ? html`<${AskFirst} name="Send" yes="Send ${name}" isDangerous disabled=${!isFit} onYes=${send}>
-      <p>This can affect other users: <${Said} text=${sentence} /></p><pre>${stringify(body, 2)}</pre><//>` : null}
+      <p>This can affect other users: <${Said} text=${sentence} /></p><${Json} of=${body} /><//>` : null}
     ${answer ? html`<div role="status">
       <h3>${answer.status === null ? "Waiting for the answer…" : html`${answer.status} <span class="quiet">after ${count(Math.round(answer.ms))} ms</span>`}</h3>
-      ${answer.told ? html`<pre>${stringify(answer.told, 2)}</pre>` : null}</div>` : null}
+      ${answer.told ? html`<${Json} of=${answer.told} />` : null}</div>` : null}
     <div class="tabs" role="group" aria-label="The same call">${Object.keys(LANGUAGES).map((each) => html`
       <button aria-pressed=${each === language} onClick=${() => setLanguage(each)}>${each}</button>`)}</div>
     <pre class="call">${LANGUAGES[language](call)}</pre>
