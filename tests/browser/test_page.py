@@ -138,8 +138,8 @@ def test_collection_of_another_database_is_shown_but_cannot_be_edited(page, site
     page.get_by_label("Redis database").select_option("2")
     page.get_by_role("row").filter(has_text="list").get_by_role("link", name=re.compile("db 2 ?é %FF")).click()
 
-    expect(page.get_by_text("1,500 elements. Only the first 1,000 are shown.")).to_be_visible()
-    expect(page.locator("pre")).to_contain_text("<img src=x")
+    expect(page.get_by_text("1,500 elements. Rows 1 to 50.")).to_be_visible()
+    expect(page.get_by_role("table", name="Elements")).to_contain_text(SCRIPT)
     expect(page.get_by_role("button", name="Edit")).to_have_count(0)
     press(page, "Delete")
     expect(page.get_by_text("Nothing is cached in this database")).to_be_visible()

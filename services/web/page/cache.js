@@ -2,6 +2,7 @@
 
 import { html, useEffect, useRef, useState } from "../vendor/htm-preact/standalone.module.js";
 import { Details } from "./details.js";
+import { FIRST_PAGE } from "./elements.js";
 import { bytes, count } from "./format.js";
 import { useHistories } from "./histories.js";
 import { escapedPrefix, Name } from "./names.js";
@@ -25,7 +26,7 @@ export function Cache({ site, asked }) {
   return html`
     <div class="title"><h1>Cache</h1><${HitRate} site=${site} /></div>
     <${Grid} site=${site} asked=${asked} />
-    ${asked.key ? html`<${Value} key=${asked.key} site=${site} name=${asked.key} />`
+    ${asked.key ? html`<${Value} key=${asked.key} site=${site} asked=${asked} />`
       : asked.history ? html`<${PrefixHistory} key=${asked.history} site=${site} pattern=${asked.history} />` : null}`;
 }
 
@@ -77,7 +78,7 @@ function Grid({ site, asked }) {
         <th scope="col" class="number">Version</th><th scope="col" class="number">Size</th>
         <th scope="col" class="number">TTL</th><th scope="col">Invalidations</th></tr></thead>
       <tbody>${lines.map((line) => html`<tr key=${line.key} class=${line.key === asked.key ? "chosen" : null}>
-        <th scope="row"><a href=${to("cache", { ...asked, key: line.key, history: "" })}><${Name} of=${line.key} /></a></th>
+        <th scope="row"><a href=${to("cache", { ...asked, ...FIRST_PAGE, key: line.key, history: "" })}><${Name} of=${line.key} /></a></th>
         <td>${line.type ?? "string"}</td>
         ${nodes.map((id) => html`<td class="cell"><${Cell} state=${line.states[id] ?? "I"} /></td>`)}
         <td class="number">${count(line.version)}</td>

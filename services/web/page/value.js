@@ -2,23 +2,31 @@
 
 import { html, useEffect, useState } from "../vendor/htm-preact/standalone.module.js";
 import { Details } from "./details.js";
+import { Elements, FIRST_PAGE, useElements } from "./elements.js";
 import { count, duration, plural } from "./format.js";
 import { KEEPS_NUMBERS, parseWritten, stringify } from "./json.js";
 import { Name, visible } from "./names.js";
 import { AskFirst, Countdown, Problem, useAnswer } from "./parts.js";
 import { change } from "./route.js";
+import { Json } from "./text.js";
 
 /** Viewing a value does not cache it on any node. An explicit read through a node does, like a client's read. */
-export function Value({ site, name }) {
+export function Value({ site, asked }) {
+  const name = asked.key;
   const line = useAnswer(site, "cache.line", { key: name }, { every: 1000 });
-  const value = useAnswer(site, "cache.get", { key: name, stale_ok: true }, { every: 0 });
+  const page = useElements(site, asked);
+  const collection = page.answer?.ok ? page.answer : null;
+  // Older nodes have no pages, and send the start of a collection as JSON.
+  const hasPages = page.problem?.reason !== "no_such_route";
+  const isJson = !collection && (page.answer || !hasPages);
+  const value = useAnswer(site, isJson ? "cache.get" : null, { key: name, stale_ok: true }, { every: 0 });
   /** The edit in progress (see `draftOf`), or null. */
   const [draft, setDraft] = useState(null);
   const [told, setTold] = useState(null);
   const [problem, setProblem] = useState(null);
-  const found = value.answer;
+  const found = collection ? { hit: true, version: collection.version } : value.answer;
   const version = line.answer?.ok ? line.answer.version : 0;
-  const again = () => [line, value].forEach((each) => each.again());
+  const again = () => [line, page, value].forEach((each) => each.again());
   useEffect(() => value.again(), [version]);
   const act = async (work) => {
     setProblem(null);
@@ -44,7 +52,7 @@ export function Value({ site, name }) {
   // The value and its metadata can be written back together only if both responses have the same version.
   const isWhole = found && line.answer && version === (found.hit ? found.version : 0);
   // The type comes from the line, because any JSON value can have a field `$type`. Older nodes send no type.
-  const isCollection = (line.answer?.type ?? "string") !== "string";
+  const isCollection = collection || (line.answer?.type ?? "string") !== "string";
   const remove = async () => {
     await site.ask("cache.delete", { key: name, if_version: found.version });
     setTold("Deleted.");
@@ -61,13 +69,14 @@ export function Value({ site, name }) {
     ${site.may("client") && found?.hit ? html`<${AskFirst} name="Delete" isDangerous onYes=${remove}>
       <p>The value of <strong><${Name} of=${name} /></strong> is deleted on all nodes.</p><//>` : null}`;
   return html`<${Details} of=${name} says=${found ? (found.hit ? `version ${found.version}` : "absent") : ""} tools=${tools}
-      onClose=${() => change({ key: "" })}>
-    <${Problem} error=${problem ?? value.problem} />
+      onClose=${() => change({ ...FIRST_PAGE, key: "" })}>
+    <${Problem} error=${problem ?? value.problem ?? (hasPages ? page.problem : null)} />
     ${told ? html`<p class="done" role="status">${told}</p>` : null}
     ${draft ? html`<${Edit} draft=${draft} setDraft=${setDraft} onWrite=${write} version=${line.answer ? version : draft.version} />` : html`
-      ${isCollection && found?.val?.$type === line.answer.type ? html`<${Extent} collection=${found.val} />` : null}
-      <pre class="value" tabindex="0">${found?.hit ? stringify(found.val, 2) : ""}</pre>
+      ${isCollection && found?.val && found.val.$type === line.answer.type ? html`<${Extent} collection=${found.val} />` : null}
+      ${value.answer?.hit ? html`<${Json} of=${found.val} />` : null}
       ${line.answer?.ok ? html`<${Facts} line=${line.answer} at=${line.at} onInvalidate=${site.may("client") ? invalidate : null} />` : null}
+      ${collection ? html`<${Elements} site=${site} asked=${asked} page=${collection} />` : null}
       ${site.may("client") && isWhole && !isCollection && KEEPS_NUMBERS
         ? html`<button onClick=${() => setDraft(draftOf(found, line.answer, line.at))}>Edit</button>` : null}`}
   <//>`;
