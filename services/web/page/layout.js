@@ -7,8 +7,8 @@ export const BOX_HEIGHT = 34;
 const BOX_WIDTH_MIN = 56;
 const BOX_PADDING = 28;
 const MARGIN = 8;
-/** The distance between the centres of two boxes in a column, and between two lines next to the column. */
-const ROW_HEIGHT = 56;
+/** A multiple of the dash pattern's length. Otherwise, dashed lines that share a lane would look solid. */
+const ROW_HEIGHT = 54;
 const LANE_WIDTH = 18;
 /** Lines enter a box above its centre and leave below it, so that they do not overlap. */
 const ARROW_OFFSET = 5;
