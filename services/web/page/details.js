@@ -7,6 +7,9 @@ import { Name } from "./names.js";
 /** `of` is the item's name, `says` is a short status text, and `tools` are the buttons. `isWide` narrows the list. */
 export function Details({ of, says, tools, isWide, onClose, children }) {
   const heading = useRef();
+  // A wide panel stays wide, so that its tabs and buttons do not move when its data changes.
+  const wasWide = useRef(false);
+  wasWide.current ||= isWide;
   useEffect(() => {
     document.querySelector("tr.chosen")?.scrollIntoView({ block: "nearest" });
     heading.current.focus();
@@ -17,7 +20,7 @@ export function Details({ of, says, tools, isWide, onClose, children }) {
     addEventListener("hashchange", () => setTimeout(() => row?.focus()), { once: true });
     onClose();
   };
-  return html`<section class="card details ${isWide ? "wide" : ""}" aria-labelledby="details">
+  return html`<section class="card details ${wasWide.current ? "wide" : ""}" aria-labelledby="details">
     <div class="title">
       <h2 id="details" tabindex="-1" ref=${heading}><${Name} of=${of} /></h2>
       <p>${says}</p>

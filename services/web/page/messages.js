@@ -46,9 +46,7 @@ export function Messages({ site, asked }) {
   const is = stats.answer;
   const messages = peeked.answer?.messages ?? [];
   const shown = peeked.answer?.state ?? state;
-  // Failures need more columns. The panel then stays wide, so that its tabs and buttons do not move.
-  const isWide = useRef(false);
-  isWide.current ||= is?.dead > 0 || messages.some(({ failed }) => failed);
+  const hasFailures = is?.dead > 0 || messages.some(({ failed }) => failed);
   const tell = (done) => {
     setTold(done);
     [stats, peeked].forEach((each) => each.again());
@@ -68,7 +66,7 @@ export function Messages({ site, asked }) {
   const mayCancel = (shown === "ready" || shown === "delayed") && site.may("client");
   const question = (number) => html`<p>${plural(number, "dead letter")} of <strong><${Name} of=${queue} /></strong>${
     " will be delivered again, as if for the first time."}</p><${Sweeps} site=${site} queue=${queue} />`;
-  return html`<${Details} of=${queue} isWide=${isWide.current} says=${is ? html`<${Says} is=${is} />` : null}
+  return html`<${Details} of=${queue} isWide=${hasFailures} says=${is ? html`<${Says} is=${is} />` : null}
       tools=${is ? html`<${Actions} site=${site} queue=${queue} is=${is} tell=${tell} />` : null}
       onClose=${() => change({ queue: "", state: "", text: "", from: "" })}>
     <nav class="tabs" aria-label="Queue details">${Object.entries({ ...STATES, ...OTHERS }).map(([name, label]) => html`

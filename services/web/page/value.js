@@ -69,7 +69,7 @@ export function Value({ site, asked }) {
     ${site.may("client") && found?.hit ? html`<${AskFirst} name="Delete" isDangerous onYes=${remove}>
       <p>The value of <strong><${Name} of=${name} /></strong> is deleted on all nodes.</p><//>` : null}`;
   return html`<${Details} of=${name} says=${found ? (found.hit ? `version ${found.version}` : "absent") : ""} tools=${tools}
-      onClose=${() => change({ ...FIRST_PAGE, key: "" })}>
+      isWide=${Boolean(collection)} onClose=${() => change({ ...FIRST_PAGE, key: "" })}>
     <${Problem} error=${problem ?? value.problem ?? (hasPages ? page.problem : null)} />
     ${told ? html`<p class="done" role="status">${told}</p>` : null}
     ${draft ? html`<${Edit} draft=${draft} setDraft=${setDraft} onWrite=${write} version=${line.answer ? version : draft.version} />` : html`
