@@ -255,4 +255,4 @@ def test_page_offers_only_the_actions_that_the_role_allows(page, role, offered):
     expect(page.get_by_role("cell", name=re.compile("number")).first).to_be_visible()
 
     found = set(page.locator("section.details").get_by_role("button").all_inner_texts())
-    assert found - {"Close", "Next page"} == offered
+    assert found - {"Close", "Next page", "▸"} == offered

@@ -147,7 +147,7 @@ def test_messages_in_a_dead_letter_queue_are_found_and_redriven(page, site, widt
     page.get_by_role("link", name=letters).click()
 
     expect(page.get_by_text("No such template.")).to_have_count(3)
-    expect(page.get_by_text(f"from {queue}")).to_have_count(3)
+    expect(page.get_by_role("group", name="Messages").get_by_role("link", name=queue)).to_have_count(3)
     assert accessibility_violations(page) == {}
     press(page, "Send back all 3", "Send back")
 
