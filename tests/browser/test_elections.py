@@ -125,13 +125,16 @@ def test_takeover_is_at_the_top_and_its_timeline_is_one_click_away(page, site, s
 def test_timeline_is_in_causal_order_after_each_of_20_kills(browser, tmp_path, capsys, condition):
     is_skewed = "skewed" in condition
     nodes = patched_cluster(tmp_path, "skewed_node") if is_skewed else running_cluster(tmp_path)
-    impossible, errors_ms = [], []
+    impossible, errors_ms, failures = [], [], []
     with nodes as cluster, browser.new_page() as page:
         for node, skew in SKEW_SECONDS.items():
             assert abs(call(cluster.port(node), "/elections")[1]["now"] - time.time() - skew * is_skewed) < 1
         if "delayed" in condition:
             page.add_init_script(DELAY_RESPONSES)
+        page.on("pageerror", lambda error: failures.append(str(error)))
+        page.on("requestfailed", lambda request: failures.append(f"{request.url}: {request.failure}"))
         page.goto(f"http://127.0.0.1:{cluster.port('node1')}/")
+        assert [] == failures
         for _ in range(KILLS):
             expect(page.get_by_role("status").first).to_contain_text("All 3 nodes answer", timeout=20_000)
             old, new, term, length_ms = kill_leader(cluster, "lock", [*SKEW_SECONDS])
