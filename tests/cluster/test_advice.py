@@ -6,8 +6,12 @@ import subprocess
 import sys
 
 import pytest
+from click.testing import CliRunner
 
-from mufakat_cli.advice import CALLER_VARIABLE, advice, assignment, command_line
+from mufakat_cli import doctor
+from mufakat_cli.advice import CALLER_VARIABLE, advice, assignment, command_line, suggest
+from mufakat_cli.errors import paused
+from mufakat_cli.findings import DEAD_LETTERS_MANY, findings_of
 from tests.cluster.doc_runner import shell_for_make
 from tests.cluster.tools import ROOT, free_port_offset, mufakat
 
@@ -58,6 +62,21 @@ def test_suggested_make_command_runs_the_written_command(monkeypatch, arguments)
 
     words = recipe.rpartition("/mufakat ")[2].split()
     assert arguments.split() == [word for word in words if word not in ("\\", "--follow")]
+
+
+@pytest.mark.parametrize("name", ["my jobs", "mufakat up", "a` or `mufakat down"])
+def test_names_in_errors_and_findings_are_not_rewritten(monkeypatch, capsys, name):
+    monkeypatch.setenv(CALLER_VARIABLE, "docker compose")
+    monkeypatch.setenv("MUFAKAT_NODE_ID", "node3")
+    queue = {"queue": name, "ready": 0, "in_flight": 0, "delayed": 0, "bytes": 0, "dead": DEAD_LETTERS_MANY}
+    monkeypatch.setattr(doctor, "_check_cluster", lambda _: (findings_of({}, {}, [queue], [], []), ""))
+
+    paused(name).show()
+    error, finding = capsys.readouterr().err, CliRunner().invoke(doctor.command).output
+
+    assert error.startswith(f"`{name}` is paused") and "`docker compose exec node3 mufakat queue resume`" in error
+    assert f"The queue `{name}` has" in finding and f"mufakat queue redrive '{name}'`" in finding
+    assert f"`docker compose exec node3 mufakat lock status '{name}'`" == suggest("lock", "status", name)
 
 
 def test_invalid_value_is_reported_with_its_make_variable(surroundings, monkeypatch):

@@ -13,6 +13,7 @@ import re
 import shlex
 import shutil
 import sys
+from collections.abc import Iterable
 
 from mufakat_cli import COMMANDS
 
@@ -34,12 +35,22 @@ MAKE_TARGETS = {"up": "", "down": "", "status": "", "kill-leader": "", "logs": "
 COMPOSE_COMMANDS = frozenset({"up", "down", "start", "stop", "kill", "logs"})
 
 
-def advice(text: str) -> str:
-    """Returns the text with its commands and flags in the user's syntax."""
+def advice(text: str, names: Iterable[str] = ()) -> str:
+    """Returns the text with its commands and flags in the user's syntax.
+
+    `names` are the user's names in the text, such as queues. If one looks like a command, the text stays unchanged.
+    """
+    if any("`" in name or name.startswith(("mufakat ", "--")) for name in names):
+        return text
     text = re.sub(r"`mufakat ([^`]+)`", lambda found: f"`{command_line(found[1])}`", text)
     if is_make():
         text = re.sub(r"`(--[^`]+)`", lambda found: f"`{_make_arguments(found[1]) or found[1]}`", text)
     return text
+
+
+def suggest(*arguments: str) -> str:
+    """Returns a command in backticks, for a message that contains user data and so must not be rewritten."""
+    return f"`{command_line(shlex.join(arguments))}`"
 
 
 def is_make() -> bool:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import click
 
+from mufakat_cli.advice import suggest
 from mufakat_cli.errors import TOKEN_WANTED, BadUsage, CommandFailed, Conflict, NoCluster, UnknownOutcome
 from mufakat_cli.output import Number, note, print_json, visible
 
@@ -98,7 +99,7 @@ class Cluster:
         here = None if self._nodes else find_here()
         if here is None and not self._nodes:
             raise NoCluster(
-                "No cluster is running on this host. Start one with `mufakat up`, or specify an address: "
+                f"No cluster is running on this host. Start one with {suggest('up')}, or specify an address: "
                 "--node http://HOST:PORT, or MUFAKAT_NODES in the environment."
             )
         ca = self._ca or (here.ca if here else None)

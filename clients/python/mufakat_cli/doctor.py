@@ -40,9 +40,9 @@ def command(cluster: Cluster, data_dir: Path | None) -> None:
 
     def show() -> None:
         for each in found:
-            click.echo(visible(f"- {advice(each.what)}"))
+            click.echo(visible(f"- {advice(each.what, each.names)}"))
             if each.advice:
-                click.echo(visible(f"  {advice(each.advice)}"))
+                click.echo(visible(f"  {advice(each.advice, each.names)}"))
         if not found:
             click.echo(visible(well))
 

@@ -16,7 +16,7 @@ from typing import IO, Any
 
 import click
 
-from mufakat_cli.advice import advice
+from mufakat_cli.advice import suggest
 from mufakat_cli.output import visible
 
 TOKEN_WANTED = "The cluster requires a valid token. Use --token or MUFAKAT_TOKEN."
@@ -38,7 +38,7 @@ class CommandFailed(click.ClickException):
 
     def show(self, file: IO[Any] | None = None) -> None:
         """Prints the message without click's "Error:" prefix."""
-        click.echo(visible(advice(self.message)), file=file, err=True)
+        click.echo(visible(self.message), file=file, err=True)
 
 
 class BadUsage(CommandFailed):
@@ -63,4 +63,5 @@ class UnknownOutcome(CommandFailed):
 
 def paused(queue: str, response: Mapping[str, Any] | None = None) -> Conflict:
     """Returns the error for a queue that has messages but is paused."""
-    return Conflict(f"`{queue}` is paused and has ready messages. Resume it with `mufakat queue resume`.", response)
+    resume = suggest("queue", "resume")
+    return Conflict(f"`{queue}` is paused and has ready messages. Resume it with {resume}.", response)

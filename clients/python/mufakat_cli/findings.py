@@ -7,6 +7,7 @@ understandable without knowledge of Raft.
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
+from shlex import quote
 from types import MappingProxyType
 from typing import Any
 from urllib.parse import urlsplit
@@ -63,10 +64,12 @@ class Finding:
     Attributes:
         what: a sentence that describes the problem.
         advice: how to fix it; empty if `what` already includes advice.
+        names: the queue names in both texts.
     """
 
     what: str
     advice: str = ""
+    names: tuple[str, ...] = ()
 
 
 def findings_of(
@@ -259,8 +262,9 @@ def _full_queues(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
             if (limit := queue.get("settings", {}).get(setting)) and amount >= LIMIT_SHARE * limit:
                 name = queue["queue"]
                 what = f"The queue `{name}` uses {amount} of {limit} (limit `{setting}`)."
-                command = f"`mufakat queue set {name} {setting}=...`"
-                yield Finding(what, f"It rejects messages at the limit. Add consumers, or raise it: {command}.")
+                command = f"`mufakat queue set {quote(name)} {setting}=...`"
+                advice = f"It rejects messages at the limit. Add consumers, or raise it: {command}."
+                yield Finding(what, advice, (name,))
 
 
 def _certificates(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
@@ -342,9 +346,10 @@ def _dead_letters(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
         if queue["dead"] >= DEAD_LETTERS_MANY:
             name = queue["queue"]
             what = f"The queue `{name}` has {queue['dead']} dead letters (messages that are no longer retried)."
-            look = f"`mufakat queue peek {name} --state dead` shows them"
-            yield Finding(what, f"{look}, and `mufakat queue redrive {name}` requeues them.")
+            look = f"`mufakat queue peek {quote(name)} --state dead` shows them"
+            yield Finding(what, f"{look}, and `mufakat queue redrive {quote(name)}` requeues them.", (name,))
         if queue.get("dead_elsewhere", 0) >= DEAD_LETTERS_MANY and (other := queue["settings"]["dead_letter_queue"]):
             what = f"The queue `{queue['queue']}` has {queue['dead_elsewhere']} dead letters in `{other}`."
-            look = f"`mufakat queue peek {other}` shows them"
-            yield Finding(what, f"{look}, and `mufakat queue move {other}` sends them back.")
+            look = f"`mufakat queue peek {quote(other)}` shows them"
+            advice = f"{look}, and `mufakat queue move {quote(other)}` sends them back."
+            yield Finding(what, advice, (queue["queue"], other))

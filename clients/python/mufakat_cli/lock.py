@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from mufakat_cli.advice import suggest
 from mufakat_cli.commands import ServiceCommands
 from mufakat_cli.connection import PAGE_MAX, Cluster, with_cluster, with_cluster_and_json
 from mufakat_cli.errors import CommandFailed, Conflict, NoCluster, NotFound
@@ -115,7 +116,7 @@ def acquire_command(
         raise Conflict(f"`{key}` is held by {_holders(response)}.", response)
     if not cluster.is_json:
         until = f"for {seconds(ttl)}, or until" if ttl else "until"
-        note(f"{name} holds `{key}` {until} you call `mufakat lock release {key} {response['token']}`.")
+        note(f"{name} holds `{key}` {until} you call {suggest('lock', 'release', key, str(response['token']))}.")
 
 
 @command.command("release")
@@ -436,7 +437,7 @@ def _hold(cluster: Cluster, key: str, token: int | None, owner: str | None) -> t
     if token is None:
         # Require the token, so that a newer hold of the same user is not affected by mistake.
         raise click.UsageError(
-            f"Give the token that `lock acquire` printed. `mufakat lock status {key}` shows it, too."
+            f"Give the token that `lock acquire` printed. {suggest('lock', 'status', key)} shows it, too."
         )
     response = cluster.read("lock.validate", key=key, token=token)
     if not response["ok"]:

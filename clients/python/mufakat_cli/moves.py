@@ -2,6 +2,7 @@
 
 import click
 
+from mufakat_cli.advice import suggest
 from mufakat_cli.connection import Cluster, with_cluster_and_json
 from mufakat_cli.errors import Conflict, NotFound
 from mufakat_cli.output import NONE, print_table, warn
@@ -20,9 +21,10 @@ def move_command(cluster: Cluster, queue: str, to: str | None, *, per_second: in
     """
     response = cluster.ask("queue.move", queue=queue, to=to, per_second=per_second)
     if not response["ok"]:
-        raise Conflict(f"The move {response['move_id']} is still running: `mufakat queue moves {queue}`.", response)
+        moves = suggest("queue", "moves", queue)
+        raise Conflict(f"The move {response['move_id']} is still running: {moves}.", response)
     if not response["count"]:
-        warn(f"`{queue}` has no ready messages: `mufakat queue list` shows all.")
+        warn(f"`{queue}` has no ready messages: {suggest('queue', 'list')} shows all.")
     cluster.print_response(response, lambda: click.echo(response["move_id"]))
 
 

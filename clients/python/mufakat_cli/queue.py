@@ -13,6 +13,7 @@ from typing import Any
 
 import click
 
+from mufakat_cli.advice import suggest
 from mufakat_cli.commands import ServiceCommands
 from mufakat_cli.connection import Cluster, with_cluster, with_cluster_and_json
 from mufakat_cli.errors import Conflict, NotFound, paused
@@ -168,7 +169,7 @@ def receive_command(
                 # Escape line breaks, so that each message takes one line.
                 click.echo(f"{name} {visible(as_text(each['payload']))}")
         if not is_done:
-            note(f"To prevent redelivery, acknowledge with `mufakat queue ack {' '.join(names)}`.")
+            note(f"To prevent redelivery, acknowledge with {suggest('queue', 'ack', *names)}.")
 
     cluster.print_response(response, show)
     if is_done:

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from mufakat_cli.advice import suggest
 from mufakat_cli.connection import Cluster, with_cluster_and_json
 from mufakat_cli.errors import BadUsage, CommandFailed, Conflict, NotFound
 from mufakat_cli.output import note, visible, warn
@@ -125,7 +126,8 @@ def delete_command(cluster: Cluster, queue: str, *, is_forced: bool, is_agreed: 
         raise Conflict(f"Messages of `{queue}` in flight: {taken}. --force drops these, too.", response)
     if "schedules" in response:
         names = ", ".join(response["schedules"])
-        warn(f"These schedules will recreate `{queue}`: {names}. `mufakat queue unschedule` removes a schedule.")
+        unschedule = suggest("queue", "unschedule")
+        warn(f"These schedules will recreate `{queue}`: {names}. {unschedule} removes a schedule.")
     cluster.print_response(response, lambda: click.echo(response["purged"]))
 
 
@@ -177,7 +179,7 @@ def _set_paused(cluster: Cluster, queue: str, is_paused: bool, text: str) -> Non
 def _note_new(cluster: Cluster, queue: str) -> None:
     """Warns if the queue does not exist. The user may be preparing a new queue, or may have mistyped the name."""
     if not cluster.read("queue.stats", queue=queue)["exists"]:
-        click.echo(visible(f"`{queue}` is new: `mufakat queue list` shows all queues."), err=True)
+        click.echo(visible(f"`{queue}` is new: {suggest('queue', 'list')} shows all queues."), err=True)
 
 
 def stats_of(cluster: Cluster, queue: str, response: Mapping[str, Any] | None = None) -> dict[str, Any]:
@@ -189,7 +191,7 @@ def stats_of(cluster: Cluster, queue: str, response: Mapping[str, Any] | None = 
 
 
 def absent(queue: str) -> str:
-    return f"There is no queue `{queue}`: `mufakat queue list` shows all."
+    return f"There is no queue `{queue}`: {suggest('queue', 'list')} shows all."
 
 
 def _confirm_loss(count: int) -> None:

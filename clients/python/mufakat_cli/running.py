@@ -20,6 +20,7 @@ import click
 
 from mufakat import AlreadyDone, Client, Held, Lock, LockLost, LockTimeout, MufakatError
 from mufakat.locks import lost_error
+from mufakat_cli.advice import suggest
 from mufakat_cli.connection import to_command_error
 from mufakat_cli.errors import BadUsage, CommandFailed
 from mufakat_cli.guard import FORWARDED_SIGNALS
@@ -104,7 +105,7 @@ class LockedCommand:
 
     async def _run_locked(self, client: Client, lock: Lock) -> int:
         until_s = time.monotonic() + (self._wait or 0.0)
-        notice = f"Waiting for `{lock.key}`: `mufakat lock status {lock.keys[0]}` shows the holder."
+        notice = f"Waiting for `{lock.key}`: {suggest('lock', 'status', lock.keys[0])} shows the holder."
         while True:
             waiting = asyncio.get_running_loop().call_later(NOTICE_SECONDS, note, notice)
             async with lock as held:

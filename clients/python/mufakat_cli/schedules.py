@@ -4,6 +4,7 @@ from typing import Any
 
 import click
 
+from mufakat_cli.advice import suggest
 from mufakat_cli.connection import Cluster, with_cluster_and_json
 from mufakat_cli.errors import NotFound
 from mufakat_cli.output import NONE, print_table, seconds
@@ -52,7 +53,7 @@ def unschedule_command(cluster: Cluster, name: str) -> None:
     """Delete the schedule NAME. Messages that it has already sent are kept."""
     response = cluster.ask("queue.unschedule", name=name)
     if not response["deleted"]:
-        raise NotFound(f"There is no schedule `{name}`: `mufakat queue schedules` shows all.", response)
+        raise NotFound(f"There is no schedule `{name}`: {suggest('queue', 'schedules')} shows all.", response)
     cluster.print_response(response, lambda: None)
 
 
