@@ -83,6 +83,8 @@ class Cluster:
     added: Mapping[str, tuple[Node, ...]] = field(default_factory=dict)
     #: The Redis ports that were in use when the cluster started (`services.launcher.redis_ports`).
     busy_redis_ports: tuple[int, ...] = ()
+    #: True if an older release found a busy Redis port. It turned off all of them, and did not store the busy one.
+    is_without_redis: bool = False
 
     def nodes(self) -> Topology:
         """Returns the topology with the added nodes and the port offset. The cluster must have run before."""
@@ -110,6 +112,7 @@ class _Content(msgspec.Struct):
     record: Record | None
     added: dict[str, tuple[Node, ...]]
     busy_redis_ports: tuple[int, ...] = ()
+    is_without_redis: bool = False
 
 
 def new_cluster() -> Cluster:
@@ -199,6 +202,7 @@ class Home:
             cluster.record,
             dict(cluster.added),
             cluster.busy_redis_ports,
+            cluster.is_without_redis,
         )
         text = msgspec.json.format(msgspec.json.encode(content)).decode() + "\n"
         if not self.cluster_path.exists() or self.cluster_path.read_text(encoding="utf-8", errors="replace") != text:
@@ -226,8 +230,9 @@ class Home:
                 # The folder was copied or moved. Forget manually started nodes, which may serve the original cluster.
                 added = {name: tuple(node for node in nodes if not node.data_dir) for name, nodes in added.items()}
             cluster = Cluster(
-                content.id, content.settings, content.record, self._state(), added, content.busy_redis_ports
-            )
+                content.id, content.settings, content.record, self._state(), added,
+                content.busy_redis_ports, content.is_without_redis,
+            )  # fmt: skip
         if cluster.record is not None:
             # Validate the topology name: this call raises KeyError if the name is unknown.
             cluster.nodes()

@@ -25,7 +25,7 @@ BUSY_VARIABLE = "MUFAKAT_REDIS_PORT_BUSY"
 def redis_port(cluster: Cluster, node: Node) -> int:
     """Returns the Redis port of an existing or new node, or 0 if it has none."""
     port = _assigned_port(cluster, node)
-    return 0 if port in cluster.busy_redis_ports else port
+    return 0 if cluster.is_without_redis or port in cluster.busy_redis_ports else port
 
 
 def redis_environ(cluster: Cluster, node: Node, host: str) -> dict[str, str]:
@@ -68,4 +68,5 @@ def with_free_redis_ports(cluster: Cluster, host: str) -> Cluster:
                 f"{REDIS_VARIABLE}: {port} {why}. This setting is the Redis port of the first node, and the other "
                 "nodes' ports are derived from it. Example: `mufakat config set redis-port=7000`."
             )
-    return replace(cluster, busy_redis_ports=tuple(port for port in ports if not is_port_free(host, port)))
+    busy = tuple(port for port in ports if not is_port_free(host, port))
+    return replace(cluster, busy_redis_ports=busy, is_without_redis=False)

@@ -121,6 +121,9 @@ def changed(cluster: Cluster, given: Mapping[str, str]) -> Cluster:
     wanted = {**cluster.settings, **given}
     settings = {variable: wanted[variable] for variable in SHARED if wanted.get(variable)}
     _check(settings)
+    if REDIS_VARIABLE in given:
+        # The user has chosen the ports again, so each node opens its port at its next start.
+        cluster = replace(cluster, busy_redis_ports=(), is_without_redis=False)
     return replace(cluster, settings=settings)
 
 

@@ -111,7 +111,7 @@ def test_a_client_port_needs_a_valid_peer_port():
 def test_an_older_cluster_keeps_its_peer_ports_and_gets_redis(stubs, request_combined, set_outgoing_range, capsys):
     down(stubs, wipe=False)
     content = json.loads(stubs.home.cluster_path.read_text())
-    del content["record"]["peer_port_offset"], content["busy_redis_ports"]
+    del content["record"]["peer_port_offset"], content["busy_redis_ports"], content["is_without_redis"]
     stubs.home.cluster_path.write_text(json.dumps(content))
     first = 18_001 + request_combined.port_offset
     set_outgoing_range(first, first + 1)

@@ -1,5 +1,6 @@
 """Tests how services/launcher/redis_ports.py assigns Redis ports."""
 
+import json
 import socket
 from dataclasses import replace
 
@@ -15,6 +16,7 @@ from mufakat_server.services.launcher.home import Cluster, Record, new_cluster
 from mufakat_server.services.launcher.lifecycle import LauncherContext, down, up
 from mufakat_server.services.launcher.nodes import start_nodes, stop_nodes
 from mufakat_server.services.launcher.redis_ports import redis_port, redis_site, with_free_redis_ports
+from mufakat_server.services.launcher.settings import changed
 from mufakat_server.services.launcher.status import status_text
 from mufakat_server.services.launcher.topology import Node
 from tests.cluster.tools import call, cluster_in, free_port_offset, mufakat
@@ -133,3 +135,27 @@ def test_cluster_setting_changes_or_disables_the_redis_ports(stubs):
         start_nodes(stubs, ["node1", "node2", "node3"])
 
         assert expected == served(stubs)
+
+
+@pytest.mark.cluster
+def test_ports_that_an_older_release_turned_off_stay_off_until_the_cluster_restarts(stubs, request_combined):
+    """A restarted node must not give clients the address of the program that has one of the ports."""
+    content = json.loads(stubs.home.cluster_path.read_text())
+    del content["busy_redis_ports"]
+    stubs.home.cluster_path.write_text(json.dumps({**content, "is_without_redis": True}))
+
+    set_settings(stubs, ["log-level=debug"])
+    backend = stubs.require_backend()
+    environ = backend.node_environ(backend.topology.nodes[0])
+    assert (environ["MUFAKAT_REDIS_PORT"], environ["MUFAKAT_REDIS_SITE"]) == ("0", "")
+
+    down(stubs, wipe=False)
+    up(stubs, request_combined)
+    assert None not in served(stubs)
+
+
+@pytest.mark.parametrize("off", [{"busy_redis_ports": (6381,)}, {"is_without_redis": True}])
+def test_setting_the_port_again_opens_a_freed_port_in_a_rolling_restart(off):
+    after = changed(replace(cluster(), **off), {"MUFAKAT_REDIS_PORT": "6380"})
+
+    assert [redis_port(after, node) for node in after.nodes().members("cache")] == [6380, 6381, 6382]
