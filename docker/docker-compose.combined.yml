@@ -7,10 +7,8 @@
 # not published. The nodes authenticate each other with MUFAKAT_CLUSTER_SECRET. The default below is public, so set
 # your own secret if other people can reach the containers. `make up` does this for you.
 
-x-node: &node
+x-container: &container
   image: ${MUFAKAT_IMAGE:-mufakat:local}
-  # node1 builds or pulls the image for all nodes. Compose would otherwise try to pull it before it is built.
-  pull_policy: never
   restart: "no"
   stop_grace_period: 20s
   # A node writes only to its volume and needs no kernel capabilities.
@@ -23,6 +21,11 @@ x-node: &node
     options:
       max-size: 16m
       max-file: "2"
+
+# Only node1 builds the default image, and the other nodes must not try to pull it first. .env sets the policy.
+x-node: &node
+  <<: *container
+  pull_policy: ${_MUFAKAT_PULL_POLICY:-if_not_present}
 
 x-environment: &environment
   MUFAKAT_CLUSTER_SECRET: ${MUFAKAT_CLUSTER_SECRET:-not-a-secret-set-one-of-your-own}
@@ -90,8 +93,7 @@ x-all-groups: &all-groups
 
 services:
   node1:
-    <<: *node
-    pull_policy: if_not_present
+    <<: *container
     # Only this service builds the shared image, because parallel builds of the same image name conflict.
     build:
       context: ..

@@ -71,23 +71,23 @@ def test_compose_file_publishes_the_redis_ports(topology, text):
     assert quoted(text, "MUFAKAT_REDIS_SITE") == site
 
 
-@pytest.mark.parametrize("path", sorted((ROOT / "docker").glob("*compose*.yml")), ids=lambda path: path.name)
-def test_only_the_service_that_builds_the_image_may_pull_it(path):
-    """The other services would print pull errors before the first build. One must pull a given MUFAKAT_IMAGE."""
-    services = yaml.safe_load(path.read_text())["services"]
-    nodes = {name: service for name, service in services.items() if "mufakat:local" in service.get("image", "")}
-
-    (builder,) = (name for name, service in nodes.items() if "build" in service)
-    assert [builder] == [name for name, service in nodes.items() if service.get("pull_policy") != "never"]
-
-
 @compose_files
 def test_container_log_size_is_limited(topology, text):
     """By default, the engine keeps all logs until its disk is full."""
-    shared, services = text.partition("x-environment:")[0], compose_services(text)
+    services = yaml.safe_load(text)["services"]
 
-    assert "max-size: 16m" in shared and 'max-file: "2"' in shared
-    assert all("<<: *node\n" in service for service in services.values())
+    for node in topology.nodes:
+        assert services[node.id]["logging"]["options"] == {"max-size": "16m", "max-file": "2"}
+
+
+@compose_files
+def test_nodes_that_do_not_build_take_their_pull_policy_from_the_env_file(topology, text):
+    """tests/docker/test_compose.py checks the values with Compose."""
+    services = yaml.safe_load(text)["services"]
+
+    for service in (services[node.id] for node in topology.nodes):
+        expected = None if "build" in service else "${_MUFAKAT_PULL_POLICY:-if_not_present}"
+        assert expected == service.get("pull_policy")
 
 
 @compose_files

@@ -4,6 +4,7 @@ import socket
 import subprocess
 
 import pytest
+import yaml
 
 from mufakat_server.common.config import REDIS_PORT_VARIABLE_PREFIX
 from mufakat_server.services.launcher.compose_files import port_variable
@@ -26,6 +27,8 @@ def test_first_start_pulls_nothing_and_doctor_advises_compose(base_image, name, 
     offset, engine = free_port_offset(name), detect_engine()
     topology = TOPOLOGIES[name].shifted(offset)
     environ = {**ENVIRON, "MUFAKAT_BASE_IMAGE": base_image, "MUFAKAT_IMAGE": NEW_IMAGE}
+    # The new name stands for the default image, so it gets that image's policy.
+    environ["_MUFAKAT_PULL_POLICY"] = "never"
     environ |= {port_variable(node): str(node.client_port) for node in topology.nodes}
     for port, node in enumerate(topology.members("cache"), REDIS_PORT + offset):
         environ[port_variable(node, REDIS_PORT_VARIABLE_PREFIX)] = str(port)
@@ -46,6 +49,23 @@ def test_first_start_pulls_nothing_and_doctor_advises_compose(base_image, name, 
     finally:
         compose("--profile monitoring down --volumes")
         call_docker("image", "rm", "--force", "--no-prune", NEW_IMAGE)
+
+
+@pytest.mark.parametrize("file", ["docker-compose.yml", "docker-compose.combined.yml"])
+@pytest.mark.parametrize("given", [{}, {"MUFAKAT_IMAGE": "registry.example.org/mufakat:1"}], ids=["default", "given"])
+def test_any_node_pulls_a_given_image_but_not_the_default_image(base_image, file, given):
+    """`docker compose up queue1` must work on a host without the image."""
+    compose = detect_engine().compose
+    # Compose 1 ignores the policy, and builds before it pulls.
+    has_policies = not subprocess.check_output([*compose, "version", "--short"]).startswith(b"1.")
+
+    printed = subprocess.check_output([*compose, "-f", file, "config"], cwd=COMPOSE_FOLDER, env=ENVIRON | given)
+
+    services = yaml.safe_load(printed)["services"]
+    # With a policy, `docker compose pull` would not update an image that the host already has.
+    assert "pull_policy" not in services.pop("node1")
+    policies = {service["pull_policy"] for service in services.values() if "mufakat" in service["image"]}
+    assert policies in ([{"never"}] if has_policies and not given else [{"missing"}, {"if_not_present"}])
 
 
 def test_only_the_container_with_the_busy_redis_port_turns_it_off(tmp_path, built_image):
