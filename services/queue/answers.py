@@ -199,7 +199,7 @@ class QueueState(Struct, kw_only=True):
     in_flight: int
     delayed: int
     dead: int
-    #: Dead letters of this queue that are now messages of another queue, usually its `dead_letter_queue`.
+    #: Dead letters of this queue that are now messages of its `dead_letter_queue`.
     dead_elsewhere: int
     #: Age of the oldest ready message.
     oldest_age_s: float | None

@@ -108,4 +108,4 @@ def _add(totals: Totals, store: QueueStore, queues: list[Queue]) -> None:
         totals.in_flight += len(queue.in_flight)
         totals.delayed += len(queue.delayed)
         totals.dead += len(queue.dead)
-        totals.dead_elsewhere += store.dead_elsewhere.get(queue.name, 0)
+        totals.dead_elsewhere += queries.dead_elsewhere(store, queue)

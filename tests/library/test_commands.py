@@ -162,6 +162,7 @@ SESSIONS = {
         queue receive K             -> (?P<e>\S+) e
         queue nack {e} --dead       ->
         queue peek K-dead           -> (?s).* e
+        queue list --prefix K       -> (?s).* 1 dead in K-dead.*
         queue stats K               -> (?s).*dead_letter_queue +K-dead.*
     """,
     "a queue is paused and resumed": r"""

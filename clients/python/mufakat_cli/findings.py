@@ -348,7 +348,8 @@ def _dead_letters(queues: Iterable[Mapping[str, Any]]) -> Iterator[Finding]:
             what = f"The queue `{name}` has {queue['dead']} dead letters (messages that are no longer retried)."
             look = f"`mufakat queue peek {quote(name)} --state dead` shows them"
             yield Finding(what, f"{look}, and `mufakat queue redrive {quote(name)}` requeues them.", (name,))
-        if queue.get("dead_elsewhere", 0) >= DEAD_LETTERS_MANY and (other := queue["settings"]["dead_letter_queue"]):
+        if queue.get("dead_elsewhere", 0) >= DEAD_LETTERS_MANY:
+            other = queue["settings"]["dead_letter_queue"]
             what = f"The queue `{queue['queue']}` has {queue['dead_elsewhere']} dead letters in `{other}`."
             look = f"`mufakat queue peek {quote(other)}` shows them"
             advice = f"{look}, and `mufakat queue move {quote(other)}` sends them back."

@@ -315,7 +315,7 @@ def list_command(
                 each["queue"],
                 *(each[state] for state in STATES),
                 in_bytes(each["bytes"]),
-                "paused" if each["settings"]["paused"] else "",
+                _remarks(each),
             )
             for each in response["queues"]
         ]
@@ -342,6 +342,13 @@ def stats_command(cluster: Cluster, queue: str) -> None:
         print_table(("SETTING", ""), settings)
 
     cluster.print_response(response, show)
+
+
+def _remarks(queue: dict[str, Any]) -> str:
+    remarks = ["paused"] if queue["settings"]["paused"] else []
+    if count := queue.get("dead_elsewhere"):
+        remarks.append(f"{count} dead in {queue['settings']['dead_letter_queue']}")
+    return ", ".join(remarks)
 
 
 def _consumer(message: dict[str, Any]) -> str:

@@ -67,8 +67,8 @@ class QueueContents:
         self.next_receipt = 1
         #: The part of `bytes` that dead letters take.
         self.dead_bytes = 0
-        #: Queue name -> number of its dead letters that are now messages of another queue. Derived from the messages.
-        self.dead_elsewhere: dict[str, int] = {}
+        #: `(source, queue)` -> number of messages in `queue` that failed in `source`. Derived from the messages.
+        self.by_source: dict[tuple[str, str], int] = {}
         #: Cluster time of the last entry. Cluster time is the clock that the leader writes into each entry.
         self.time_ms = 0
         self.calendar: DeadlineCalendar[int] = DeadlineCalendar()
@@ -333,11 +333,11 @@ class QueueContents:
         self._note_group(queue, message)
 
     def _count_for_source(self, message: Message, change: int) -> None:
-        """Updates `dead_elsewhere`. A message that has failed again is a dead letter of its current queue instead."""
+        """Updates `by_source`. A message that has failed again is a dead letter of its current queue instead."""
         if message.details is not None and (source := message.details.source) and message.state != DEAD:
-            count = self.dead_elsewhere.pop(source, 0) + change
+            count = self.by_source.pop((source, message.queue), 0) + change
             if count:
-                self.dead_elsewhere[source] = count
+                self.by_source[source, message.queue] = count
 
     def _note_group(self, queue: Queue, message: Message) -> None:
         if message.details is not None and message.details.group:

@@ -70,25 +70,32 @@ class Counts(NamedTuple):
 def counts(store: QueueStore, name: str) -> Counts:
     queue = store.queues.get(name)
     if queue is None:
-        return Counts(0, 0, 0, store.dead_elsewhere.get(name, 0), 0)
+        return Counts(0, 0, 0, 0, 0)
     letters = dead_letters(store, queue)
     return Counts(queue.ready, len(queue.in_flight), len(queue.dead), letters, queue.counters.dead_lettered)
 
 
 def totals(store: QueueStore) -> Counts:
-    ready = in_flight = dead = dead_lettered = 0
+    ready = in_flight = dead = elsewhere = dead_lettered = 0
     for queue in store.queues.values():
         dead_lettered += queue.counters.dead_lettered
+        if queue.settings.dead_letter_queue:
+            elsewhere += dead_elsewhere(store, queue)
         if queue.bytes:
             ready += queue.ready
             in_flight += len(queue.in_flight)
             dead += len(queue.dead) if queue.dead_bytes else 0
-    return Counts(ready, in_flight, dead, dead + sum(store.dead_elsewhere.values()), dead_lettered)
+    return Counts(ready, in_flight, dead, dead + elsewhere, dead_lettered)
+
+
+def dead_elsewhere(store: QueueStore, queue: Queue) -> int:
+    """Returns the number of the queue's dead letters that are in its `dead_letter_queue`."""
+    return store.by_source.get((queue.name, queue.settings.dead_letter_queue), 0)
 
 
 def dead_letters(store: QueueStore, queue: Queue) -> int:
     """Returns the number of the queue's dead letters, including those in a `dead_letter_queue`."""
-    return len(queue.dead) + store.dead_elsewhere.get(queue.name, 0)
+    return len(queue.dead) + dead_elsewhere(store, queue)
 
 
 def oldest_ready_s(store: QueueStore, name: str, now_ms: int) -> float:
@@ -125,7 +132,7 @@ def _described(store: QueueStore, queue: Queue, now_ms: int) -> dict[str, Any]:
         "in_flight": len(queue.in_flight),
         "delayed": len(queue.delayed),
         "dead": len(queue.dead),
-        "dead_elsewhere": store.dead_elsewhere.get(queue.name, 0),
+        "dead_elsewhere": dead_elsewhere(store, queue),
         "oldest_age_s": _oldest_age_s(store, queue, now_ms),
         "bytes": queue.shown_bytes,
         "dead_bytes": queue.dead_bytes,

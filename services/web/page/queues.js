@@ -74,9 +74,7 @@ function List({ site, asked }) {
 function DeadLetters({ of: { queue, dead, dead_elsewhere: moved, settings } }) {
   const here = html`<a href=${toQueue(queue, "dead")}>${count(dead)}</a>`;
   if (!moved) return dead ? here : 0;
-  const letters = settings.dead_letter_queue;
-  const text = `${count(moved)} elsewhere`;
-  return html`${dead ? html`${here} + ` : null}${letters ? html`<a href=${toQueue(letters)}>${text}</a>` : text}`;
+  return html`${dead ? html`${here} + ` : null}<a href=${toQueue(settings.dead_letter_queue)}>${count(moved)} elsewhere</a>`;
 }
 
 function Totals({ of, asked }) {

@@ -69,8 +69,8 @@ async def test_totals_cover_all_matching_queues_and_not_only_the_page(filled):
     _, none = await filled.get("list", contains="nobody")
 
     assert [each["queue"] for each in some["queues"]] == ["mail-eu"]
-    assert some["totals"] == {"queues": 2, "ready": 3, "in_flight": 1, "delayed": 2, "dead": 3}
-    assert one["totals"] == {"queues": 1, "ready": 1, "in_flight": 0, "delayed": 2, "dead": 3}
+    assert some["totals"] == {"queues": 2, "ready": 3, "in_flight": 1, "delayed": 2, "dead": 3, "dead_elsewhere": 0}
+    assert one["totals"] == {"queues": 1, "ready": 1, "in_flight": 0, "delayed": 2, "dead": 3, "dead_elsewhere": 0}
     assert none == {"ok": True, "queues": [], "next": None}
 
 

@@ -165,8 +165,8 @@ def assert_balanced(driver: Driver, queue: str) -> None:
         ended = counters.acknowledged + counters.expired + counters.dead_dropped + counters.purged + counters.moved
         assert counters.enqueued == len(held) + ended
     store = driver.machine.store
-    details = [each.details for _, each in store.messages.items() if each.details and each.state != State.DEAD]
-    assert store.dead_elsewhere == dict(Counter(each.source for each in details if each.source))
+    found = [each for _, each in store.messages.items() if each.details and each.state != State.DEAD]
+    assert store.by_source == dict(Counter((m.details.source, m.queue) for m in found if m.details.source))
 
 
 def assert_groups_in_order(driver: Driver, twin: ReferenceQueues, queue: str) -> None:

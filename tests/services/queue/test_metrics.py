@@ -94,3 +94,15 @@ def test_messages_in_a_dead_letter_queue_count_for_their_source(queue, named, la
 
     queue(Delete("failed", True))
     assert letters() == (0, 1)
+
+
+@pytest.mark.parametrize("change", [Delete("jobs", True), Configure("jobs", dead_letter_queue="")])
+def test_messages_are_no_dead_letters_once_their_source_does_not_name_the_queue(queue, change):
+    """Otherwise the dead letters of a deleted queue would fire an alert for `other`."""
+    queue(Configure("jobs", max_deliveries=1, dead_letter_queue="failed"))
+    queue(Enqueue("jobs", b"1"))
+    queue(Dequeue("jobs"))
+    queue(change, after_ms=3_600_000)
+
+    assert measured(queue)["queue_depth"]["failed"] == 1
+    assert set(measured(queue)["mufakat_queue_dead_letters"].values()) == {0}
