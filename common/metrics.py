@@ -160,6 +160,8 @@ class Metrics:
         self.served = ServedCounts()
         #: Number of `"ok": false` responses per operation.
         self.declined: Counter[str] = Counter()
+        #: Requests whose client left while the group had no leader, by `(operation, group)`.
+        self.given_up: Counter[tuple[str, str]] = Counter()
         #: Durations by kind and HTTP status, of the requests that the HTTP and stream histograms cannot identify.
         self.requests: defaultdict[tuple[RequestKind, int], Histogram] = defaultdict(Histogram)
         declared = [each for each in vars(Metrics).values() if isinstance(each, Family)]

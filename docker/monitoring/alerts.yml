@@ -218,8 +218,8 @@ groups:
 
   - name: mufakat-services
     rules:
-      # The counter also finds dead letters that are consumed or dropped at once. The gauge finds those that a queue
-      # had before its first scrape.
+      # The counter also finds dead letters that are consumed or dropped at once. It needs two scrapes of the queue,
+      # so the gauge finds those that a queue has at its first scrape.
       - alert: MufakatDeadLetters
         expr: |
           max by (cluster, queue) (mufakat_queue_dead_lettered_total)

@@ -53,6 +53,8 @@ def value(
 #: Leaves out scrapes, health checks and the polling of the web page.
 OF_CLIENTS = '@, operation!~"node[.].+"'
 REQUEST_RATE = f"rate(mufakat_requests_total{{{OF_CLIENTS}}}[rate])"
+#: An upper bound for the leader changes. Their counter also rises if a node finds the same leader again.
+NEW_TERMS = "(raft_term{@} - min_over_time(raft_term{@}[1h]))"
 
 LEADERLESS = value(
     "Groups without a leader", "They refuse writes. An election takes about a second.",
@@ -114,7 +116,8 @@ RAFT = Board("mufakat-raft", "Mufakat: Raft", "Leaders, logs, disks and the netw
     (
         LEADERLESS,
         value("Leader changes in an hour", "The highest count of any group. A restart may cause one.",
-              "round(max(increase(raft_leader_changes_total{@}[1h])))", yellow=6, red=20),
+              f"round(max(increase(raft_leader_changes_total{{@}}[1h]) <= {NEW_TERMS} or {NEW_TERMS}))",
+              yellow=6, red=20),
         value("Largest follower lag", "Log entries that a follower lacks. It is not a full replica.",
               "max(mufakat_replication_lag_entries{@})", yellow=1_000, red=10_000),
         value("Broken connections", "Disconnected pairs of nodes. Each direction counts.",

@@ -160,14 +160,16 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
 
 async def execute(operation: Operation, call: HttpCall, body: Any) -> tuple[Any, bytes]:
     """Runs the operation and returns its result and the encoded body. On any failure, runs the undo hook."""
-    if call.context.starting:
-        await call.context.wait_started(operation.group)
     try:
+        if call.context.starting:
+            await call.context.wait_started(operation.group)
         answer = await operation.carry_out(call, body)
         return answer, answer.body if type(answer) is Text else encode(answer)
-    except BaseException:
+    except BaseException as error:
         if call.undo is not None:
             call.undo()
+        if isinstance(error, asyncio.CancelledError):
+            call.context.note_client_left(operation.name, operation.group)
         raise
 
 

@@ -88,6 +88,12 @@ class NodeContext:
         if group in self.starting:
             await self.starting[group].wait()
 
+    def note_client_left(self, operation: str, group: str) -> None:
+        """Counts an aborted request as failed if the group has no leader. Otherwise the metrics would show no
+        failures for clients whose timeout is shorter than the node's wait for a leader."""
+        if group in self.nodes and not self.nodes[group].core.state.leader:
+            self.metrics.given_up[operation, group] += 1
+
     def new_waiter_id(self) -> str:
         """Returns an id that is unique across the cluster and across restarts."""
         return f"{self.waiter_prefix}{next(self._waiter_numbers)}"

@@ -37,7 +37,8 @@ class ToldHistory(Answer, kw_only=True):
     `write_p50_ms` and `write_p99_ms` (from proposal to result); `read_p50_ms` and `read_p99_ms` (read-only requests).
     The latencies exclude waiting for a lock or a message. They include the time that a cache read waits for another
     client to compute the value. The other columns are `lock.held`, `lock.waiting`; `queue.depth`, `queue.in_flight`
-    and `queue.dead` (totals of all queues); `cache.hits_per_s`, `cache.misses_per_s`; `event_loop_lag_p50_ms` and
+    and `queue.dead` (totals of all queues, with `dead_elsewhere`);
+    `cache.hits_per_s`, `cache.misses_per_s`; `event_loop_lag_p50_ms` and
     `event_loop_lag_p99_ms`."""
 
     node: str

@@ -46,10 +46,13 @@ class Requests:
         for name, count in self._metrics.declined.items():
             yield family, (name, "declined"), count
             yield family, (name, "done"), -count
+        for (name, _group), count in self._metrics.given_up.items():
+            yield family, (name, "failed"), count
+            yield family, (name, "gone"), -count
 
     def totals(self, group: str) -> tuple[int, int]:
         """Returns the number of requests and the number of temporary rejections."""
-        total = refused = 0
+        total = refused = sum(count for (_, each), count in self._metrics.given_up.items() if each == group)
         for _, status, histogram in self._of(group):
             count = sum(histogram.counts)
             total += count

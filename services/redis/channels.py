@@ -20,6 +20,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.metrics import RequestKind
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC
@@ -222,7 +223,7 @@ class Channels:
         self._update(session, kind, names, subscribes=change.subscribes)
         if needs_log and index < self._missed_index:
             # Libraries subscribe again after a reconnect, but not after an error.
-            self._disconnect(session, "the node has no leader, or has missed messages")
+            self._fail(session, "the node has no leader, or has missed messages")
         session.connection.release()
         self._listen_to_keys()
 
@@ -380,12 +381,17 @@ class Channels:
         self.leave(session)
         session.connection.abort()
 
+    def _fail(self, session: Session, why: str) -> None:
+        """Disconnects a subscriber that the cluster cannot serve. No command is running, so count a failure here."""
+        session.call.context.metrics.requests[RequestKind("redis.subscribe", GROUP), 503].observe(0)
+        self._disconnect(session, why)
+
     def _disconnect_all(self, why: str, but: bytes | None = None) -> None:
         """Disconnects all subscribers, except those that use only Sentinel channels and the pattern `but`."""
         rows = [(kind, *row) for kind, table in self._subscribers.items() for row in table.items()]
         others = [sessions for kind, name, sessions in rows if not is_local(kind, name) and name != but]
         for session in {session: None for sessions in others for session in sessions}:
-            self._disconnect(session, why)
+            self._fail(session, why)
 
 
 def _is_visible(message: Message, prefixes: tuple[bytes, ...]) -> bool:

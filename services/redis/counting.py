@@ -11,7 +11,7 @@ from mufakat_server.services.redis.replies import RedisError, Unavailable
 from mufakat_server.services.redis.table import COMMANDS
 
 #: The HTTP status that corresponds to an error code. All other codes mean a mistake of the client.
-_STATUSES = {"TRYAGAIN": 429, "OOM": 429, "NOQUORUM": 503}
+_STATUSES = {"TRYAGAIN": 429, "OOM": 429}
 
 
 class CommandCounts:

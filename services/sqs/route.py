@@ -113,6 +113,8 @@ class SqsResource(web.DynamicResource):
         finally:
             if counted.kind is not None:
                 self._context.metrics.requests[counted.kind, counted.status].observe(perf_counter() - began)
+                if counted.status == CLIENT_CLOSED_REQUEST:
+                    self._context.note_client_left(counted.kind.name, GROUP)
 
     async def _answer(
         self, request: web.Request, protocol: Protocol, request_id: str, headers: dict[str, str], counted: _Counted

@@ -94,6 +94,35 @@ def test_redis_commands_fail_without_a_majority(world):
     assert total(world, "cache.refused_per_s") == 4
 
 
+def test_subscriber_that_the_cluster_disconnects_is_a_failure(world):
+    lose_majority(world)
+
+    assert redis(world, ("SUBSCRIBE", "news")) is None
+
+    assert counted(world, "redis.subscribe ")["failed"] == 1
+
+
+@pytest.mark.parametrize("outcome", ["gone", "failed"])
+def test_client_with_a_short_timeout_has_failed_only_if_there_is_no_leader(world, outcome):
+    async def give_up():
+        receive = {"json": {**QUEUE, "WaitTimeSeconds": 9}, "headers": {"X-Amz-Target": "AmazonSQS.ReceiveMessage"}}
+        async with aiohttp.ClientSession(world.url("n1")) as session:
+            for path, request in (("/", receive), ("/queue/deq", {"json": {"wait": 9}})):
+                with pytest.raises(TimeoutError):
+                    await session.post(path, timeout=aiohttp.ClientTimeout(0.3), **request)
+            async with session.ws_connect("/stream") as stream:
+                await stream.send_json([[1, "queue.deq", {"wait": 9}]])
+                await asyncio.sleep(0.3)
+
+    sqs(world, "CreateQueue", QueueName="jobs")
+    if outcome == "failed":
+        lose_majority(world)
+    world.run(give_up())
+
+    assert total(world, "queue.refused_per_s") == (3 if outcome == "failed" else 0)
+    assert (counted(world, "sqs.ReceiveMessage "), counted(world, "queue.deq ")) == ({outcome: 1}, {outcome: 2})
+
+
 def test_blocked_redis_client_is_neither_a_failure_nor_a_slow_read(world):
     async def leave_while_blocked():
         client = await connect(world.nodes["n1"])

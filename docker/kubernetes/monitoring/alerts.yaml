@@ -52,9 +52,13 @@ spec:
             description: Other nodes can. This node refuses its clients.
             runbook_url: docs/monitoring.md#mufakatnodewithoutleader
 
-        # A rolling restart of five nodes changes the leader at most five times.
+        # A rolling restart of five nodes changes the leader at most five times. The counter also rises if a node finds
+        # the same leader again, but the term does not.
         - alert: MufakatLeaderChanges
-          expr: max by (cluster, group) (increase(raft_leader_changes_total[15m])) >= 6
+          expr: |
+            max by (cluster, group) (
+              increase(raft_leader_changes_total[15m]) and raft_term - min_over_time(raft_term[15m]) >= 6
+            ) >= 6
           labels: {severity: warning}
           annotations:
             summary: The group {{ $labels.group }} changes its leader often
@@ -169,12 +173,12 @@ spec:
             runbook_url: docs/monitoring.md#mufakatrequestsfail
 
         - alert: MufakatConnectionsRefused
-          expr: increase(http_refused_total{listener="clients", reason="too_many_connections"}[5m]) > 0
+          expr: increase(http_refused_total{listener=~"clients|redis", reason="too_many_connections"}[5m]) > 0
           for: 5m
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.instance }} refuses connections"
-            description: It has reached its connection limit.
+            description: Its listener for {{ $labels.listener }} has reached the connection limit.
             runbook_url: docs/monitoring.md#mufakatconnectionsrefused
 
         - alert: MufakatCertificateEnds
@@ -213,8 +217,8 @@ spec:
 
     - name: mufakat-services
       rules:
-        # The counter also finds dead letters that are consumed or dropped at once. The gauge finds those that a queue
-        # had before its first scrape.
+        # The counter also finds dead letters that are consumed or dropped at once. It needs two scrapes of the queue,
+        # so the gauge finds those that a queue has at its first scrape.
         - alert: MufakatDeadLetters
           expr: |
             max by (cluster, queue) (mufakat_queue_dead_lettered_total)
@@ -229,11 +233,15 @@ spec:
             description: Prometheus has found new dead letters in the last 15 minutes.
             runbook_url: docs/monitoring.md#mufakatdeadletters
 
+        # The counter of a queue appears with its first delivery, which `increase` therefore misses.
         - alert: MufakatQueueWithoutConsumers
           expr: |
             max by (cluster, queue) (mufakat_queue_oldest_seconds) > 600
               unless sum by (cluster, queue) (mufakat_queue_consumers) > 0
               unless sum by (cluster, queue) (increase(mufakat_queue_delivered_total[10m])) > 0
+              unless sum by (cluster, queue) (
+                mufakat_queue_delivered_total unless mufakat_queue_delivered_total offset 10m
+              ) > 0
           for: 5m
           labels: {severity: warning}
           annotations:

@@ -25,6 +25,7 @@ from mufakat_server.common.http_fast_path import usage_of
 from mufakat_server.common.keepalive import set_tcp_options
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.metrics import RequestKind
+from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST
 from mufakat_server.common.tokens import Token
 from mufakat_server.common.web import decode_body, has_hung_up
 from mufakat_server.raft.errors import NoLeader, NoQuorum
@@ -373,6 +374,8 @@ class Stream:
         metrics.mufakat_stream_request_seconds.labels(operation.name, str(status)).observe(seconds)
         if is_declined:
             metrics.declined[operation.name] += 1
+        elif status == CLIENT_CLOSED_REQUEST and operation.kind is Kind.ANSWER:
+            self.context.note_client_left(operation.name, operation.group)
 
     async def _execute(self, call: StreamCall, operation: Operation, asked: StreamRequest) -> Any:
         body = decode_body(bytes(asked.body), operation.body)
