@@ -25,7 +25,9 @@ x-container: &container
 # Only node1 builds the default image, and the other nodes must not try to pull it first. .env sets the policy.
 x-node: &node
   <<: *container
-  pull_policy: ${_MUFAKAT_PULL_POLICY:-if_not_present}
+  extends:
+    file: pull-policies.yml
+    service: ${_MUFAKAT_PULL_POLICY:-given}
 
 x-environment: &environment
   MUFAKAT_CLUSTER_SECRET: ${MUFAKAT_CLUSTER_SECRET:-not-a-secret-set-one-of-your-own}

@@ -23,7 +23,7 @@ REDIS_FILE = "compose-redis.yml"
 
 SERVICE = """
   "{node.id}":
-    <<: *node
+    <<: *container
     environment:
       <<: *environment
       MUFAKAT_NODE_ID: "{node.id}"

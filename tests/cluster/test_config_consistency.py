@@ -86,8 +86,8 @@ def test_nodes_that_do_not_build_take_their_pull_policy_from_the_env_file(topolo
     services = yaml.safe_load(text)["services"]
 
     for service in (services[node.id] for node in topology.nodes):
-        expected = None if "build" in service else "${_MUFAKAT_PULL_POLICY:-if_not_present}"
-        assert expected == service.get("pull_policy")
+        expected = None if "build" in service else "${_MUFAKAT_PULL_POLICY:-given}"
+        assert expected == service.get("extends", {}).get("service")
 
 
 @compose_files

@@ -28,7 +28,7 @@ def test_first_start_pulls_nothing_and_doctor_advises_compose(base_image, name, 
     topology = TOPOLOGIES[name].shifted(offset)
     environ = {**ENVIRON, "MUFAKAT_BASE_IMAGE": base_image, "MUFAKAT_IMAGE": NEW_IMAGE}
     # The new name stands for the default image, so it gets that image's policy.
-    environ["_MUFAKAT_PULL_POLICY"] = "never"
+    environ["_MUFAKAT_PULL_POLICY"] = "built"
     environ |= {port_variable(node): str(node.client_port) for node in topology.nodes}
     for port, node in enumerate(topology.members("cache"), REDIS_PORT + offset):
         environ[port_variable(node, REDIS_PORT_VARIABLE_PREFIX)] = str(port)
@@ -64,8 +64,8 @@ def test_any_node_pulls_a_given_image_but_not_the_default_image(base_image, file
     services = yaml.safe_load(printed)["services"]
     # With a policy, `docker compose pull` would not update an image that the host already has.
     assert "pull_policy" not in services.pop("node1")
-    policies = {service["pull_policy"] for service in services.values() if "mufakat" in service["image"]}
-    assert policies in ([{"never"}] if has_policies and not given else [{"missing"}, {"if_not_present"}])
+    policies = {service.get("pull_policy") for service in services.values() if "mufakat" in service["image"]}
+    assert policies == {"never" if has_policies and not given else None}
 
 
 def test_only_the_container_with_the_busy_redis_port_turns_it_off(tmp_path, built_image):
