@@ -151,6 +151,21 @@ async def test_dead_letter_records_the_exception_of_its_handler(mk, key):
     assert (dead.reason, dead.consumer) == ("ValueError: greylisted", mk.name)
 
 
+@pytest.mark.parametrize("frames", [1, 40])
+@pytest.mark.parametrize("detail", ["", "SELECT 1\n" * 500, "\udcff"], ids=["short", "long", "surrogate"])
+async def test_long_traceback_keeps_its_start_and_its_exception(mk, key, frames, detail):
+    start, frame = "Traceback (most recent call last):\n", '  File "/srv/mail.py", line 41, in send\n    deliver()\n'
+    end = '  File "/srv/smtp.py", line 7, in deliver\n    raise error\nValueError: greylisted\n'
+    queue = mk.queue(key)
+    await queue.send("a")
+
+    await (await queue.take()).reject(reason=start + frame * frames + end + detail)
+
+    (dead,) = await queue.dead.list()
+    assert dead.reason.startswith(start + frame)
+    assert (frame if frames == 1 else "\n  ...\n") + end in dead.reason
+
+
 async def test_date_in_the_past_causes_a_warning_and_no_delay(mk, key, caplog):
     queue, past = mk.queue(key), datetime(2020, 12, 24, 8, tzinfo=UTC)
     warning = "The date 2020-12-24T08:00:00+00:00 is in the past, so the message is not delayed."

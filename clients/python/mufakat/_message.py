@@ -28,6 +28,9 @@ RETRY = Backoff(first=1.0, factor=2.0, longest=300.0)
 LATER_FIELDS = frozenset({"unseen", "consumed", "reason", "last_attempt"})
 #: Maximum length of a failure reason, in characters.
 REASON_MAX = 1_000
+#: The start of a shortened traceback gets this many characters, even if the exception has a long message.
+_TRACEBACK_START_MIN = 200
+_OMITTED_FRAMES = "\n  ...\n"
 
 Payload = TypeVar("Payload")
 
@@ -285,12 +288,26 @@ class Message(Generic[Payload]):
 
 
 def reason_of(error: BaseException) -> str:
-    # Replace surrogates, which are not valid UTF-8. A file name in the error may contain them.
-    return f"{type(error).__name__}: {error}".encode("utf-8", "replace").decode()
+    return _without_surrogates(f"{type(error).__name__}: {error}")
+
+
+def _without_surrogates(reason: str) -> str:
+    """Surrogates are not valid UTF-8. A file name in an error may contain them."""
+    return reason.encode("utf-8", "replace").decode()
 
 
 def _reason_field(reason: str | None) -> dict[str, str]:
-    return {} if reason is None else {"reason": text(reason, "reason")[:REASON_MAX]}
+    return {} if reason is None else {"reason": _shortened(_without_surrogates(text(reason, "reason")))}
+
+
+def _shortened(reason: str) -> str:
+    """Cuts a reason to `REASON_MAX`. A traceback loses frames first, because its exception follows the last frame."""
+    last_frame = reason.rpartition('  File "')[0].rfind("\n") + 1
+    start, end = reason[:last_frame], reason[last_frame:]
+    room = max(_TRACEBACK_START_MIN, REASON_MAX - len(end))
+    if len(start) > room:
+        start = start[: room - len(_OMITTED_FRAMES)].rsplit("\n", 1)[0] + _OMITTED_FRAMES
+    return (start + end)[:REASON_MAX]
 
 
 async def _ask_compatibly(
