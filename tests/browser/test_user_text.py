@@ -1,6 +1,7 @@
 """Tests how the page shows tracebacks and other user text with several lines."""
 
 import json
+import traceback
 
 import pytest
 from playwright.sync_api import expect
@@ -57,3 +58,16 @@ def test_strings_in_json_have_line_breaks_and_can_still_be_copied(page, site):
 
     ask(site.port("cache1"), "/cache/put", {"key": "lines", "val": TRACEBACK})
     expect(page.locator("pre")).to_have_js_property("innerText", TRACEBACK)
+
+
+def test_headline_of_an_exception_group_is_its_inner_exception(page):
+    with pytest.raises(ValueError, match="invalid literal") as inner:
+        int("x")
+    with pytest.raises(ExceptionGroup) as group:
+        raise ExceptionGroup("unhandled errors in a TaskGroup", [inner.value])
+    text = "".join(traceback.format_exception(group.value))
+    page.goto("/livez")
+
+    headline = page.evaluate("async (text) => (await import('/web/page/text.js')).headline(text)", text)
+
+    assert f"ValueError: {inner.value}" == headline

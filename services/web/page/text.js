@@ -38,7 +38,8 @@ export function Json({ of }) {
 
 /** Returns the line that names an error. Python prints it after the stack frames, and other languages before them. */
 export function headline(error) {
-  const lines = error.trim().split(/\r?\n/);
+  // Python draws a margin of `|` next to the tracebacks of an exception group.
+  const lines = error.replace(/^ +\| /gm, "").trim().split(/\r?\n/);
   const frame = lines.findLastIndex((line) => /^\s+File ".*", line \d/.test(line));
   return lines.slice(frame + 1).find((line) => /^\S/.test(line)) ?? lines[0];
 }
