@@ -123,3 +123,26 @@ def test_killed_leader_has_old_numbers_and_is_behind_by_the_entries_that_it_lack
             expect(page.get_by_role("group", name=table).get_by_text("last seen")).to_be_visible()
     finally:
         site.start(old)
+
+
+@pytest.mark.nightly
+def test_failure_of_the_proxy_node_does_not_mark_other_nodes_as_unreachable(page):
+    page.add_init_script("""
+        window.sockets = [];
+        window.WebSocket = class extends WebSocket {
+            constructor(...given) {
+                super(...given);
+                sockets.push(this);
+            }
+        };
+    """)
+    page.goto("/")
+    summary = page.get_by_role("status").first
+    expect(summary).to_contain_text("All 9 nodes answer")
+
+    # The relayed streams end before the page notices that the proxy node is silent.
+    page.evaluate("sockets[0].send = () => {}; sockets.slice(1).forEach((each) => each.close())")
+
+    expect(page.locator("table.nodes .unknown").first).to_be_attached(timeout=10_000)
+    expect(summary).to_contain_text("All 9 nodes answer")
+    expect(page.get_by_role("group", name="Nodes of Queues").locator(".gone")).to_have_count(0)

@@ -334,7 +334,8 @@ export class Site {
 
   async #keepNode(node) {
     while (!this.#isOver && this.nodes.get(node.id) === node) {
-      if (!this.door) {
+      const { door } = this;
+      if (!door) {
         await new Promise((go) => this.#waiting.push(go));
         continue;
       }
@@ -351,14 +352,15 @@ export class Site {
       // If the node in between has failed, another one can take over before this node counts as unreachable.
       const hasOtherRoute = node.stream && node.status && !this.greeting.nodes.includes(node.id);
       node.stream?.close();
+      // A failing proxy node can end this stream before its own. The state of this node is unknown in that case.
+      const isGone = node.isGone || await responds(door);
       node.stream = null;
       node.failures += 1;
       if (hasOtherRoute) {
         await pause(LOOK_MS / 10);
         continue;
       }
-      // Without a proxy node, the state of this node is unknown.
-      if (this.door) {
+      if (isGone && this.door) {
         node.isGone = true;
         this.#forgetRemoved();
         this.#note(node, "gone");
@@ -416,6 +418,10 @@ export class Site {
     }
     this.#changed();
   }
+}
+
+function responds(stream) {
+  return stream.ask("node.livez", {}, { within: LOOK_MS_MAX }).then(() => true, () => false);
 }
 
 /** Estimates when a newly seen node got its role: at the last election or at its start, whichever is later. */
