@@ -12,7 +12,7 @@ from mufakat_server.services.launcher.nodes import kill_nodes
 from tests.browser.tools import LAPTOP, PHONE, check_on_all_screens, edit_bodies
 from tests.cluster.skewed_node import SKEW_SECONDS
 from tests.cluster.tools import Cluster, call, patched_cluster, running_cluster, wait_until
-from tests.library.election_cases import CASES, ROUND_TRIPS, START_SECONDS, impossible_steps
+from tests.library.election_cases import CASES, ROUND_TRIPS, START_SECONDS, impossible_steps, record
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
@@ -72,9 +72,9 @@ def test_vote_is_shown_after_the_candidacy_if_the_candidate_responds_slowly(page
 
     def edit(body: dict[str, Any]) -> None:
         if "now" in body:
-            record = CASES["kill"].records.get({"node2": "b", "node3": "c"}.get(body["node"], ""))
-            record = json.loads(json.dumps(record).replace('"a"', '"node1"').replace('"b"', '"node2"'))
-            body["groups"] = {"lock": {"elections": [record]}} if record else {}
+            told = CASES["kill"].records.get({"node2": "b", "node3": "c"}.get(body["node"], ""))
+            told = json.loads(json.dumps(told).replace('"a"', '"node1"').replace('"b"', '"node2"'))
+            body["groups"] = {"lock": {"elections": [told]}} if told else {}
             body["now"] += START_SECONDS - began - (0.8 if body["node"] == "node2" else 0)
 
     edit_bodies(page, edit)
@@ -82,6 +82,23 @@ def test_vote_is_shown_after_the_candidacy_if_the_candidate_responds_slowly(page
 
     assert [] == impossible_steps(shown_steps(page, "node2"), 3)
     expect(page.locator("figcaption")).to_contain_text("node2 accepted writes 100 ms later")
+
+
+def test_long_election_after_a_restart_has_a_short_timeline_and_a_minimum_duration(page):
+    attempts = "".join(f"{at} pre_vote node2 1, " for at in range(0, 5_000, 500))
+    told = record(None, attempts + "4510 vote node2 2, 4520 elected node2 2, 4530 committed node2 2")
+
+    def edit(body: dict[str, Any]) -> None:
+        if "now" in body:
+            body["groups"] = {"lock": {"elections": [told]}} if body["node"] == "node2" else {}
+
+    edit_bodies(page, edit)
+    page.goto("/")
+
+    expect(page.locator("ol.steps li", has_text="pre-vote")).to_have_text(
+        ["+0 ms node2 asks whether it could win (pre-vote), repeatedly until +4500 ms"]
+    )
+    expect(page.locator("table.elections td.number")).to_have_text("≥ 4530 ms")
 
 
 def kill_leader(cluster: Cluster, group: str, nodes: list[str]) -> tuple[str, str, int, int]:

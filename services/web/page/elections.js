@@ -73,7 +73,7 @@ export function Elections({ site, elections, asked }) {
             onClick=${() => change({ election: each.id }, { replace: true })}>${timeOfDay(each.from)}</button></td>
           <td>${TITLES[each.group]}</td><td>${count(each.term)}</td>
           <td>${each.previous ? `${each.previous} → ` : ""}<strong>${each.leader ?? "nobody yet"}</strong></td>
-          <td class="number">${each.to ? ms(each.to - each.from) : "ongoing"}</td>
+          <td class="number">${each.to ? `${each.isMeasured ? "" : "≥ "}${ms(each.to - each.from)}` : "ongoing"}</td>
         </tr>`)}</tbody>
       </table></div>` : html`<p class="quiet">None since these nodes started.</p>`}
   </section>`;
@@ -85,6 +85,7 @@ function Picture({ election, nodes }) {
   const end = Math.max(early.at(-1).at, from + 1);
   const to = end + (end - from) * 0.08;
   const place = (at) => `${(100 * (Math.max(at, from) - from)) / (to - from)}%`;
+  const offset = (at) => `${at < from ? "−" : "+"}${ms(Math.abs(at - from))}`;
   return html`<figure>
     <figcaption>${TITLES[election.group]}, term ${count(election.term)}: ${
       election.isMeasured ? `${election.previous} was last heard at ${timeOfDay(from, true)}` : `began at ${timeOfDay(from, true)}`}${
@@ -98,9 +99,21 @@ function Picture({ election, nodes }) {
       </div>`)}
       <div></div><div class="axis">${marks((to - from) * 0.94).map((mark) => html`<span style=${{ left: place(from + mark) }}>${ms(mark)}</span>`)}</div>
     </div>
-    <ol class="steps">${early.map(({ step, at, by, node }) => html`<li>
-      <span class="number">${at < from ? "−" : "+"}${ms(Math.abs(at - from))}</span> ${WORDS[step]?.(by, node) ?? `${by}: ${step}`}</li>`)}</ol>
+    <ol class="steps">${withoutRepeats(early).map(({ step, at, by, node, until }) => html`<li>
+      <span class="number">${offset(at)}</span> ${WORDS[step]?.(by, node) ?? `${by}: ${step}`}${
+        until ? `, repeatedly until ${offset(until)}` : ""}</li>`)}</ol>
   </figure>`;
+}
+
+/** Merges the consecutive pre-votes of each node. A node without a majority repeats them for the whole outage. */
+function withoutRepeats(steps) {
+  const kept = [];
+  for (const each of steps) {
+    const last = kept.findLast(({ by }) => by === each.by);
+    if (each.step === "pre_vote" && last?.step === "pre_vote") last.until = each.at;
+    else kept.push({ ...each });
+  }
+  return kept;
 }
 
 /** Returns the roles of a node over the timeline, as time spans. */
