@@ -138,4 +138,6 @@ function AskToken({ problem, onToken }) {
   </form>`;
 }
 
+// The placeholder of index.html stays only if a script fails to load, for example because the network has changed.
+document.body.replaceChildren();
 render(html`<${Page} />`, document.body);
