@@ -124,7 +124,7 @@ class LinesQuery(Struct, forbid_unknown_fields=True):
 class ElementsQuery(Struct, forbid_unknown_fields=True):
     key: Name
     cursor: Annotated[
-        Annotated[str, Meta(pattern=cursors.PATTERN)] | None,
+        Annotated[str, Meta(extra_json_schema={"pattern": cursors.PATTERN})] | None,
         Meta(description="start here: `next`, `previous`, `cursor` or `rest` of an earlier response"),
     ] = None
     skip: Annotated[int, Meta(ge=0, le=INTEGER_MAX, description="the number of elements to skip")] = 0

@@ -5,8 +5,10 @@ to keep the cursor short, and the rank then selects among the keys with that pre
 their rank is their index.
 """
 
+import re
 from typing import NamedTuple
 
+from mufakat_server.common.api_error import bad_request
 from mufakat_server.services.cache.layouts import LIST
 from mufakat_server.services.cache.replicated.collection import Collection
 
@@ -28,6 +30,11 @@ class Cursor(NamedTuple):
 
     def has_element_of(self, other: "Cursor") -> bool:
         return (self.kind, self.prefix, self.rank) == (other.kind, other.prefix, other.rank)
+
+
+def check_cursor(text: str | None) -> None:
+    if text is not None and not re.match(PATTERN, text):
+        raise bad_request("The `cursor` is invalid. Copy it from an earlier response, or omit it for the first page.")
 
 
 def parse_cursor(text: str) -> Cursor:

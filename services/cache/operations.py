@@ -22,6 +22,7 @@ from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import LATER, READ, WRITE
 from mufakat_server.services.api.operation import Event, Operations, get, post
 from mufakat_server.services.cache import GROUP, answers, bodies
+from mufakat_server.services.cache.cursors import check_cursor
 from mufakat_server.services.cache.elements import elements_of
 from mufakat_server.services.cache.layouts import BITMAP
 from mufakat_server.services.cache.listing import page_of, row_of
@@ -218,6 +219,7 @@ async def elements(call: Call, body: bodies.ElementsQuery) -> answers.Elements |
     `limit`.
     """
     key = bodies.key_of(call.context, body.key)
+    check_cursor(body.cursor)
     row = call.context.parts[Coherence].machine.line(key) if body.stale_ok else (await read_rows(call, [key]))[key]
     stale = body.stale_ok or UNSET
     if row is None or isinstance(row.value, bytes) or row.value.kind == BITMAP:

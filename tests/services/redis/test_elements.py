@@ -169,6 +169,10 @@ async def test_bad_field_is_named(read):
         assert field in (await read(status=400, **{field: value}))["detail"]
 
 
+async def test_error_of_a_bad_cursor_says_what_to_do(read):
+    assert "omit it for the first page" in (await read(status=400, cursor="0"))["detail"]
+
+
 def test_page_of_a_million_elements_opens_few_leaves(monkeypatch):
     large = collection.Collection("list").splice(0, 0, [b""] * 10**6, [b"x"] * 10**6)
     opened, open_leaf = [], collection._open
