@@ -10,6 +10,7 @@ from click.testing import CliRunner
 
 from mufakat_cli import doctor
 from mufakat_cli.advice import CALLER_VARIABLE, advice, assignment, command_line, suggest
+from mufakat_cli.commands import DATA
 from mufakat_cli.errors import paused
 from mufakat_cli.findings import DEAD_LETTERS_MANY, findings_of
 from tests.cluster.doc_runner import shell_for_make
@@ -72,7 +73,7 @@ def test_names_in_errors_and_findings_are_not_rewritten(monkeypatch, capsys, nam
     monkeypatch.setattr(doctor, "_check_cluster", lambda _: (findings_of({}, {}, [queue], [], []), ""))
 
     paused(name).show()
-    error, finding = capsys.readouterr().err, CliRunner().invoke(doctor.command).output
+    error, finding = capsys.readouterr().err, CliRunner().invoke(DATA, ["doctor"]).output
 
     assert error.startswith(f"`{name}` is paused") and "`docker compose exec node3 mufakat queue resume`" in error
     assert f"The queue `{name}` has" in finding and f"mufakat queue redrive '{name}'`" in finding

@@ -3,7 +3,7 @@
 import pytest
 from click.testing import CliRunner
 
-from mufakat_cli.doctor import command as doctor_command
+from mufakat_cli.commands import DATA
 from mufakat_server.services.launcher import members
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.compose_files import compose_files
@@ -73,7 +73,7 @@ def test_commands_follow_a_replaced_node_of_another_group(tmp_path):
         home = cluster.surroundings.home
 
         def doctor():
-            return CliRunner().invoke(doctor_command, ["--node", f"127.0.0.1:{cluster.port('node1')}"]).output
+            return CliRunner().invoke(DATA, ["doctor", "--node", f"127.0.0.1:{cluster.port('node1')}"]).output
 
         scale(cluster.surroundings, "queue", 4)
         assert mufakat(home, "member", "remove", "queue1").exit_code == 0
