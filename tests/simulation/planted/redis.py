@@ -46,7 +46,7 @@ BUGS = (
     Bug(
         "redis_subscriber_stays_after_a_snapshot",
         "services.redis.channels:Channels._disconnect_all",
-        "self._disconnect(session, why)",
+        "self._fail(session, why)",
         "pass",
         group="cache",
         symptom="a subscriber misses the messages of the entries that a snapshot replaced",
