@@ -573,7 +573,8 @@ def test_missing_cluster_address_gives_instructions(tmp_path, command, code):
 
 @pytest.mark.parametrize("command", ["lock list", "queue run --idle 0.05 q -- cat"])
 def test_unreachable_cluster_gives_a_one_line_error(monkeypatch, nowhere, command):
-    monkeypatch.setattr(asking, "TIMEOUT_SECONDS", 0.1)
+    # The first connection attempt must fail within this time, even if the test process pauses.
+    monkeypatch.setattr(asking, "TIMEOUT_SECONDS", 2.0)
 
     away = CliRunner(env={"MUFAKAT_NODES": nowhere}).invoke(DATA, command)
 
