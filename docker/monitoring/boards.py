@@ -106,9 +106,9 @@ OVERVIEW = Board("mufakat-overview", "Mufakat: overview", "Cluster health and ac
         Panel("Memory", "Resident memory of the node.",
               {"{{instance}}": 'process_resident_memory_bytes{job="mufakat", @}'}, "bytes"),
         LOOP_LAG,
-        Panel("Client connections", "HTTP includes streams and SQS.",
-              {"{{instance}} HTTP": 'http_connections{@, listener="clients"}',
-               "{{instance}} Redis": "redis_connections{@}"}),
+        Panel("Client connections", "Includes streams, Redis and SQS.",
+              {"{{instance}}":
+               'sum by (instance) (http_connections{@, listener="clients"} or redis_connections{@})'}),
     ),
 ))  # fmt: skip
 
