@@ -11,6 +11,18 @@ from tests.cluster.tools import ask, call
 
 pytestmark = [pytest.mark.cluster, pytest.mark.long]
 
+#: Collects the page's WebSockets in `sockets`. While `isCut` is true, new ones close at once.
+TRACK_SOCKETS = """
+    window.sockets = [];
+    window.WebSocket = class extends WebSocket {
+        constructor(...given) {
+            super(...given);
+            if (window.isCut) this.close();
+            else sockets.push(this);
+        }
+    };
+"""
+
 
 def test_failed_update_is_marked_until_an_update_succeeds(page):
     errors = {}
@@ -60,16 +72,7 @@ def test_data_of_a_group_without_a_majority_is_marked_on_the_screen(page, site, 
 
 @pytest.mark.nightly
 def test_every_view_is_marked_while_the_page_is_frozen_or_disconnected(page):
-    page.add_init_script("""
-        window.sockets = [];
-        window.WebSocket = class extends WebSocket {
-            constructor(...given) {
-                super(...given);
-                if (window.isCut) this.close();
-                else sockets.push(this);
-            }
-        };
-    """)
+    page.add_init_script(TRACK_SOCKETS)
     page.goto("/")
     expect(page.get_by_role("status").first).to_contain_text("All 9 nodes answer")
     notice = page.locator(".outdated")
@@ -127,15 +130,7 @@ def test_killed_leader_has_old_numbers_and_is_behind_by_the_entries_that_it_lack
 
 @pytest.mark.nightly
 def test_failure_of_the_proxy_node_does_not_mark_other_nodes_as_unreachable(page):
-    page.add_init_script("""
-        window.sockets = [];
-        window.WebSocket = class extends WebSocket {
-            constructor(...given) {
-                super(...given);
-                sockets.push(this);
-            }
-        };
-    """)
+    page.add_init_script(TRACK_SOCKETS)
     page.goto("/")
     summary = page.get_by_role("status").first
     expect(summary).to_contain_text("All 9 nodes answer")

@@ -12,12 +12,13 @@ from botocore.exceptions import BotoCoreError, ClientError
 from docker.monitoring.boards import BOARDS
 from docker.monitoring.grafana import expression
 from docker.monitoring.server import prometheus, write_settings, write_targets
-from tests.cluster.tools import ask, free_port, kill_process_of, running_cluster, wait_raised, wait_until
-from tests.monitoring.test_prometheus import PATIENCE_SECONDS, pytestmark  # noqa: F401
+from tests.cluster.tools import NODES, ask, free_port, kill_process_of, running_cluster, wait_raised, wait_until
+from tests.monitoring.test_prometheus import PATIENCE_SECONDS, needs_prometheus
 from tests.redis_clients.work import redis_ports
 from tests.sqs_clients.work import client_of
 
-NODES = ("node1", "node2", "node3")
+pytestmark = [pytest.mark.nightly, pytest.mark.cluster, needs_prometheus]
+
 WINDOW_SECONDS = 20
 #: Keeps the client so slow that the three scrapes per second would add more than 10 % to its rate.
 PAUSE_SECONDS = 0.1

@@ -18,11 +18,8 @@ from docker.monitoring.server import FOLDER, Prometheus, prometheus, write_setti
 from tests.cluster.tools import free_port, wait_until
 from tests.monitoring.traffic import background_traffic
 
-pytestmark = [
-    pytest.mark.nightly,
-    pytest.mark.cluster,
-    pytest.mark.skipif(shutil.which("prometheus") is None, reason="`prometheus` is not installed"),
-]
+needs_prometheus = pytest.mark.skipif(shutil.which("prometheus") is None, reason="`prometheus` is not installed")
+pytestmark = [pytest.mark.nightly, pytest.mark.cluster, needs_prometheus]
 
 INTERVAL = "1s"
 #: The variables that Grafana substitutes in a query.
