@@ -162,7 +162,7 @@ class Metrics:
         self.declined: Counter[str] = Counter()
         #: Requests whose client left while the group had no leader, by `(operation, group)`.
         self.given_up: Counter[tuple[str, str]] = Counter()
-        #: Durations by kind and HTTP status, of the requests that the HTTP and stream histograms cannot identify.
+        #: Durations of Redis commands, SQS requests and the page's reads, by kind and HTTP status.
         self.requests: defaultdict[tuple[RequestKind, int], Histogram] = defaultdict(Histogram)
         declared = [each for each in vars(Metrics).values() if isinstance(each, Family)]
         self._families = tuple(each.empty_copy() for each in declared)

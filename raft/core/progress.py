@@ -61,7 +61,7 @@ class Progress:
         self.state = ProgressState.PROBE
         #: Highest index known to match and to be durable on the peer (paper: matchIndex).
         self.match_index: Index = 0
-        #: Highest index that the peer may have. It is only reported, and only until `match_index` is known.
+        #: Highest index that the peer may have. The lag metric uses it until `match_index` is known.
         self.assumed_index: Index = next_index - 1
         #: Next index to send (paper: nextIndex); always above `match_index`.
         self.next_index: Index = next_index

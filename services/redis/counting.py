@@ -6,7 +6,7 @@ from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.metric_families import Histogram, Row
 from mufakat_server.common.metrics import Metrics, RequestKind
 from mufakat_server.services.cache import GROUP
-from mufakat_server.services.redis.errors import code_of, from_api
+from mufakat_server.services.redis.errors import CODES, code_of
 from mufakat_server.services.redis.replies import RedisError, Unavailable
 from mufakat_server.services.redis.table import COMMANDS
 
@@ -34,8 +34,11 @@ class CommandCounts:
             self.done(name).observe(seconds)
 
     def rejected(self, name: str, error: ApiError | RedisError, seconds: float) -> None:
-        code = code_of(from_api(error) if isinstance(error, ApiError) else error)
-        status = error.status if isinstance(error, ApiError) else _STATUSES.get(code, 400)
+        if isinstance(error, ApiError):
+            code, status = CODES[error.reason], error.status
+        else:
+            code = code_of(error)
+            status = _STATUSES.get(code, 400)
         self._count(name, code, status, seconds)
 
     def _count(self, name: str, code: str, status: int, seconds: float) -> None:

@@ -61,7 +61,7 @@ Protocol = type[JsonRequest] | type[QueryRequest]
 
 @dataclass(slots=True)
 class _Counted:
-    """How the metrics count a request. Without a `kind`, the client gets no SQS response and nothing is counted."""
+    """How the metrics count a request. `kind` is None if it is not an SQS request, or if the proxy repeats it."""
 
     kind: RequestKind | None
     status: int = CLIENT_CLOSED_REQUEST
