@@ -4,9 +4,8 @@ Each setting is a field of `Settings` with a default, a description, a parser an
 node with a `SettingsError` that names the variable and explains the valid values.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, fields, replace
-from difflib import SequenceMatcher, get_close_matches
 from typing import Any
 
 from mufakat_server.common.parsers import (
@@ -34,37 +33,7 @@ from mufakat_server.common.parsers import Setting as Setting
 from mufakat_server.common.parsers import SettingsError as SettingsError
 from mufakat_server.common.parsers import setting as _setting
 from mufakat_server.common.tokens import Token, parse_tokens
-
-VARIABLE_PREFIX = "MUFAKAT_"
-
-#: `MUFAKAT_*` variables that are not node settings.
-COMMAND_VARIABLES = frozenset(
-    {
-        "MUFAKAT_HOME",
-        "MUFAKAT_TOPOLOGY",
-        "MUFAKAT_MODE",
-        "MUFAKAT_PUBLISH",
-        "MUFAKAT_BASE_IMAGE",
-        "MUFAKAT_CERTS",
-        "MUFAKAT_CONTAINER_REDIS_PORT",
-        "MUFAKAT_IMAGE",
-        "MUFAKAT_REVISION",
-        "MUFAKAT_SOURCE",
-        "MUFAKAT_VERSION",
-        "MUFAKAT_SCRAPE_TOKEN",
-        "MUFAKAT_PROCESS_LOCK",
-        # The client library and the data commands of the CLI read these, or pass them to child processes.
-        "MUFAKAT_NODES",
-        "MUFAKAT_TOKEN",
-        "MUFAKAT_LOCK_TOKEN",
-        "MUFAKAT_MESSAGE",
-        "MUFAKAT_DELIVERY",
-    }
-)
-
-#: Prefixes of the variables that set the host ports of a node's container. They are not node settings either.
-PORT_VARIABLE_PREFIX = "MUFAKAT_PORT_"
-REDIS_PORT_VARIABLE_PREFIX = "MUFAKAT_REDIS_PORT_"
+from mufakat_server.common.variable_names import VARIABLE_PREFIX, check_names
 
 #: By default, the peer port of every node is its client port plus this offset.
 PEER_PORT_OFFSET = 10_000
@@ -79,18 +48,6 @@ CLUSTER_SECRET_LENGTH_MIN = 16
 
 #: By default, the audit log is `<log_file>.audit`. Without a log file, it is `<data_dir>/audit.log`.
 AUDIT_SUFFIX, AUDIT_NAME = ".audit", "audit.log"
-
-#: Minimum similarity (`difflib` ratio) at which a name counts as a misspelling: about one wrong letter in eight.
-SIMILARITY_MIN = 0.87
-#: Minimum similarity for a "perhaps you mean" hint, such as MUFAKAT_AUTH_TOKENS for MUFAKAT_TOKENS.
-HINT_SIMILARITY_MIN = 0.84
-
-
-def _is_for_commands(variable: str) -> bool:
-    """Returns whether the variable is meant for the CLI or the Compose files instead of a node."""
-    return variable in COMMAND_VARIABLES or variable.startswith(
-        (PORT_VARIABLE_PREFIX, REDIS_PORT_VARIABLE_PREFIX)
-    )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -346,35 +303,6 @@ SETTINGS: tuple[Setting, ...] = tuple(
 _BY_FIELD = {setting.field: setting for setting in SETTINGS}
 
 
-def check_names(variables: Iterable[str]) -> None:
-    """Rejects misspelled settings. Ignoring `mufakat_auth_tokens`, for example, would disable authentication.
-
-    Raises:
-        SettingsError: a variable is misspelled. The message suggests the closest name.
-    """
-    known = {setting.variable for setting in SETTINGS}
-    for variable in sorted(variables):
-        name = variable.upper().replace("-", "_")
-        if variable in known or _is_for_commands(variable) or not _resembles_prefix(name[: len(VARIABLE_PREFIX)]):
-            continue
-        near = get_close_matches(name, known | COMMAND_VARIABLES, n=1, cutoff=SIMILARITY_MIN)
-        # A name without the exact prefix may belong to another program. Reject it only if it resembles a setting.
-        if variable.startswith(VARIABLE_PREFIX) or known.intersection(near):
-            # Prefer a node setting: for MUFAKAT_TOKENS, suggest MUFAKAT_AUTH_TOKENS, not the CLI's MUFAKAT_TOKEN.
-            near = setting_near(name, known) or near
-            hint = f"perhaps you mean {near[0]}" if near else "check the spelling"
-            raise SettingsError(variable, f"there is no such setting; {hint}")
-
-
-def setting_near(name: str, known: Iterable[str]) -> list[str]:
-    """Returns a list with the known setting that is closest to `name`, or an empty list if no setting is close."""
-    return get_close_matches(name, known, n=1, cutoff=HINT_SIMILARITY_MIN)
-
-
-def _resembles_prefix(prefix: str) -> bool:
-    return SequenceMatcher(None, prefix, VARIABLE_PREFIX).ratio() >= SIMILARITY_MIN
-
-
 def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | None = None) -> Settings:
     """Builds and validates the settings from `environ` and `overrides` (command-line flags, by field name).
 
@@ -384,7 +312,7 @@ def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | Non
     Raises:
         SettingsError: a variable is unknown, malformed, out of bounds or in conflict with another setting.
     """
-    check_names(environ)
+    check_names(environ, SETTINGS)
     values: dict[str, Any] = {}
     for setting in SETTINGS:
         text = environ.get(setting.variable, "").strip()

@@ -5,8 +5,9 @@ import re
 from collections.abc import Collection, Iterator, Mapping
 from difflib import get_close_matches
 
-from mufakat_server.common.config import SETTINGS, SIMILARITY_MIN, VARIABLE_PREFIX, Settings
+from mufakat_server.common.config import SETTINGS, Settings
 from mufakat_server.common.parsers import JOINED_PROBLEM, JOINED_SETTING, SettingsError
+from mufakat_server.common.variable_names import SIMILARITY_MIN, VARIABLE_PREFIX
 
 _SHORT_NAMES = [setting.variable.removeprefix(VARIABLE_PREFIX) for setting in SETTINGS]
 #: Names such as LOG_LEVEL in the environment often belong to other programs. Only these are worth a warning there,

@@ -6,10 +6,11 @@ from pathlib import Path
 
 import click
 
-from mufakat_server.common.config import VARIABLE_PREFIX, Settings, SettingsError, load_settings
+from mufakat_server.common.config import Settings, SettingsError, load_settings
 from mufakat_server.common.env_file import EnvFile, EnvFileError, read_env_file
 from mufakat_server.common.placeholders import check_secrets
 from mufakat_server.common.settings_review import review_names, review_values
+from mufakat_server.common.variable_names import VARIABLE_PREFIX
 from mufakat_server.services.launcher.errors import UsageError
 
 ENV_FILE = click.option(

@@ -8,7 +8,7 @@ a copy of these settings, because YAML anchors do not work across files.
 import json
 from pathlib import Path
 
-from mufakat_server.common.config import PORT_VARIABLE_PREFIX, REDIS_PORT_VARIABLE_PREFIX
+from mufakat_server.common.variable_names import PORT_VARIABLE_PREFIX, REDIS_PORT_VARIABLE_PREFIX
 from mufakat_server.services.launcher.engine import COMPOSE_FOLDER
 from mufakat_server.services.launcher.home import Cluster, Home, write_file
 from mufakat_server.services.launcher.redis_ports import redis_environ

@@ -14,7 +14,8 @@ from typing import Any
 
 from mufakat_cli.advice import CALLER_VARIABLE
 from mufakat_cli.version import VARIABLE as VERSION_VARIABLE
-from mufakat_server.common.config import AUDIT_NAME, REDIS_PORT_VARIABLE_PREFIX
+from mufakat_server.common.config import AUDIT_NAME
+from mufakat_server.common.variable_names import REDIS_PORT_VARIABLE_PREFIX
 from mufakat_server.raft.storage.cluster import CLUSTER_NAME
 from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports
 from mufakat_server.services.launcher.compose_files import (

@@ -12,8 +12,9 @@ import sys
 from collections.abc import Generator, Iterable, Mapping, Sequence
 from pathlib import Path
 
-from mufakat_server.common.config import AUDIT_SUFFIX, PEER_PORT_OFFSET, VARIABLE_PREFIX
+from mufakat_server.common.config import AUDIT_SUFFIX, PEER_PORT_OFFSET
 from mufakat_server.common.start_mark import start_mark
+from mufakat_server.common.variable_names import VARIABLE_PREFIX
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
 from mufakat_server.services.last_run import SIGNAL_CODE_BASE, Run, save_run
 from mufakat_server.services.launcher.backend import STOP_GRACE_SECONDS, Backend, NodeProcess, check_ports

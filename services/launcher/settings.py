@@ -12,17 +12,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from mufakat_server.common.config import (
-    SETTINGS,
-    VARIABLE_PREFIX,
-    Setting,
-    SettingsError,
-    check_names,
-    load_settings,
-    setting_near,
-)
+from mufakat_server.common.config import SETTINGS, Setting, SettingsError, load_settings
 from mufakat_server.common.parsers import parse_cluster_id
 from mufakat_server.common.placeholders import check_secrets
+from mufakat_server.common.variable_names import VARIABLE_PREFIX, check_names, setting_near
 from mufakat_server.services.launcher.errors import Conflict, UsageError
 from mufakat_server.services.launcher.home import Cluster
 from mufakat_server.services.launcher.redis_ports import BUSY_VARIABLE, REDIS_VARIABLE
@@ -153,7 +146,7 @@ def rows(cluster: Cluster) -> list[tuple[str, str, str]]:
 def _given(environ: Mapping[str, str]) -> dict[str, str]:
     """Returns the validated cluster-wide settings that are set in `environ`."""
     try:
-        check_names(environ)
+        check_names(environ, SETTINGS)
     except SettingsError as error:
         raise UsageError(f"{error}.") from error
     given = {variable: text for variable in SHARED if (text := environ.get(variable, "").strip())}

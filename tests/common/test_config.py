@@ -2,7 +2,8 @@
 
 import pytest
 
-from mufakat_server.common.config import COMMAND_VARIABLES, SETTINGS, Settings, SettingsError, load_settings
+from mufakat_server.common.config import SETTINGS, Settings, SettingsError, load_settings
+from mufakat_server.common.variable_names import COMMAND_VARIABLES
 
 SECRET = "a secret of many letters"
 THREE = "node1=127.0.0.1:8000,node2=Host2:8001,node3=[::1]:8002"

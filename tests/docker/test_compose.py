@@ -6,7 +6,7 @@ import subprocess
 import pytest
 import yaml
 
-from mufakat_server.common.config import REDIS_PORT_VARIABLE_PREFIX
+from mufakat_server.common.variable_names import REDIS_PORT_VARIABLE_PREFIX
 from mufakat_server.services.launcher.compose_files import port_variable
 from mufakat_server.services.launcher.engine import COMPOSE_FOLDER, call_docker, detect_engine
 from mufakat_server.services.launcher.home import Home
