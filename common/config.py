@@ -128,10 +128,13 @@ class Settings:
     data_dir: str = _setting("", "Directory for Raft logs and snapshots. Empty: .mufakat/<node_id>.", parse_folder)
     heartbeat_ms: int = _setting(50, "Interval between the leader's heartbeats.", bounds=(5, 10_000))
     election_timeout_min_ms: int = _setting(
-        400, "Minimum time without a heartbeat before an election starts.", bounds=(20, 60_000)
+        600, "Minimum time without a heartbeat before an election. 400 if only MAX_MS is set.", bounds=(20, 60_000)
     )
     election_timeout_max_ms: int = _setting(
-        800, "Maximum time without a heartbeat before an election starts.", bounds=(21, 120_000)
+        800, "Maximum time without a heartbeat before an election.", bounds=(21, 120_000)
+    )
+    election_timeout_limit_ms: int = _setting(
+        5_000, "On a busy host, both times grow up to this value. 0 (fixed) if either is set.", bounds=(0, 120_000)
     )
     request_timeout_ms: int = _setting(1_800, "Maximum time to respond to a request.", bounds=(50, 600_000))
     leader_wait_ms: int = _setting(1_500, "Maximum time that a request waits for a leader.", bounds=(0, 600_000))
@@ -322,6 +325,8 @@ def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | Non
         assert name in _BY_FIELD, f"no setting has the field {name}"
         if value is not None:
             values[name] = read(_BY_FIELD[name], value)
+    if values.keys() & {"election_timeout_min_ms", "election_timeout_max_ms"}:
+        values = {"election_timeout_min_ms": 400, "election_timeout_limit_ms": 0, **values}
     settings = _complete(Settings(**values))
     _check(settings)
     return settings

@@ -1,10 +1,14 @@
-"""The timer that wakes a Raft node at its next deadline."""
+"""The timer that wakes a Raft node at its next deadline. A node that wakes late was paused."""
 
 import asyncio
 from collections.abc import Callable
 
-#: A node wakes at least this often, so that it can detect a stall of its own process.
+#: A node wakes at least this often, so that it can detect a pause of its own process.
 WAKE_MS = 100
+#: A node that wakes later than this after its deadline was paused. Timers are always a little late.
+LATE_MS = 20
+#: A pause that is longer than this counts as a *stall* in the node's status and metrics.
+STALL_MS = 200
 
 
 class Alarm:
@@ -18,16 +22,16 @@ class Alarm:
         self._clock_ms = clock_ms
         self._wake = wake
         self._loop = asyncio.get_running_loop()
-        self._due_ms = 0
+        self.due_ms = clock_ms()
         self._timer: asyncio.TimerHandle | None = None
-        #: The time at which the running timer fires. Never later than `_due_ms`.
+        #: The time at which the running timer fires. Never later than `due_ms`.
         self._timer_ms = 0
 
     def set(self, due_ms: int, now_ms: int) -> None:
         """Replaces the deadline with `due_ms`, but at least one millisecond after `now_ms`."""
-        self._due_ms = max(due_ms, now_ms + 1)
+        self.due_ms = max(due_ms, now_ms + 1)
         if self._timer is not None:
-            if self._timer_ms <= self._due_ms:
+            if self._timer_ms <= self.due_ms:
                 return
             self._timer.cancel()
         self._start(now_ms)
@@ -38,13 +42,13 @@ class Alarm:
             self._timer = None
 
     def _start(self, now_ms: int) -> None:
-        self._timer_ms = self._due_ms
-        self._timer = self._loop.call_later((self._due_ms - now_ms) / 1000, self._on_timer)
+        self._timer_ms = self.due_ms
+        self._timer = self._loop.call_later((self.due_ms - now_ms) / 1000, self._on_timer)
 
     def _on_timer(self) -> None:
         self._timer = None
         now_ms = self._clock_ms()
-        if now_ms < self._due_ms:
+        if now_ms < self.due_ms:
             self._start(now_ms)
         else:
             self._wake()

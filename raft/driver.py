@@ -34,6 +34,8 @@ from mufakat_server.raft.withheld import Publisher, ReleaseWaits, Withheld
 
 #: Event topic for `subscribe`: the state machine was restored from a snapshot. The body is the snapshot's metadata.
 RESTORED_TOPIC = "raft.restored"
+#: Event topic: the election timeout has changed. The body is `Timeouts.factor`.
+TIMEOUTS_TOPIC = "raft.timeouts"
 #: A turn stops applying entries after this many work units, of about 10 us each. The last entry may exceed the
 #: limit. Each election message waits for one or two turns, so long turns would slow down elections. The limit is
 #: low enough even for a busy host, where a turn takes several times longer.
@@ -77,6 +79,7 @@ class Driver(ABC):
         #: The time at which this node last asked the leader to report commits immediately.
         self._commit_wanted_ms = 0
         self._publisher = Publisher(core)
+        self._announced_factor = core.timeouts.factor
         #: Committed entries that wait for the next turn, or for the end of a snapshot restore.
         self._to_apply: deque[Entry] = deque()
         self._awaiting_snapshot: SnapshotMeta | None = None
@@ -124,6 +127,9 @@ class Driver(ABC):
         if lost_peers:
             self._feed_lost_peers(lost_peers, now_ms)
         core.tick(now_ms)
+        if core.timeouts.factor != self._announced_factor:
+            self._announced_factor = core.timeouts.factor
+            self.applier.announce(TIMEOUTS_TOPIC, core.timeouts.factor)
         if core.log.last_index != self._last_index:
             self._on_log_changed(now_ms)
         if state.leader != leader:

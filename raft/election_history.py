@@ -149,7 +149,7 @@ class ElectionRecords:
         else:
             # A follower normally refuses to vote within an election timeout after a message from its leader. So a
             # vote within that time indicates a leadership transfer (Raft thesis 3.10 and 4.2.3).
-            timeout_ms = self._core.config.election_timeout_min_ms
+            timeout_ms = self._core.timeouts.min_ms
             is_transfer = has_voted and silence_ms is not None and silence_ms < timeout_ms
         if self._open is None:
             self._open = ElectionRecord(now_ms, before.leader, None if is_transfer else silence_ms)

@@ -16,17 +16,10 @@ from random import Random
 from typing import Any
 
 from mufakat_server.common.randomness import SYSTEM_RANDOM
-from mufakat_server.common.runtime import settle
-from mufakat_server.raft.alarm import WAKE_MS, Alarm
+from mufakat_server.raft.alarm import LATE_MS, STALL_MS, WAKE_MS, Alarm
 from mufakat_server.raft.config import NodeConfig
 from mufakat_server.raft.core import leases
-from mufakat_server.raft.core.messages import (
-    AppendEntriesReply,
-    InstallSnapshot,
-    InstallSnapshotReply,
-    Message,
-    RequestVoteReply,
-)
+from mufakat_server.raft.core.messages import AppendEntriesReply, InstallSnapshot, Message
 from mufakat_server.raft.core.ready import Persist
 from mufakat_server.raft.core.types import Configuration, Index, NodeId, Role, Term
 from mufakat_server.raft.disk import DiskQueue
@@ -38,6 +31,7 @@ from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE
 from mufakat_server.raft.loading import Loading, recovered_core
 from mufakat_server.raft.membership import Membership, hand_over
 from mufakat_server.raft.peer_messages import PeerMessage, Transport
+from mufakat_server.raft.posts import Posts
 from mufakat_server.raft.proposals import Proposal
 from mufakat_server.raft.queries import Queries
 from mufakat_server.raft.snapshotter import Snapshotter
@@ -59,7 +53,6 @@ DRAIN_SECONDS_MAX = 1.0
 #: replies to heartbeats. A message that needs a new write, such as a vote, is kept.
 DISK_WAITING_MAX = 1_000
 _BARRIER = Persist(hard_state=None, entries=())
-_REPLIES = (AppendEntriesReply, RequestVoteReply, InstallSnapshotReply)
 
 
 class RaftNode(Driver):
@@ -126,17 +119,14 @@ class RaftNode(Driver):
         self._messages: list[PeerMessage] = []
         self._durable: list[tuple[Persist, tuple[PeerMessage, ...]]] = []
         self._lost_peers: list[NodeId] = []
-        #: Requests that arrived by POST and wait for their reply: (peer, sequence) -> future.
-        self._rpcs: dict[tuple[NodeId, int], asyncio.Future[Message | None]] = {}
+        self._posts = Posts(self.receive)
         self._scheduled = False
         #: True once the node runs no more turns.
         self._has_ended = False
-        self._last_wake_ms = clock_ms()
-        self._stall_ms = config.core.election_timeout_min_ms // 2
-        #: Number of times that the process was paused for more than half an election timeout.
+        #: Number of times that the process was paused for more than `STALL_MS`.
         self.stalls = 0
         self._alarm = Alarm(clock_ms, self.wake)
-        self._wake_ms = min(WAKE_MS, self._stall_ms // 2)
+        self._wake_ms = min(WAKE_MS, config.core.election_timeout_min_ms // 4)
         #: The last computed time until which this node may serve cached values. Reset to 0 whenever it could change.
         self._serves_until_ms = 0
         self.started_ms = clock_ms()
@@ -251,9 +241,9 @@ class RaftNode(Driver):
         return self.core.state.role is Role.LEADER
 
     def silence_ms(self, member: NodeId) -> int | None:
-        """Returns how long ago this leader sent the last message that `member` acknowledged. Non-leaders get None."""
+        """Returns how long `member` has not replied to this leader, without own pauses. Non-leaders get None."""
         progress = self.core.progress.get(member)
-        return None if progress is None else self.now_ms() - progress.acked_sent_ms
+        return None if progress is None else self.core.timeouts.awake_ms(progress.acked_sent_ms, self.core.now_ms)
 
     @property
     def is_member(self) -> bool:
@@ -282,23 +272,7 @@ class RaftNode(Driver):
 
     async def call(self, message: Message, timeout_s: float) -> Message | None:
         """Handles a request that arrived by POST. Returns the reply, or None on timeout or after the stop."""
-        if self._has_ended:
-            return None
-        key = (message.sender, message.sequence)
-        # If a request with this key is still pending, the peer sent it before a restart. End it without a reply.
-        if (earlier := self._rpcs.pop(key, None)) is not None:
-            settle(earlier, None)
-        future: asyncio.Future[Message | None] = self._loop.create_future()
-        self._rpcs[key] = future
-        self.receive(message)
-        try:
-            async with asyncio.timeout(timeout_s):
-                return await future
-        except TimeoutError:
-            return None
-        finally:
-            if self._rpcs.get(key) is future:
-                del self._rpcs[key]
+        return None if self._has_ended else await self._posts.call(message, timeout_s)
 
     def peer_lost(self, peer: NodeId) -> None:
         """Reports that the connection to `peer` broke or was refused."""
@@ -317,7 +291,7 @@ class RaftNode(Driver):
         """Starts participating in the group and loading the recovered state."""
         self.disk.start()
         self.loading.begin()
-        self._last_wake_ms = self.now_ms()
+        self._alarm.due_ms = self.now_ms()
         self.wake()
 
     async def stop(self, handover_s: float = 1.0) -> None:
@@ -358,19 +332,18 @@ class RaftNode(Driver):
 
     def propose_configuration(self, configuration: Configuration) -> Index:
         self.wake()
-        return self.core.propose_configuration(configuration, self.now_ms())
+        return self.core.propose_configuration(configuration, self.core.now_ms)
 
     def transfer_leadership(self, to: NodeId) -> bool:
         """Starts a leadership transfer to `to`. Returns False if that is not possible now."""
-        started = self.core.transfer_leadership(to, self.now_ms())
         self.wake()
-        return started
+        return self.core.transfer_leadership(to, self.core.now_ms)
 
     def disk_full(self, full: bool) -> None:
         """Records whether the disk is full. A leader with a full disk steps down."""
         self.is_disk_full = full
         if full:
-            self.core.stalled(self.now_ms())
+            self.core.step_down(self.now_ms())
         self.wake()
 
     def fail(self, error: BaseException) -> None:
@@ -392,8 +365,7 @@ class RaftNode(Driver):
         self.proposals.fail_all(error)
         self.reads.fail_all(error)
         self.membership.fail_all(error)
-        for future in self._rpcs.values():
-            settle(future, None)
+        self._posts.end_all()
 
     # The run loop
 
@@ -411,11 +383,10 @@ class RaftNode(Driver):
             self._scheduled = False
             self._serves_until_ms = 0
             now_ms = self.now_ms()
-            if now_ms - self._last_wake_ms > self._stall_ms:
-                # The process was paused (SIGSTOP, no CPU). A leader must step down before it reads outdated messages.
-                self.stalls += 1
-                self.core.stalled(now_ms)
-            self._last_wake_ms = now_ms
+            if (pause_ms := now_ms - self._alarm.due_ms) > LATE_MS:
+                # Only a turn tells the core of a pause. So calls between turns must pass `core.now_ms` as their time.
+                self.stalls += pause_ms > STALL_MS
+                self.core.paused(pause_ms, now_ms)
             messages, self._messages = self._messages, []
             lost_peers, self._lost_peers = self._lost_peers, []
             if not self.admitted:
@@ -467,11 +438,8 @@ class RaftNode(Driver):
                 self.dispatch(message)
 
     def send(self, message: PeerMessage) -> bool:
-        if self._rpcs and isinstance(message, _REPLIES):
-            future = self._rpcs.pop((message.to, message.sequence), None)
-            if future is not None and not future.done():
-                future.set_result(message)
-                return True
+        if self._posts.waiting and self._posts.take_reply(message):
+            return True
         if isinstance(message, InstallSnapshot):
             self.snapshotter.send(message)
             return True

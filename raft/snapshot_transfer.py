@@ -137,7 +137,7 @@ class SnapshotSending:
         if self._active.get(message.to) is message:
             del self._active[message.to]
         if wanted:
-            self._node.core.snapshot_sent(message.to, delivered=delivered, now_ms=self._node.now_ms())
+            self._node.core.snapshot_sent(message.to, delivered=delivered, now_ms=self._node.core.now_ms)
             self._node.wake()
 
     def _is_wanted(self, message: InstallSnapshot) -> bool:

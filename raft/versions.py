@@ -66,7 +66,7 @@ class Versions:
         # Do not use `RaftNode.propose`, which could forward the command to a new leader. That leader may have added
         # members whose versions were not checked here.
         assert version == self.to_raise(), "the version that every member knows now"
-        index = node.core.propose([command], node.now_ms())
+        index = node.core.propose([command], node.core.now_ms)
         self._proposed = (node.core.state.term, version)
         node.wake()
         return index

@@ -393,6 +393,7 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
             heartbeat_ms=settings.heartbeat_ms,
             election_timeout_min_ms=settings.election_timeout_min_ms,
             election_timeout_max_ms=settings.election_timeout_max_ms,
+            election_timeout_limit_ms=settings.election_timeout_limit_ms,
             lease_ms=settings.cache_lease_ms if SERVICES[group].has_leases else 0,
             lease_drift_percent=settings.cache_lease_drift_percent,
             # Limits the log that the leader keeps for a follower that is receiving a snapshot. When the transfer

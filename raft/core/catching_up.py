@@ -70,10 +70,11 @@ def on_advanced(raft: Server, progress: Progress) -> None:
 def _catching_up(raft: Server) -> Iterator[Progress]:
     """Yields the progress of each peer that is catching up. Such a peer needs entries that are still in the log,
     and it has replied and advanced recently."""
-    log = raft.log
-    replied_since_ms = raft.now_ms - raft.config.election_timeout_max_ms
-    advanced_since_ms = raft.now_ms - raft.config.catch_up_patience_ms
+    log, timeouts = raft.log, raft.timeouts
     for progress in raft.progress.values():
-        lacks = log.compacted_index < progress.needed_index <= log.last_index
-        if lacks and progress.acked_sent_ms >= replied_since_ms and progress.advanced_ms >= advanced_since_ms:
+        if (
+            log.compacted_index < progress.needed_index <= log.last_index
+            and timeouts.awake_ms(progress.acked_sent_ms, raft.now_ms) <= timeouts.max_ms
+            and timeouts.awake_ms(progress.advanced_ms, raft.now_ms) <= raft.config.catch_up_patience_ms
+        ):
             yield progress

@@ -7,8 +7,9 @@ heartbeat, carries the current value. Otherwise a leader failure would lose the 
 A new leader starts from the larger of two values: the time of its last entry, and the latest time that it received
 *from the leader that created that entry*. It does not add the time that has passed since then. Cluster time therefore
 pauses while there is no leader. So a lock does not expire during an election, when its owner cannot renew it.
+For the same reason, cluster time counts only the beginning of a pause of the leader, such as a laptop's sleep.
 
-No timeout expires early. To see why, imagine that each leader's cluster time keeps running after its term ends. Let
+No timeout expires early. To see why, imagine that each leader's cluster time never stops, even after its term. Let
 A be the leader that created the last entry of a new leader B. B starts from a value that A has already reached, so
 B's time is never ahead of A's. By induction, B is never ahead of any leader that created an entry in its log.
 Therefore, after any entry in this log, cluster time advances no faster than real time.
@@ -18,13 +19,27 @@ started from 500 and granted a lock until 800. If B started from 900, that lock 
 """
 
 from mufakat_server.raft.core.server import Server
-from mufakat_server.raft.core.types import Role, Term
+from mufakat_server.raft.core.types import NOT_OPEN, Role, Term
 
 
 def begin(raft: Server) -> None:
     """Starts the cluster time of a new leader."""
     raft.cluster_time.base_ms = _paused_time_ms(raft)
     raft.cluster_time.since_ms = raft.now_ms
+
+
+def on_pause(raft: Server, pause_ms: int) -> None:
+    """Takes most of a long pause out of cluster time. Short pauses count fully, or a busy host would slow it down."""
+    stop_ms = pause_ms - raft.config.election_timeout_min_ms // 4
+    if stop_ms < raft.stop_ms_min:
+        return
+    # A cached value may have expired in the lost time, so reads must ask the leader again.
+    raft.leases.give_up()
+    if raft.state.role is Role.LEADER:
+        raft.cluster_time.since_ms += stop_ms
+        if raft.opens_late:
+            # As after an election, the application can account for the lost time before any client is served.
+            raft.opening_index = NOT_OPEN
 
 
 def now(raft: Server, now_ms: int) -> int:

@@ -1,7 +1,6 @@
 """The fixed configuration of a Raft core. All times are in milliseconds on the node's local clock."""
 
 from dataclasses import dataclass
-from random import Random
 
 from mufakat_server.raft.core.types import NodeId
 
@@ -18,6 +17,8 @@ class CoreConfig:
     #: Election timeouts are uniformly random between min and max (paper 5.2). A leader steps down if no quorum has
     #: acknowledged it for this long (CheckQuorum).
     election_timeout_max_ms: int = 800
+    #: On a busy host, both timeouts grow until the maximum reaches this value (`raft.core.timeouts`). 0: never.
+    election_timeout_limit_ms: int = 0
     #: Maximum random delay before a follower starts a pre-vote after its connection from the leader broke.
     fast_election_delay_max_ms: int = 40
     #: Duration of the read leases that this node grants as leader; 0 disables them. A lease lets a node serve reads
@@ -58,8 +59,3 @@ class CoreConfig:
     reads_waiting_max: int = 10_000
     #: A learner is promoted once it lacks at most this many entries.
     learner_lag_max: int = 64
-
-    def draw_election_timeout_ms(self, random: Random) -> int:
-        # Hot path: this runs for every message from the leader, and `randint` takes four times as long.
-        least_ms, most_ms = self.election_timeout_min_ms, self.election_timeout_max_ms
-        return least_ms + int(random.random() * (most_ms - least_ms + 1))

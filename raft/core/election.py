@@ -19,13 +19,11 @@ def reset_deadline(raft: Server) -> None:
     """Restarts the election timer with a random timeout, which is shorter if the connection from the leader broke."""
     config, election = raft.config, raft.election
     if election.leader_lost and election.fast_attempts < FAST_RETRIES_MAX:
-        bound = min(
-            config.fast_election_delay_max_ms << election.fast_attempts, config.election_timeout_max_ms
-        )
+        bound = min(config.fast_election_delay_max_ms << election.fast_attempts, raft.timeouts.max_ms)
         election.fast_attempts += 1
         election.deadline_ms = raft.now_ms + raft.random.randint(1, max(1, bound))
         return
-    election.deadline_ms = raft.now_ms + config.draw_election_timeout_ms(raft.random)
+    election.deadline_ms = raft.now_ms + raft.timeouts.draw_ms(raft.random)
 
 
 def postpone_after_lost_pre_vote(raft: Server) -> None:
@@ -41,7 +39,11 @@ def postpone_after_lost_pre_vote(raft: Server) -> None:
 
 def on_leader_contact(raft: Server) -> None:
     """Records a message from the leader of the current term."""
-    raft.election.leader_contact_ms = raft.now_ms
+    expected_ms = raft.election.leader_contact_ms + raft.config.heartbeat_ms
+    is_same_leader = raft.election.contact_term == raft.state.term and not raft.election.leader_lost
+    if is_same_leader and raft.now_ms - expected_ms > raft.timeouts.harmless_ms:
+        raft.timeouts.on_delay(expected_ms, raft.now_ms)
+    raft.election.leader_contact_ms, raft.election.contact_term = raft.now_ms, raft.state.term
     raft.election.leader_lost = False
     raft.election.fast_attempts = 0
     reset_deadline(raft)
@@ -61,11 +63,11 @@ def has_leader_contact(raft: Server) -> bool:
     if not raft.config.check_quorum:
         return False
     if raft.state.role is Role.LEADER:
-        return raft.now_ms - quorum_contact_ms(raft) < raft.config.election_timeout_min_ms
+        return raft.timeouts.awake_ms(quorum_contact_ms(raft), raft.now_ms) < raft.timeouts.min_ms
     return (
         raft.state.leader != NO_NODE
         and not raft.election.leader_lost
-        and raft.now_ms - raft.election.leader_contact_ms < raft.config.election_timeout_min_ms
+        and raft.timeouts.awake_ms(raft.election.leader_contact_ms, raft.now_ms) < raft.timeouts.min_ms
     )
 
 
@@ -88,7 +90,7 @@ def maybe_start(raft: Server) -> None:
     elif raft.defers_election:
         # This node is loading a snapshot, so let another node win. Skip only one timeout: all nodes may be loading.
         raft.defers_election = False
-        raft.election.deadline_ms = raft.now_ms + raft.config.election_timeout_max_ms
+        raft.election.deadline_ms = raft.now_ms + raft.timeouts.max_ms
     elif raft.config.pre_vote:
         _start_pre_vote(raft)
     else:
@@ -109,7 +111,7 @@ def campaign(raft: Server, *, transfer: bool) -> None:
     raft.state.become_candidate()
     # Always use the full timeout here. Votes need disk writes on a quorum, and abandoning an election that is
     # almost won costs more than waiting.
-    raft.election.deadline_ms = raft.now_ms + raft.config.draw_election_timeout_ms(raft.random)
+    raft.election.deadline_ms = raft.now_ms + raft.timeouts.draw_ms(raft.random)
     raft.election.votes = {}
     _request_votes(raft, term=raft.state.term, pre_vote=False, transfer=transfer)
 
@@ -150,6 +152,9 @@ def on_request_vote(raft: Server, message: RequestVote) -> None:
         )
         # Granting a pre-vote must not reset the timer or the known leader (hashicorp/raft 42d3446).
         _reply(raft, message, granted=granted)
+        if granted and raft.state.role is Role.PRE_CANDIDATE and message.sender < raft.id:
+            # Two nodes that win their pre-votes together would split the vote. The one with the larger id gives way.
+            raft.become_follower(raft.state.term, NO_NODE)
         return
     if message.term > raft.state.term:
         raft.become_follower(message.term, NO_NODE)
@@ -211,9 +216,11 @@ def on_timeout_now(raft: Server, message: TimeoutNow) -> None:
 def check_leadership(raft: Server) -> bool:
     """Leader: steps down if it has lost its quorum (CheckQuorum) or its disk hangs (etcd#3068, hashicorp/raft#503).
     Returns True if this node is still the leader."""
-    limit_ms = raft.config.election_timeout_max_ms
-    lost_quorum = raft.config.check_quorum and raft.now_ms - quorum_contact_ms(raft) > limit_ms
-    disk_hangs = raft.oldest_persist_ms is not None and raft.now_ms - raft.oldest_persist_ms > limit_ms
+    timeouts, contact_ms, persist_ms = raft.timeouts, quorum_contact_ms(raft), raft.oldest_persist_ms
+    timeouts.on_delay(contact_ms + raft.config.heartbeat_ms, raft.now_ms)
+    lost_quorum = raft.config.check_quorum and timeouts.awake_ms(contact_ms, raft.now_ms) > timeouts.max_ms
+    # The disk always gets the longest timeout. Waiting costs nothing, because the followers can commit without it.
+    disk_hangs = persist_ms is not None and timeouts.awake_ms(persist_ms, raft.now_ms) > timeouts.limit_ms
     if lost_quorum or disk_hangs:
         raft.become_follower(raft.state.term, NO_NODE)
         return False

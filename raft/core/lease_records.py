@@ -60,7 +60,8 @@ class Leases:
         self.released_index = self.published_index = 0
         self.wanted = False
 
-    def on_stalled(self) -> None:
+    def give_up(self) -> None:
+        """Ends the lease that this node holds as a follower."""
         self.valid_until_ms = 0
 
     # Follower

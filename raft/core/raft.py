@@ -64,6 +64,8 @@ class RaftCore(Server):
     def tick(self, now_ms: int) -> None:
         """Runs the timers. Call this no later than `next_deadline_ms`. Extra calls are harmless."""
         self.now_ms = max(self.now_ms, now_ms)
+        if self.timeouts.delay_ms and self.now_ms >= self.timeouts.update_due_ms:
+            self.timeouts.update(self.now_ms)
         if self.state.role is Role.LEADER:
             if self.now_ms >= self.heartbeat_deadline_ms:
                 replication.on_heartbeat_due(self)
@@ -127,7 +129,9 @@ class RaftCore(Server):
         self.now_ms = max(self.now_ms, now_ms)
         written: Persist | None = None
         while written is not persist:
-            written, _ = self._outstanding.popleft()
+            written, submitted_ms = self._outstanding.popleft()
+            if self.now_ms - submitted_ms > self.timeouts.harmless_ms:
+                self.timeouts.on_delay(submitted_ms, self.now_ms)
             if written.hard_state is not None:
                 self.durable_hard_state = written.hard_state
             self._on_log_durable(written)
@@ -199,15 +203,26 @@ class RaftCore(Server):
             progress.on_lost()
         election.on_peer_lost(self, peer)
 
-    def stalled(self, now_ms: int) -> None:
-        """Handles a long pause of this process, after which its view of the peers is out of date. Call this before
-        passing in any message that arrived during the pause."""
+    def paused(self, pause_ms: int, now_ms: int) -> None:
+        """Records that this process could not run for the last `pause_ms`. Call this before any later event.
+
+        A leader keeps its role. That is safe even if it was replaced: a reply that waited in a socket confirms only
+        the time at which its request was sent, so it neither extends a lease nor confirms a new read.
+        """
+        self.now_ms = max(self.now_ms, now_ms)
+        self.timeouts.on_pause(self.now_ms - pause_ms, self.now_ms)
+        self.election.deadline_ms += pause_ms
+        self.transfer.deadline_ms += pause_ms
+        cluster_time.on_pause(self, pause_ms)
+
+    def step_down(self, now_ms: int) -> None:
+        """Ends this node's leadership and lease, and restarts its election timer. For a node that cannot write."""
         self.now_ms = max(self.now_ms, now_ms)
         if self.state.role is Role.LEADER:
             self.become_follower(self.state.term, NO_NODE)
         else:
             election.reset_deadline(self)
-        self.leases.on_stalled()
+        self.leases.give_up()
 
     def admit(self, term: Term, vote: NodeId, now_ms: int) -> None:
         """Lets an empty node join in `term` as if it had already voted for `vote`. The node may have voted in this

@@ -20,6 +20,7 @@ from mufakat_server.raft.core.progress import Progress
 from mufakat_server.raft.core.read_rounds import ReadRounds
 from mufakat_server.raft.core.ready import Persist, ReadState
 from mufakat_server.raft.core.state import ServerState
+from mufakat_server.raft.core.timeouts import Timeouts
 from mufakat_server.raft.core.types import (
     NO_NODE,
     Configuration,
@@ -37,6 +38,7 @@ class Election:
     """Election state of a follower or candidate."""
 
     __slots__ = (
+        "contact_term",
         "deadline_ms",
         "fast_attempts",
         "leader_contact_ms",
@@ -48,8 +50,9 @@ class Election:
     def __init__(self) -> None:
         #: Time at which this node starts a pre-vote, unless a message from the leader arrives first.
         self.deadline_ms = 0
-        #: Time of the leader's last message. For `election_timeout_min_ms` afterwards, the node grants no votes.
+        #: Time of the leader's last message. For `Timeouts.min_ms` afterwards, the node grants no votes.
         self.leader_contact_ms = 0
+        self.contact_term: Term = 0
         #: True if the connection from the leader broke and no message from a leader has arrived since.
         self.leader_lost = False
         self.fast_attempts = 0
@@ -80,7 +83,8 @@ class ClusterTime:
     __slots__ = ("base_ms", "received_at_ms", "received_ms", "received_term", "since_ms")
 
     def __init__(self, now_ms: int) -> None:
-        #: Leader: the cluster time (`base_ms`) and the local time (`since_ms`) when it was elected.
+        #: Leader: the cluster time (`base_ms`) and the local time (`since_ms`) when it was elected. A pause
+        #: that stops cluster time is added to `since_ms`.
         self.base_ms = 0
         self.since_ms = now_ms
         #: The last cluster time from a leader (possibly this node), with that leader's term and the local time then.
@@ -122,6 +126,7 @@ class Server(ABC):
         self.configurations = ConfigurationHistory(base.index, base.configuration, entries)
         #: Highest index that the state machine has finished applying. It may already have been given later entries.
         self.applied_index: Index = base.index
+        self.timeouts = Timeouts(config)
         self.election = Election()
         self.transfer = Transfer()
         self.reads = ReadRounds()
@@ -129,7 +134,7 @@ class Server(ABC):
         # Start at a random number, so that a grant from before a restart cannot match a new reply.
         # A start value from the clock could repeat, because the clock resets at a reboot.
         self.leases = Leases(now_ms, last_reply=random.getrandbits(61) if config.lease_ms else 0)
-        self.election.deadline_ms = now_ms + config.draw_election_timeout_ms(random)
+        self.election.deadline_ms = now_ms + self.timeouts.draw_ms(random)
         self.cluster_time = ClusterTime(now_ms)
         #: If True, the node skips one election timeout so that another node wins. Set while it restores a snapshot.
         self.defers_election = False
@@ -145,6 +150,8 @@ class Server(ABC):
         self.term_start_index: Index = 0
         #: If True, a new leader accepts no proposal, confirms no read and grants no lease until `RaftCore.open_term`.
         self.opens_late = False
+        #: A pause of the leader stops cluster time only if that saves at least this much time.
+        self.stop_ms_min = 1
         #: Leader: index of the entry that reads and leases wait for. It is the no-op, unless `opens_late` is set.
         self.opening_index: Index = 0
         #: Highest commit index received from a leader. It can be beyond the end of the local log.

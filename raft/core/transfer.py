@@ -13,7 +13,7 @@ def start(raft: Server, to: NodeId) -> bool:
     if to == raft.id or to not in raft.configuration.voters:
         return False
     raft.transfer.to = to
-    raft.transfer.deadline_ms = raft.now_ms + raft.config.election_timeout_max_ms
+    raft.transfer.deadline_ms = raft.now_ms + raft.timeouts.max_ms
     maybe_finish(raft, to)
     return True
 

@@ -61,7 +61,7 @@ def _is_silent(raft: Server, voter: NodeId) -> bool:
     if voter == raft.id:
         return False
     progress = raft.progress.get(voter)
-    return progress is None or raft.now_ms - progress.acked_sent_ms > raft.config.election_timeout_max_ms
+    return progress is None or raft.timeouts.awake_ms(progress.acked_sent_ms, raft.now_ms) > raft.timeouts.max_ms
 
 
 def _is_alive(raft: Server, voter: NodeId, after_ms: int) -> bool:

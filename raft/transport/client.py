@@ -26,7 +26,7 @@ from typing import Any, TypeVar
 import aiohttp
 from msgspec.structs import replace
 
-from mufakat_server.common.keepalive import break_on_silence, probe_when_quiet, set_tcp_options
+from mufakat_server.common.keepalive import probe_when_quiet, set_tcp_options
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.wire import WireError
 from mufakat_server.raft.cluster_id import ClusterId
@@ -58,7 +58,8 @@ from mufakat_server.raft.transport.codec import (
 from mufakat_server.raft.transport.endpoint import Endpoint, PeerTls
 from mufakat_server.raft.transport.identity import CLUSTER_HEADER, changing_headers, identity_frame
 from mufakat_server.raft.transport.send_queue import LANE_MAX, SendQueue
-from mufakat_server.raft.transport.stream import BINARY, SILENCE_MS, TEXT, Stream
+from mufakat_server.raft.transport.stream import BINARY, TEXT, Stream
+from mufakat_server.raft.transport.timeouts import PeerTimeouts
 
 #: The stream counts as backed up when more bytes than this are queued or buffered for it.
 BACKLOG_BYTES_MAX = 256 << 10
@@ -70,7 +71,6 @@ POSTS_MAX = 16
 #: Maximum number of concurrent heartbeat POSTs for one group. On a slow link, more would slow down replication.
 HEARTBEATS_MAX = 4
 POST_TIMEOUT_S = 1.0
-CONNECT_TIMEOUT_S = 1.0
 #: Timeout for one snapshot chunk. The follower replies to the last chunk only after it has written the snapshot.
 CHUNK_TIMEOUT_S = 30.0
 #: Backoff before reconnecting the stream. It doubles with each failure, up to the maximum.
@@ -108,7 +108,6 @@ class PeerLink:
         cluster: this node's cluster id.
         is_trusted: takes `(group, peer, response headers)`. Returns False if the peer's data directory is not the one
             that the group has recorded for it. Replies from a peer whose disk was replaced must not count.
-        silence_ms: the stream counts as broken if sent data is not acknowledged for this long.
     """
 
     def __init__(
@@ -121,13 +120,13 @@ class PeerLink:
         is_trusted: Callable[[str, NodeId, Mapping[str, str]], bool],
         lives: Callable[[], Mapping[str, str]] = dict,
         cluster: ClusterId | None = None,
-        silence_ms: int = SILENCE_MS,
+        timeouts: PeerTimeouts | None = None,
         observers: Observers = UNOBSERVED,
         tls: PeerTls | None = None,
     ) -> None:
         self.peer = peer
         self._endpoint = Endpoint(peer, url, tls)
-        self._silence_ms = silence_ms
+        self._timeouts = timeouts or PeerTimeouts()
         self.url = url
         self._headers = headers
         self._lives = lives
@@ -164,7 +163,7 @@ class PeerLink:
         """Opens the stream and keeps it open. An unexpected error of that task is passed to `on_failure`."""
         self._session = aiohttp.ClientSession(
             headers=self._headers,
-            timeout=aiohttp.ClientTimeout(total=POST_TIMEOUT_S, connect=CONNECT_TIMEOUT_S),
+            timeout=aiohttp.ClientTimeout(),
             ws_response_class=_Opened,
             # No DNS cache, because a peer can move to another IP address under the same name.
             connector=aiohttp.TCPConnector(socket_factory=self._new_socket, ttl_dns_cache=0),
@@ -175,7 +174,7 @@ class PeerLink:
     def _new_socket(self, address: aiohttp.AddrInfoType) -> socket.socket:
         """Creates a socket with TCP keepalive, so that a pending request fails if the peer loses power."""
         made = socket.socket(*address[:3])
-        probe_when_quiet(made, self._silence_ms)
+        probe_when_quiet(made, self._timeouts.silence_ms)
         return made
 
     async def close(self) -> None:
@@ -290,8 +289,9 @@ class PeerLink:
         started = time.perf_counter()
         endpoint, headers = self._endpoint, self._current_headers()
         url = f"{endpoint.url}/raft/{group}/{op}"
+        options = {"timeout": self._timeouts.for_request(POST_TIMEOUT_S), **endpoint.options}
         try:
-            async with self._session.post(url, data=encode(message), headers=headers, **endpoint.options) as response:
+            async with self._session.post(url, data=encode(message), headers=headers, **options) as response:
                 body = await response.read()
                 if self._is_of_other_cluster(response.headers):
                     return
@@ -335,8 +335,7 @@ class PeerLink:
         if self._session is None:
             raise ConnectionError("not started")
         url = f"{self._endpoint.url}/raft/{group}/{operation}"
-        timeout = aiohttp.ClientTimeout(total=timeout_s, connect=CONNECT_TIMEOUT_S)
-        options = {"timeout": timeout, **self._endpoint.options}
+        options = {"timeout": self._timeouts.for_request(timeout_s), **self._endpoint.options}
         try:
             async with self._session.post(url, data=data, headers=self._current_headers(), **options) as response:
                 body = await response.read()
@@ -378,7 +377,9 @@ class PeerLink:
         while True:
             try:
                 url, options = f"{self._endpoint.url}/raft/stream", self._endpoint.options
-                opened = await self._session.ws_connect(url, headers=self._current_headers(), compress=0, **options)
+                headers = self._current_headers()
+                async with asyncio.timeout(self._timeouts.factor * POST_TIMEOUT_S):
+                    opened = await self._session.ws_connect(url, headers=headers, compress=0, **options)
             except (aiohttp.ClientError, TimeoutError, OSError) as error:
                 if isinstance(error, aiohttp.WSServerHandshakeError):
                     if not self._is_of_other_cluster(error.headers or {}) and not refused:
@@ -406,7 +407,6 @@ class PeerLink:
     async def _use(self, opened: _Opened) -> None:
         """Sends messages on this stream until it breaks."""
         connection = opened.transport.get_extra_info("socket")
-        break_on_silence(connection, self._silence_ms)
         if connection is not None:
             set_tcp_options(connection, {"TCP_NOTSENT_LOWAT": KERNEL_BYTES_MAX})
         self._timed.clear()
@@ -414,7 +414,8 @@ class PeerLink:
         stream = Stream(opened.transport, self._on_unexpected, on_writable=self.flush, is_initiator=True)
         self._stream = stream
         try:
-            error = await stream.ended
+            with self._timeouts.watching(connection):
+                error = await stream.ended
             if error is not None:
                 sparse_log.info("stream broke", self.peer, peer=self.peer, error=str(error))
         finally:

@@ -18,6 +18,7 @@ import aiohttp
 from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.common.wire import WireError
 from mufakat_server.raft.core.types import Configuration, NodeId
+from mufakat_server.raft.driver import TIMEOUTS_TOPIC
 from mufakat_server.raft.joining import OTHER_CLUSTER, JoinReply, JoinRequest
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.observers import UNOBSERVED, Observers
@@ -39,10 +40,10 @@ from mufakat_server.raft.transport.identity import (
     does_reply_count,
 )
 from mufakat_server.raft.transport.stream import SILENCE_MS
+from mufakat_server.raft.transport.timeouts import CONNECT_TIMEOUT_S, PeerTimeouts
 
 #: Timeout of a join request. The leader may wait for a commit before it replies.
 ASK_TIMEOUT_S = 2.0
-CONNECT_TIMEOUT_S = 1.0
 
 
 def peer_url(address: str, port_offset: int) -> str:
@@ -69,12 +70,12 @@ class Peers:
             nodes: this node's replicas by group. The mapping may be filled until `start` is called.
             known: the addresses from the settings, with or without this node's own address.
             on_failure: called with an unexpected error of a link.
-            silence_ms: a stream counts as broken if sent data is not acknowledged for this long.
+            silence_ms: on a quiet host, a stream counts as broken if sent data is not acknowledged for this long.
             tls: the TLS settings, or None for plain connections.
         """
         self.identity = identity
         self.nodes = nodes
-        self.silence_ms = silence_ms
+        self.timeouts = PeerTimeouts(silence_ms)
         self.tls = tls
         self.links: dict[NodeId, PeerLink] = {}
         self._known = known
@@ -94,7 +95,11 @@ class Peers:
         self._started = True
         for node in self.nodes.values():
             node.on_configuration = self.sync
+            node.subscribe(TIMEOUTS_TOPIC, self._scale_timeouts)
         self.sync()
+
+    def _scale_timeouts(self, _: float) -> None:
+        self.timeouts.scale(max(node.core.timeouts.factor for node in self.nodes.values()))
 
     def sync(self, _: Configuration | None = None) -> None:
         """Opens and closes links to match the current configurations."""
@@ -117,7 +122,7 @@ class Peers:
                 receivers=self.nodes,
                 observers=self._observers,
                 is_trusted=self._is_trusted,
-                silence_ms=self.silence_ms,
+                timeouts=self.timeouts,
                 tls=self.tls,
             )
             link.start(self._on_failure)

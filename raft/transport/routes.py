@@ -22,7 +22,6 @@ from functools import partial
 from aiohttp import web
 
 from mufakat_server.common.api_error import ApiError
-from mufakat_server.common.keepalive import break_on_silence
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.parsers import CLUSTER_ID_LENGTH_MAX
 from mufakat_server.common.web import error_response
@@ -125,7 +124,7 @@ class PeerListener:
         if not isinstance(message, expected) or message.sender != request.headers.get(NODE_HEADER):
             self.refused += 1
             raise web.HTTPBadRequest(text=f"expected a {expected.__name__} with the sender's node id")
-        reply = await node.call(message, REPLY_TIMEOUT_S)
+        reply = await node.call(message, self._peers.timeouts.factor * REPLY_TIMEOUT_S)
         if reply is None:
             raise web.HTTPGatewayTimeout
         return self._answer(encode(reply))
@@ -187,14 +186,13 @@ class PeerListener:
         await opened.prepare(request)
         transport = request.transport
         assert transport is not None, "the handshake has just succeeded"
-        break_on_silence(transport.get_extra_info("socket"), self._peers.silence_ms)
-
         stream = Stream(transport, partial(self._on_message, peer, claims))
         sends_lives = LIVES_HEADER in request.headers
         address = request.headers.get(ADDRESS_HEADER, "")
         self._peers.stream_opened(peer, claims, address, sends_lives=sends_lives)
         try:
-            await stream.ended
+            with self._peers.timeouts.watching(transport.get_extra_info("socket")):
+                await stream.ended
         finally:
             self._peers.stream_closed(peer, claims)
             stream.close()

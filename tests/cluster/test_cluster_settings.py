@@ -147,7 +147,7 @@ def test_empty_value_restores_the_default(shell):
         (["SNAPSHOT_ENTRIES=1"], "below the minimum"),
         (["NODE_ID=node9"], "MUFAKAT_NODE_ID cannot be set for a cluster"),
         (["CLUSTER_ID=not an id"], "MUFAKAT_CLUSTER_ID: "),
-        (["HEARTBEAT_MS=300"], "MUFAKAT_ELECTION_TIMEOUT_MIN_MS"),
+        (["HEARTBEAT_MS=350"], "MUFAKAT_ELECTION_TIMEOUT_MIN_MS"),
         (["LOG_LEVEL"], "MUFAKAT_LOG_LEVEL is not in the environment"),
         (["CLUSTER_SECRET=a secret of the cluster", "CLUSTER_ID=no id!"], "MUFAKAT_CLUSTER_ID: "),
     ],

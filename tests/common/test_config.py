@@ -51,7 +51,7 @@ def test_a_joining_node_need_not_be_in_the_cluster_setting():
         # A forgotten variable must not leave the peer port unauthenticated.
         ({"CLUSTER": THREE}, "CLUSTER_SECRET:"),
         # One late heartbeat would cause an election.
-        ({"HEARTBEAT_MS": "300"}, "ELECTION_TIMEOUT_MIN_MS:"),
+        ({"HEARTBEAT_MS": "350"}, "ELECTION_TIMEOUT_MIN_MS:"),
         # An operator could believe that unencrypted traffic is encrypted.
         ({"TLS_CERT": "/a"}, "TLS_KEY:"),
         ({"TLS_KEY": "/a"}, "TLS_CERT:"),
@@ -186,3 +186,18 @@ def test_a_node_without_the_cache_opens_no_redis_port():
 
     assert (6380, 0) == (cache.redis_port, lock.redis_port)
     assert {"cache1": ("127.0.0.1", 6380), "cache2": ("::1", 6381)} == cache.redis_site
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        ({}, (600, 800, 5_000)),
+        ({"MIN": 600}, (600, 800, 0)),
+        ({"MAX": 500}, (400, 500, 0)),
+        ({"MAX": 2_000, "LIMIT": 9_000}, (400, 2_000, 9_000)),
+    ],
+)
+def test_explicit_election_timeouts_are_fixed_unless_a_limit_is_given(given, expected):
+    settings = load_settings({f"MUFAKAT_ELECTION_TIMEOUT_{name}_MS": str(value) for name, value in given.items()})
+
+    assert tuple(getattr(settings, f"election_timeout_{name}_ms") for name in ("min", "max", "limit")) == expected

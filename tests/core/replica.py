@@ -205,10 +205,14 @@ class Replica:
         self.core.peer_lost(peer, self.now_ms)
         return self.drain()
 
-    def stall(self, milliseconds: int = 0) -> "Replica":
+    def stall(self, milliseconds: int) -> "Replica":
         """Reports that the process was paused for the given time."""
         self.now_ms += milliseconds
-        self.core.stalled(self.now_ms)
+        self.core.paused(milliseconds, self.now_ms)
+        return self.drain()
+
+    def step_down(self) -> "Replica":
+        self.core.step_down(self.now_ms)
         return self.drain()
 
     def take_snapshot(self, index: Index | None = None, *, retain: int = 0) -> SnapshotMeta:

@@ -80,7 +80,7 @@ def test_reelected_leader_continues_from_the_last_time_that_it_sent() -> None:
     began_ms = leader.core.log.last_time_ms
     leader.run_ms(700)
 
-    leader.core.stalled(leader.now_ms + 60_000)
+    leader.core.step_down(leader.now_ms + 60_000)
     leader.now_ms += 60_000
 
     assert leader.role is Role.FOLLOWER

@@ -1,4 +1,4 @@
-"""Tests how leadership ends: lost quorum, hung disk, process stall and leadership transfer (thesis 3.10, 6.2)."""
+"""Tests how leadership ends: lost quorum, hung disk and leadership transfer (thesis 3.10, 6.2)."""
 
 import pytest
 
@@ -6,7 +6,6 @@ from mufakat_server.raft.core.errors import ConfigurationBusy, TransferInProgres
 from mufakat_server.raft.core.messages import AppendEntries, InstallSnapshot, InstallSnapshotReply, TimeoutNow
 from mufakat_server.raft.core.types import Configuration, Role
 from tests.core.replica import (
-    Replica,
     acknowledge,
     acknowledge_all,
     compacted_leader,
@@ -54,21 +53,6 @@ def test_leader_with_a_hung_disk_steps_down_within_two_election_timeouts() -> No
         leader.pass_ms(10)
 
     assert leader.now_ms - started_ms <= 2 * MAX_MS
-
-
-# Stalls
-
-
-def test_stalled_follower_or_candidate_waits_a_full_election_timeout() -> None:
-    """Known bug 20: the leader's heartbeats are in the inbox, so an immediate campaign would be needless."""
-    for node, role in ((follower_of("b", 1), Role.FOLLOWER), (Replica(pre_vote=False).time_out(), Role.CANDIDATE)):
-        node.now_ms += 5_000
-
-        node.core.stalled(node.now_ms)
-        node.core.tick(node.now_ms)
-
-        assert (node.role, node.term) == (role, 1)
-        assert node.core.next_deadline_ms() >= node.now_ms + 400
 
 
 # Leadership transfer. tests/scenarios/transfer_under_loss.txt shows a full transfer with lost messages.

@@ -132,7 +132,7 @@ def test_a_lease_survives_a_change_of_leaders_and_ends_with_a_stall() -> None:
 
     follower.receive(append("c", 2))
     assert may_serve(follower.pass_ms(300))
-    assert not may_serve(follower.stall())
+    assert not may_serve(follower.stall(150))
 
 
 def test_deposed_leader_forgets_its_own_lease_when_it_is_granted_one() -> None:

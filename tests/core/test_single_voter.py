@@ -26,7 +26,7 @@ def test_single_voter_becomes_leader_once_its_vote_is_durable(pre_vote) -> None:
     assert (node.leads, node.term, node.core.state.elections, node.sent()) == (True, 1, 1, [])
 
 
-def test_single_voter_serves_requests_and_leads_again_after_a_crash_or_stall() -> None:
+def test_single_voter_serves_requests_and_leads_again_after_a_crash_or_full_disk() -> None:
     """Known bug 4 (etcd#14370): a write is committed only when it is durable."""
     node = Replica(configuration=ALONE).time_out()
     node.disk_holds = True
@@ -36,7 +36,7 @@ def test_single_voter_serves_requests_and_leads_again_after_a_crash_or_stall() -
     node.sync().read(1)
     assert (node.commands, node.read_states) == ([b"x"], [ReadState(1, 2)])
 
-    node.stall(1_000).time_out()
+    node.step_down().time_out()
     assert (node.leads, node.term) == (True, 2)
     node.restart()
     node.time_out()

@@ -305,7 +305,7 @@ def test_batches_wait_in_order_until_the_leader_opens_its_term(opens):
         proposals.feed_early(0)
     assert sent == []
 
-    leader.core.open_term(b"first") if opens else leader.stall()
+    leader.core.open_term(b"first") if opens else leader.step_down()
     proposals.feed_early(0)
 
     assert [reply.refused or reply.index for reply in sent] == ([3, 4] if opens else [REFUSED_NOT_LEADING] * 2)

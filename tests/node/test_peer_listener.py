@@ -18,7 +18,7 @@ from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE, given_lif
 from mufakat_server.raft.joining import EMPTY, OTHER_LIFE, WAIT, JoinRequest
 from mufakat_server.raft.peer_messages import SnapshotChunk
 from mufakat_server.raft.queries import Queries
-from mufakat_server.raft.transport import routes
+from mufakat_server.raft.transport import routes, timeouts
 from mufakat_server.raft.transport.codec import decode_admission_reply, encode_admission_request, encode_chunk
 from mufakat_server.raft.transport.identity import CLUSTER_HEADER, KNOWN_HEADER, LIVES_HEADER, does_reply_count
 from mufakat_server.raft.transport.peers import peer_url
@@ -216,7 +216,7 @@ async def test_admission_request_with_another_group_identity_reports_the_mismatc
 async def test_accepted_stream_is_not_compressed_and_is_watched_for_silence(client, monkeypatch):
     """Decompressing a frame could block the event loop. On a dead stream, the node would wait forever for replies."""
     watched = []
-    monkeypatch.setattr(routes, "break_on_silence", lambda connection, silence_ms: watched.append(silence_ms))
+    monkeypatch.setattr(timeouts, "break_on_silence", lambda connection, silence_ms: watched.append(silence_ms))
 
     async with client.ws_connect("/raft/stream", headers=headers_of("b", "b1"), compress=15) as stream:
         await eventually(lambda: watched)

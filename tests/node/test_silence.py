@@ -9,7 +9,7 @@ from aiohttp import web
 
 from mufakat_server.common.keepalive import break_on_silence, unacknowledged_bytes
 from mufakat_server.raft.core.messages import AppendEntries
-from mufakat_server.raft.transport import client
+from mufakat_server.raft.transport import client, timeouts
 from mufakat_server.raft.transport import stream as stream_module
 from mufakat_server.raft.transport.client import PeerLink
 from mufakat_server.raft.transport.stream import BINARY, SILENCE_MS
@@ -54,8 +54,8 @@ async def test_stream_is_closed_if_pings_get_no_reply(monkeypatch):
     """Pings detect a silent peer on every operating system."""
     monkeypatch.setattr(stream_module, "PING_SECONDS", 0.2)
     watched = set()
-    for name in ("probe_when_quiet", "break_on_silence"):
-        monkeypatch.setattr(client, name, lambda connection, silence_ms, name=name: watched.add((name, silence_ms)))
+    for module, name in ((client, "probe_when_quiet"), (timeouts, "break_on_silence")):
+        monkeypatch.setattr(module, name, lambda connection, silence_ms, name=name: watched.add((name, silence_ms)))
     group, peer = Receiver(), DeafPeer()
     async with serving(peer.app) as listener, linked(listener.port, group) as link:
         beating = asyncio.create_task(beat(link))
@@ -113,3 +113,15 @@ async def test_break_on_silence_sets_the_tcp_timeout_and_keepalive_options():
         assert 1_500 == connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
         assert connection.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
         assert 2 == connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has TCP_USER_TIMEOUT")
+def test_timeouts_of_open_streams_and_of_requests_follow_the_factor():
+    scaled = timeouts.PeerTimeouts()
+    with socket.socket() as closed, socket.socket() as kept, scaled.watching(closed), scaled.watching(kept):
+        closed.close()
+        for factor in (3, 1):
+            scaled.scale(factor)
+
+            assert kept.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == factor * SILENCE_MS
+            assert scaled.for_request(2).total == factor * 2

@@ -8,7 +8,7 @@ from tests.helpers import eventually
 
 
 async def test_core_is_notified_of_a_stall_before_it_gets_buffered_messages(group, leader, follower, monkeypatch):
-    """Acknowledgements in the sockets of a frozen leader may be as old as the freeze (cowsql#99)."""
+    """Otherwise a forwarded command would get a cluster time that includes the stall."""
     core = leader.core
     await eventually(lambda: core.log.commit_index == core.log.last_index)
     receive, stalls = core.receive, []
@@ -18,21 +18,30 @@ async def test_core_is_notified_of_a_stall_before_it_gets_buffered_messages(grou
         receive(*arguments)
 
     monkeypatch.setattr(core, "receive", received)
-    group.ahead_ms[leader.id] += 300
+    group.ahead_ms[leader.id] += 3_000
     last = core.log.last_index
     leader.receive(AppendEntriesReply(follower.id, leader.id, core.state.term, core.last_sequence, True, last))
     await eventually(lambda: stalls)
 
     assert stalls[0] == 1
-    assert core.state.role is not Role.LEADER
+    assert core.state.role is Role.LEADER
+
+
+async def test_entry_that_is_appended_before_the_next_turn_does_not_count_the_stall(group, leader):
+    await leader.propose(b"x")
+    before_ms = leader.core.log.last_time_ms
+
+    group.ahead_ms[leader.id] += 60_000
+    leader.propose_configuration(leader.core.configuration)
+    await leader.propose(b"y")
+
+    assert leader.core.log.last_time_ms - before_ms < 10_000
 
 
 async def test_short_delay_is_not_a_stall(group, leader):
-    """Up to half an election timeout is tolerated, so that a busy host causes no needless leader change."""
     before = leader.stalls
 
     group.ahead_ms[leader.id] += 60
     await leader.propose(b"x")
 
     assert leader.stalls == before
-    assert leader.core.state.role is Role.LEADER

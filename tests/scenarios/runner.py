@@ -78,6 +78,9 @@ class Scenario:
     def do_run(self, milliseconds: str) -> None:
         self.cluster.run(int(milliseconds))
 
+    def do_resign(self, id: str) -> None:
+        self.cluster.at(id, Replica.step_down)
+
     def do_stall(self, id: str, milliseconds: str) -> None:
         self.cluster.at(id, Replica.stall, int(milliseconds))
 

@@ -72,6 +72,24 @@ def test_first_reads_after_an_outage_see_expired_values_and_held_locks(world, fa
     assert 0 <= left_ms + (world.loop.now_us - written_us) / 1000 - 100_000 < 300
 
 
+@pytest.mark.parametrize("pause_s", [0.3, 2, 2.6, 2.9, 30])
+def test_pauses_of_the_whole_host_keep_the_leader_and_age_values(world, pause_s):
+    state = world.leader("cache").context.nodes["cache"].core.state
+    term, written_us = state.term, world.loop.now_us
+    ask(world, ("SET", "k", 1, "EX", 1_000))
+
+    for _ in range(3):
+        for node in world.nodes.values():
+            node.suspend()
+        world.sleep(pause_s)
+        world.heal()
+        world.sleep(1)
+
+    (left_ms,) = ask(world, ("PTTL", "k"))
+    assert state.term == term
+    assert 0 <= left_ms + (world.loop.now_us - written_us) / 1000 - 1_000_000 < 500
+
+
 def test_write_that_waits_for_the_end_of_an_outage_gets_its_whole_time_to_live(world):
     survivor, *others = world.nodes.values()
     for node in others:

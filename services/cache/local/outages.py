@@ -9,6 +9,8 @@ A new leader opens its term with a `SetClocks` entry, and serves no client befor
 - If its own offset has grown only a little, this was an ordinary election. The entry just shifts all offsets.
 - Otherwise it reads the clocks of the other members. The entry has the lost time that a majority confirms.
 
+A pause of the leader stops cluster time only if it is as long as an outage. The leader then opens its term again.
+
 A process that has kept running uses its steady clock, which cannot jump. Only a restarted node needs its wall clock.
 The leader keeps the offsets current, so an earlier jump of a wall clock does not count at the next restart.
 """
@@ -44,6 +46,9 @@ MEASURING_MS_MAX = 10_000
 _PROBE = b"clocks"
 _unpack_clocks = unpacker(tuple[str, int, int])
 
+#: A time in which cluster time runs without a stop: `(term, ClusterTime.since_ms)`.
+_Period = tuple[int, int]
+
 logger = get_logger("services.cache.outages")
 
 
@@ -70,9 +75,11 @@ class Outages:
         self._outage_ms_min = OUTAGE_TIMEOUTS_MIN * context.settings.election_timeout_max_ms
         #: Set if `run` has work before its next refresh.
         self._is_due = asyncio.Event()
-        #: The latest term that `run` must open.
-        self._measured_term = 0
+        #: The latest period whose preceding outage `run` must measure.
+        self._measured: _Period | None = None
         node.core.opens_late = True
+        # The margin ensures that the lost time counts as an outage, although the logged offsets are inexact.
+        node.core.stop_ms_min = self._outage_ms_min + 2 * TOLERANCE_MS
         node.on_unopened_term = self._on_unopened_term
         node.queries.probes[_PROBE] = lambda: pack(tuple(self._clocks()))
         node.subscribe(RAISED_TOPIC, lambda _: self._is_due.set())
@@ -84,10 +91,10 @@ class Outages:
                 async with asyncio.timeout(REFRESH_SECONDS):
                     await self._is_due.wait()
             self._is_due.clear()
-            if self._leads(self._measured_term):
-                await self._open_after_outage(self._measured_term)
+            if self._leads(self._measured):
+                await self._open_after_outage(self._period)
             elif node.leads and node.applier.applied_index >= node.core.opening_index:
-                await self._refresh(node.core.state.term)
+                await self._refresh(self._period)
 
     @property
     def _logged(self) -> Mapping[str, Offsets]:
@@ -96,7 +103,7 @@ class Outages:
 
     def _on_unopened_term(self) -> None:
         node = self._node
-        if self._leads(self._measured_term):
+        if self._leads(self._measured):
             return
         own = self._clocks().shifted(-node.cluster_time_ms())
         if not self._logged:
@@ -105,15 +112,15 @@ class Outages:
         elif self._is_after_election(node.id, own):
             append_as_leader(node, self._command(0, self._lost_ms(node.id, own), {node.id: Reading(own, own)}))
         else:
-            self._measured_term = node.core.state.term
+            self._measured = self._period
             self._is_due.set()
 
-    async def _open_after_outage(self, term: int) -> None:
+    async def _open_after_outage(self, period: _Period) -> None:
         node, readings = self._node, dict[str, Reading]()
         give_up_ms = node.now_ms() + MEASURING_MS_MAX
         while True:
             readings |= await self._read_members()
-            if not self._leads(term):
+            if not self._leads(period):
                 return
             if self._is_majority(readings):
                 break
@@ -127,18 +134,18 @@ class Outages:
         outage_ms = max(0, quorum_value(outages, voters) - TOLERANCE_MS)
         if outage_ms:
             logger.info("values have aged during an outage", outage_ms=outage_ms, measured_ms=lost)
-        self._measured_term = 0
+        self._measured = None
         # Shift absent members by the largest loss. Otherwise they could report this outage later, and age new values.
         append_as_leader(node, self._command(outage_ms, max(lost.values(), default=0), readings))
 
-    async def _refresh(self, term: int) -> None:
+    async def _refresh(self, period: _Period) -> None:
         node = self._node
         if node.machine.version < SetClocks.SINCE:
             return
         readings = await self._read_members()
         logged = self._logged
         is_current = all(member in logged and each.matches(logged[member]) for member, each in readings.items())
-        if self._leads(term) and not is_current:
+        if self._leads(period) and not is_current:
             with suppress(ProposalRefused):
                 append_as_leader(node, self._command(0, 0, readings))
 
@@ -162,8 +169,12 @@ class Outages:
         logged = self._logged.get(member)
         return logged is not None and logged.boot == now.boot and self._lost_ms(member, now) < self._outage_ms_min
 
-    def _leads(self, term: int) -> bool:
-        return self._node.leads and self._node.core.state.term == term
+    @property
+    def _period(self) -> _Period:
+        return self._node.core.state.term, self._node.core.cluster_time.since_ms
+
+    def _leads(self, period: _Period | None) -> bool:
+        return self._node.leads and self._period == period
 
     def _is_majority(self, readings: Mapping[str, Reading]) -> bool:
         return quorum_value(dict.fromkeys(readings, 1), self._node.core.configuration.voters) == 1
@@ -173,7 +184,7 @@ class Outages:
         return Offsets(self._context.boot, environment.steady_ms(), environment.wall_ms())
 
     async def _read_members(self) -> dict[str, Reading]:
-        """Returns the readings of the members that reply. They are valid only if this node has stayed the leader."""
+        """Returns the readings of the members that reply. They are valid only within the current period."""
         node, queries, readings = self._node, self._node.queries, dict[str, Reading]()
 
         async def read(member: str) -> None:

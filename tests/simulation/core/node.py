@@ -113,7 +113,7 @@ class SimNode(Replica):
             return
         self.frozen = False
         if self.now_ms() - self._frozen_since_ms > self.group.plan.election_timeout_min_ms / 2:
-            self.core.stalled(self.now_ms())
+            self.core.step_down(self.now_ms())
         held, self._held = self._held, []
         for call, arguments in held:
             self.later(0, call, *arguments)

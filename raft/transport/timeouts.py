@@ -1,0 +1,45 @@
+"""Scales the timeouts of peer connections with the election timeout (`raft.core.timeouts`).
+
+A broken connection counts as a crash. So a connection must not time out while the Raft groups still wait patiently.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from typing import Any
+
+import aiohttp
+
+from mufakat_server.common.keepalive import break_on_silence
+from mufakat_server.raft.transport.stream import SILENCE_MS
+
+CONNECT_TIMEOUT_S = 1.0
+
+
+class PeerTimeouts:
+    """On a quiet host, a stream counts as broken if sent data is not acknowledged for `quiet_silence_ms`."""
+
+    def __init__(self, quiet_silence_ms: int = SILENCE_MS) -> None:
+        self.factor = 1.0
+        self.silence_ms = self._quiet_silence_ms = quiet_silence_ms
+        self._sockets: list[Any] = []
+
+    def scale(self, factor: float) -> None:
+        """Sets the timeouts of later requests and of all streams to `factor` times their value on a quiet host."""
+        self.factor, self.silence_ms = factor, round(factor * self._quiet_silence_ms)
+        for connection in self._sockets:
+            # The socket may already be closed. uvloop then raises ValueError.
+            with suppress(OSError, ValueError):
+                break_on_silence(connection, self.silence_ms)
+
+    def for_request(self, quiet_s: float) -> aiohttp.ClientTimeout:
+        return aiohttp.ClientTimeout(total=self.factor * quiet_s, connect=self.factor * CONNECT_TIMEOUT_S)
+
+    @contextmanager
+    def watching(self, connection: Any) -> Iterator[None]:
+        """Makes the kernel drop the socket of a stream after the current `silence_ms`."""
+        break_on_silence(connection, self.silence_ms)
+        self._sockets.append(connection)
+        try:
+            yield
+        finally:
+            self._sockets.remove(connection)
