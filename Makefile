@@ -51,6 +51,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
+.PHONY: bench-busy bench-limited
 .PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
 .PHONY: base-image release lock clean
 
@@ -164,6 +165,12 @@ bench-compare: $(DEV)  ## compare this checkout with an earlier commit, in paire
 
 bench-peers: $(DEV)  ## compare with etcd, Redis and RabbitMQ (about six minutes): ONLY="etcd 3.5" SECONDS=per run
 	@$(BIN)/python -m bench.peers $(if $(ONLY),--only "$(ONLY)") $(if $(SECONDS),--seconds $(SECONDS))
+
+bench-busy: $(DEV)  ## compare with etcd on a busy host (about 14 minutes): ONLY=pauses|loops|idle|killed|frozen RUNS=n
+	@$(BIN)/python -m bench.busy $(if $(ONLY),--only "$(ONLY)") $(if $(RUNS),--runs $(RUNS))
+
+bench-limited: $(DEV)  ## count elections in containers with 0.2 processors each, for five minutes: SECONDS=n
+	@$(BIN)/python -m bench.busy.containers $(if $(SECONDS),--seconds $(SECONDS))
 
 bench-redis: $(DEV)  ## run `redis-benchmark` alternately against a node and Redis: SECONDS=per run
 	@$(BIN)/python -m bench.redis_benchmark $(if $(SECONDS),--seconds $(SECONDS))

@@ -1,0 +1,128 @@
+"""Compares Mufakat with etcd under pauses, overload and failures of the leader, and while idle.
+
+    python -m bench.busy [--only pauses] [--runs 5] [--seconds 24]      (`make bench-busy`)
+
+Each run has a new cluster. The exit status is 1 if Mufakat misses a target.
+"""
+
+import argparse
+import os
+import signal
+import time
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from contextlib import ExitStack
+from functools import partial
+from statistics import median
+from typing import NamedTuple, TypeVar
+
+from bench.busy import situations
+from bench.busy.clusters import Cluster, EtcdCluster, MufakatCluster, etcd, mufakat
+from bench.busy.writers import Outcome
+from bench.program import run_program
+from bench.systems.programs import Missing
+from mufakat_server.common.parsers import GROUPS
+from mufakat_server.common.runtime import run
+
+#: Targets: the idle CPU time relative to etcd, and the time to the next write after the leader is killed or frozen.
+IDLE_RATIO_MAX = 1.5
+KILLED_MEDIAN_MS_MAX = 100
+FROZEN_MS_MAX = 1_500
+
+Result = TypeVar("Result")
+Situation = Callable[[Cluster, float], Coroutine[None, None, Outcome]]
+
+
+class Row(NamedTuple):
+    situation: str
+    ours: str
+    theirs: str
+    is_met: bool
+
+
+def _alternate(title: str, runs: int, measure: Callable[[Cluster], Result]) -> tuple[list[Result], list[Result]]:
+    """Returns the results of Mufakat and of etcd."""
+    print(f"Measuring: {title}.", flush=True)
+    results: tuple[list[Result], list[Result]] = [], []
+    for number in range(1, runs + 1):
+        for found, running in zip(results, (mufakat(), etcd()), strict=True):
+            with running as cluster:
+                found.append(measure(cluster))
+            print(f"  {number}/{runs} {cluster.name}: {found[-1]}", flush=True)
+    return results
+
+
+def _range(values: Sequence[float], digits: int = 0) -> str:
+    return " to ".join(dict.fromkeys(f"{each:,.{digits}f}" for each in (min(values), max(values))))
+
+
+def _stability(title: str, situation: Situation, runs: int, seconds: float) -> Iterator[Row]:
+    def measure(cluster: Cluster) -> Outcome:
+        time.sleep(situations.SETTLE_SECONDS)
+        terms = cluster.terms()
+        outcome = run(situation(cluster, seconds))
+        outcome.elections = cluster.terms() - terms
+        return outcome
+
+    def cell(outcomes: list[Outcome]) -> str:
+        elections, failed = [each.elections for each in outcomes], [each.errors.total() for each in outcomes]
+        slowest_s = max(each.slowest_s for each in outcomes)
+        return f"{_range(elections)} elections, {_range(failed)} failed writes, slowest {slowest_s:.1f} s"
+
+    ours, theirs = _alternate(title, runs, measure)
+    yield Row(title, cell(ours), cell(theirs), not any(each.elections or each.errors for each in ours))
+
+
+def _failover(sent: signal.Signals, runs: int, _: float) -> Iterator[Row]:
+    def cell(times_ms: list[int]) -> str:
+        return f"median {median(times_ms):,.0f} ({_range(times_ms)})"
+
+    title = f"milliseconds from {sent.name} of the leader to the next write"
+    ours, theirs = _alternate(title, runs, lambda each: round(1000 * run(situations.failover_seconds(each, sent))))
+    is_met = median(ours) < KILLED_MEDIAN_MS_MAX if sent is signal.SIGKILL else max(ours) <= FROZEN_MS_MAX
+    yield Row(title, cell(ours), cell(theirs), is_met)
+
+
+def _idle(_: int, seconds: float) -> Iterator[Row]:
+    print("Measuring: idle nodes.", flush=True)
+    with ExitStack() as stack:
+        clusters = {group: stack.enter_context(mufakat(group)) for group in GROUPS}
+        percents = situations.idle_percents({**clusters, "etcd": stack.enter_context(etcd())}, seconds)
+    theirs = percents.pop("etcd")
+    for group, ours in percents.items():
+        # The lists are sorted, so this compares leader with leader, and follower with follower.
+        ratio = max(our / their for our, their in zip(ours, theirs, strict=True))
+        cell = f"{_range(ours, 2)} %, at most {ratio:.2f} times etcd's"
+        yield Row(f"idle, CPU time of a {group} node", cell, f"{_range(theirs, 2)} %", ratio <= IDLE_RATIO_MAX)
+
+
+PARTS: dict[str, Callable[[int, float], Iterator[Row]]] = {
+    "pauses": partial(_stability, "the leader is paused for 300 ms every 2 s", situations.with_paused_leader),
+    "loops": partial(_stability, "40 busy loops on 2 processors, values of 200 kB", situations.with_busy_loops),
+    "idle": _idle,
+    "killed": partial(_failover, signal.SIGKILL),
+    "frozen": partial(_failover, signal.SIGSTOP),
+}
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m bench.busy", description=__doc__.splitlines()[0])
+    parser.add_argument("--only", choices=PARTS, action="append", help="measure only this situation; repeatable")
+    parser.add_argument("--runs", type=int, default=5, help="runs per system and situation [%(default)s]")
+    parser.add_argument("--seconds", type=float, default=24, help="duration of a run [%(default)s]")
+    options = parser.parse_args()
+    if options.runs <= 0 or options.seconds <= 0:
+        parser.error("--runs and --seconds must be above 0")
+    # Child processes inherit this, so the busy loops compete with the nodes on a large host too.
+    os.sched_setaffinity(0, sorted(os.sched_getaffinity(0))[: situations.PROCESSORS])
+    try:
+        rows = [row for name in options.only or PARTS for row in PARTS[name](options.runs, options.seconds)]
+    except Missing as error:
+        parser.exit(1, f"{error}\n")
+    print(f"\n| situation | {MufakatCluster.name} | {EtcdCluster.name} |\n|---|---|---|")
+    for row in rows:
+        print(f"| {row.situation} | {row.ours}{'' if row.is_met else ' (target missed)'} | {row.theirs} |")
+    return 0 if all(row.is_met for row in rows) else 1
+
+
+if __name__ == "__main__":
+    run_program(main)

@@ -1,0 +1,104 @@
+"""Gives three Mufakat nodes and three etcd servers the same interface. Both run with their default settings."""
+
+import json
+from abc import ABC, abstractmethod
+from base64 import b64encode
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+from urllib.request import urlopen
+
+from bench.cpu_time import listeners
+from bench.nodes import Nodes
+from bench.scenarios import OURS
+from bench.systems.etcd import Etcd
+from bench.systems.mufakat import free_addresses
+from bench.users import Address
+
+NODES = 3
+STATUS_SECONDS_MAX = 30
+
+
+class Cluster(ABC):
+    name: str
+    write_path: str
+
+    def __init__(self, addresses: Sequence[Address]) -> None:
+        self.addresses = addresses
+
+    @abstractmethod
+    def write_body(self, key: bytes, value: bytes) -> bytes: ...
+
+    @abstractmethod
+    def terms(self) -> int:
+        """Returns the sum of the highest terms of all Raft groups. Each election raises it."""
+
+    @abstractmethod
+    def leads(self, address: Address) -> bool:
+        """Returns True if this node leads the group that handles the writes."""
+
+    def leader(self) -> Address | None:
+        return next(filter(self.leads, self.addresses), None)
+
+
+class MufakatCluster(Cluster):
+    name = OURS
+    write_path = "/cache/put"
+
+    def write_body(self, key: bytes, value: bytes) -> bytes:
+        return b'{"key":"%b","val":"%b"}' % (key, value)
+
+    def terms(self) -> int:
+        nodes = [_ask(address, "/status")["groups"] for address in self.addresses]
+        return sum(max(node[group]["term"] for node in nodes) for group in nodes[0])
+
+    def leads(self, address: Address) -> bool:
+        status = _ask(address, "/status")
+        return bool(status["groups"]["cache"]["leader"] == status["id"])
+
+
+class EtcdCluster(Cluster):
+    name = Etcd.name
+    write_path = "/v3/kv/put"
+
+    def write_body(self, key: bytes, value: bytes) -> bytes:
+        return b'{"key":"%b","value":"%b"}' % (b64encode(key), b64encode(value))
+
+    def terms(self) -> int:
+        return max(int(_ask(address, "/v3/maintenance/status", b"{}")["raftTerm"]) for address in self.addresses)
+
+    def leads(self, address: Address) -> bool:
+        status = _ask(address, "/v3/maintenance/status", b"{}")
+        return bool(status.get("leader") == status["header"]["member_id"])
+
+
+@contextmanager
+def mufakat(groups: str = "lock,queue,cache") -> Iterator[Cluster]:
+    """Runs nodes with Redis ports and Sentinels, as `make up` does."""
+    free = free_addresses(2 * NODES)
+    addresses, ports = free[:NODES], [port for _, port in free[NODES:]]
+    site = ",".join(f"node{number}=127.0.0.1:{port}" for number, port in enumerate(ports, 1))
+    with (
+        TemporaryDirectory(prefix="mufakat-bench-") as home,
+        Nodes(Path(home), addresses, redis_ports=ports, MUFAKAT_GROUPS=groups, MUFAKAT_REDIS_SITE=site).running(),
+    ):
+        yield MufakatCluster(addresses)
+
+
+@contextmanager
+def etcd() -> Iterator[Cluster]:
+    with Etcd().running(NODES) as addresses:
+        yield EtcdCluster(addresses)
+
+
+def process_at(address: Address) -> int:
+    """Returns the id of the child process that listens on this address. Other processes must get no signals."""
+    (process,) = set(listeners([address])) & set(map(int, Path("/proc/thread-self/children").read_text().split()))
+    return process
+
+
+def _ask(address: Address, path: str, body: bytes | None = None) -> Any:
+    with urlopen("http://{}:{}".format(*address) + path, body, STATUS_SECONDS_MAX) as response:
+        return json.load(response)
