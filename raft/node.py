@@ -33,6 +33,7 @@ from mufakat_server.raft.membership import Membership, hand_over
 from mufakat_server.raft.peer_messages import PeerMessage, Transport
 from mufakat_server.raft.posts import Posts
 from mufakat_server.raft.proposals import Proposal
+from mufakat_server.raft.pulse import Pulse
 from mufakat_server.raft.queries import Queries
 from mufakat_server.raft.snapshotter import Snapshotter
 from mufakat_server.raft.startup_read import StartupRead
@@ -104,7 +105,8 @@ class RaftNode(Driver):
         self.snapshotter = Snapshotter(self, storage, transport)
         self.maybe_take_snapshot = self.snapshotter.maybe_take
         self.membership = Membership(self, transport)
-        self.queries, self.versions = Queries(self, transport), Versions(self)
+        self.versions, self.pulse = Versions(self), Pulse()
+        self.queries = Queries(self, transport, self.versions)
         self.loading = Loading(self, recovered)
         self._startup_read = StartupRead(self)
         self.admitted = admitted
@@ -389,6 +391,10 @@ class RaftNode(Driver):
                 self.core.paused(pause_ms, now_ms)
             messages, self._messages = self._messages, []
             lost_peers, self._lost_peers = self._lost_peers, []
+            if now_ms >= self.pulse.due_ms:
+                self.pulse.run(now_ms)
+                # A listener may have queued a beacon.
+                self._has_sent = True
             if not self.admitted:
                 # The core gets no input before the node is admitted, but requests must still time out.
                 self.expire(now_ms)

@@ -18,6 +18,7 @@ class NodeView(Protocol):
     core: RaftCore
     applier: Applier
     now_ms: Callable[[], int]
+    admitted: bool
     closed: RaftError | None
 
     def wake(self) -> None: ...

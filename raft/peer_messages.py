@@ -2,7 +2,7 @@
 and membership changes. `raft.transport.codec` has the encoding, and `raft.transport.limits` the size limits."""
 
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Protocol, final
 
 from msgspec import Struct
 
@@ -44,7 +44,17 @@ class ForwardReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=T
     refused: str = ""
 
 
-#: The messages that `Transport.send` accepts. The caller does not wait for a reply.
+@final
+class Beacon(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=13):
+    """A service's answer to the probe `question`, sent without being asked (`raft.queries`)."""
+
+    sender: NodeId
+    to: NodeId
+    question: bytes
+    body: bytes
+
+
+#: The messages that a node handles in its turns. The sender does not wait for a reply.
 PeerMessage = Message | Forward | ForwardReply
 
 
@@ -98,7 +108,7 @@ class MemberChangeReply(Struct, frozen=True, array_like=True, forbid_unknown_fie
 class Transport(Protocol):
     """Connects a node to its peers. The async methods raise ConnectionError or TimeoutError if no reply arrives."""
 
-    def send(self, message: PeerMessage) -> bool:
+    def send(self, message: PeerMessage | Beacon) -> bool:
         """Queues a message without blocking. Returns False if the message was definitely not sent."""
 
     def flush(self) -> None:

@@ -1,7 +1,8 @@
 """Lets a service, such as the cache, send a query to its counterpart on another node of the Raft group.
 
 Only the leader answers a normal query. Every node answers a *probe*, which is a query with a fixed text. An unknown
-probe gets an empty reply.
+probe gets an empty reply. Each query is an HTTP request. So a service that needs an answer regularly lets its peers
+send it as a *beacon*, a one-way message on the stream.
 
 A node replies from memory, without a log entry or a quorum check. A reply may therefore come from a deposed leader,
 and safety must never depend on it.
@@ -11,19 +12,26 @@ from collections.abc import Callable
 
 from mufakat_server.raft.core.types import NO_NODE, NodeId, Role
 from mufakat_server.raft.node_view import NodeView
-from mufakat_server.raft.peer_messages import Transport
+from mufakat_server.raft.peer_messages import Beacon, Transport
+from mufakat_server.raft.versions import Versions
+
+#: A node that supports this log version can decode beacons. An older node would discard their whole frame.
+BEACONS_SINCE = 9
 
 
 class Queries:
     """Sends the queries of this node's service, and passes the queries of peers to the service."""
 
-    def __init__(self, node: NodeView, transport: Transport) -> None:
+    def __init__(self, node: NodeView, transport: Transport, versions: Versions) -> None:
+        self._versions = versions
         self._node = node
         self._transport = transport
         #: The service's handler, called when this node is the leader. Returns empty bytes if it has no reply.
         self.answer: Callable[[bytes], bytes] = lambda question: b""
         #: The service's handlers for probes, by query.
         self.probes: dict[bytes, Callable[[], bytes]] = {b"": lambda: b""}
+        #: The service's handlers for beacons, by query. They get the sender and the body.
+        self.beacons: dict[bytes, Callable[[NodeId, bytes], None]] = {}
 
     async def ask_leader(self, question: bytes) -> bytes:
         """Returns the leader's reply, or empty bytes if no leader is known or no reply arrived."""
@@ -37,12 +45,26 @@ class Queries:
         except (ConnectionError, TimeoutError):
             return b""
 
-    async def probe(self, peer: NodeId, question: bytes = b"") -> bytes | None:
+    async def probe(self, peer: NodeId, question: bytes) -> bytes | None:
         """Returns the peer's reply, or None if the connection failed or no reply arrived within a second."""
         try:
             return await self._transport.inquire(peer, question)
         except (ConnectionError, TimeoutError):
             return None
+
+    def is_old(self, peer: NodeId) -> bool:
+        """Returns True if `peer` is connected and its release has no beacons."""
+        version = self._versions.reported(peer)
+        return version is not None and version < BEACONS_SINCE
+
+    def send_beacon(self, peer: NodeId, question: bytes, body: bytes) -> bool:
+        """Queues a beacon, which leaves with the next pulse at the latest. Returns False if it was dropped."""
+        is_readable = self._node.admitted and (self._versions.reported(peer) or 0) >= BEACONS_SINCE
+        return is_readable and self._transport.send(Beacon(self._node.id, peer, question, body))
+
+    def on_beacon(self, beacon: Beacon) -> None:
+        if beacon.question in self.beacons:
+            self.beacons[beacon.question](beacon.sender, beacon.body)
 
     def answer_here(self, question: bytes) -> bytes:
         """Handles a query at this node. Any node answers a probe. For other queries, only the leader has a reply."""

@@ -37,6 +37,7 @@ from mufakat_server.raft.membership import CHANGE_SECONDS_MAX
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.observers import UNOBSERVED, Observers
 from mufakat_server.raft.peer_messages import (
+    Beacon,
     Forward,
     MemberChange,
     MemberChangeReply,
@@ -185,7 +186,7 @@ class PeerLink:
         if self._session is not None:
             await self._session.close()
 
-    def send(self, group: str, message: PeerMessage) -> bool:
+    def send(self, group: str, message: PeerMessage | Beacon) -> bool:
         """Sends a message by POST, or queues it for the next `flush`. Returns False if the message was dropped."""
         if isinstance(message, RequestVote):
             return self._start_post(group, "request_vote", message)

@@ -34,6 +34,7 @@ from mufakat_server.raft.core.messages import (
 from mufakat_server.raft.core.types import Configuration, Entry, EntryKind, Index, NodeId, SnapshotMeta, Term
 from mufakat_server.raft.joining import ADMITTED, EMPTY, TOO_OLD, JoinReply, JoinRequest
 from mufakat_server.raft.peer_messages import (
+    Beacon,
     Forward,
     ForwardReply,
     MemberChange,
@@ -96,12 +97,12 @@ _ChunkReply = defstruct(
     forbid_unknown_fields=True,
 )
 _read_message = unpacker(_Message)
-_read_frame = unpacker(list[tuple[str, _Message]])
+_read_frame = unpacker(list[tuple[str, _Message | Beacon]])
 _read_chunk = unpacker(tuple[_InstallSnapshot, str, int, int, bytes, int])
 _read_chunk_reply = unpacker(_ChunkReply)
 
 
-def _to_wire(message: PeerMessage) -> Any:
+def _to_wire(message: PeerMessage | Beacon) -> Any:
     if type(message) is AppendEntries:
         row = [AppendEntries.__struct_config__.tag, *astuple(message)]
         row[1 + _ENTRIES_AT] = tuple(map(_ENTRY_FIELDS, message.entries))
@@ -183,7 +184,7 @@ def decode_chunk_reply(data: bytes) -> SnapshotChunkReply:
     return SnapshotChunkReply(read.next_offset, read.reply, read.refusal)
 
 
-def encode_for(group: str, message: PeerMessage) -> bytes:
+def encode_for(group: str, message: PeerMessage | Beacon) -> bytes:
     """Encodes a message as one element of a WebSocket frame."""
     return pack_known((group, _to_wire(message)))
 
@@ -199,7 +200,7 @@ def take_frame(waiting: deque[bytes]) -> bytes:
     return _FRAME_HEAD.pack(_LIST_OF, len(taken)) + b"".join(taken)
 
 
-def decode_frame(data: bytes | bytearray) -> list[tuple[str, PeerMessage]]:
+def decode_frame(data: bytes | bytearray) -> list[tuple[str, PeerMessage | Beacon]]:
     """Returns the `(group, message)` pairs of a frame. Raises WireError."""
     return [(group, _from_wire(each)) for group, each in _read_frame(data)]
 

@@ -23,6 +23,7 @@ from mufakat_server.raft.joining import OTHER_CLUSTER, JoinReply, JoinRequest
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.observers import UNOBSERVED, Observers
 from mufakat_server.raft.peer_messages import (
+    Beacon,
     MemberChange,
     MemberChangeReply,
     PeerMessage,
@@ -197,7 +198,7 @@ class HttpTransport:
         self._group = group
         self._links = links
 
-    def send(self, message: PeerMessage) -> bool:
+    def send(self, message: PeerMessage | Beacon) -> bool:
         link = self._links.get(message.to)
         return link is not None and link.send(self._group, message)
 

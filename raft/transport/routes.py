@@ -38,6 +38,7 @@ from mufakat_server.raft.core.types import NodeId
 from mufakat_server.raft.disk import DiskClosed
 from mufakat_server.raft.group_identity import described_life, may_be_the_same
 from mufakat_server.raft.node import RaftNode
+from mufakat_server.raft.peer_messages import Beacon
 from mufakat_server.raft.state_machine import VERSION_0
 from mufakat_server.raft.transport import duplicate_id
 from mufakat_server.raft.transport.codec import (
@@ -222,6 +223,9 @@ class PeerListener:
             accepted, counts = claims.verdicts(node, peer)
             if not (counts if isinstance(message, _REPLIES) else accepted or self._accepts(node, peer, claims)):
                 self.refused += 1
+                continue
+            if type(message) is Beacon:
+                node.queries.on_beacon(message)
                 continue
             if link is not None and isinstance(message, AppendEntriesReply):
                 link.on_reply(group, message)

@@ -3,57 +3,75 @@
 The order is used to choose the master for Redis Sentinel clients. The first node stays first until it fails, because
 a client may send its unanswered commands a second time when its master changes.
 
-If the setting `redis_site` (the nodes' Redis addresses) is set, a node probes the other members of the cache group.
-Each replies with its Redis address and the time at which it became available. This is cluster time, the clock in the
-Raft log, so all nodes find the same order. A node that returns after a failure comes last:
+At each pulse (`raft.pulse`), a node sends its peers a beacon with the time at which it became available. This is
+cluster time, so all nodes find the same order. A node that returns after a failure comes last:
 
     node1 since 5000, node2 since 5200, node3 since 5300   ->   node1, node2, node3
     node1 restarts, and is available since 9000            ->   node2, node3, node1
+
+A peer has failed if it refuses connections or is silent, and a majority agrees. Probes by HTTP check a suspicion,
+because a stream can break or be backed up while its node is healthy. They also replace the beacons of older releases.
 
 The order only directs clients. Every node serves every command correctly, so a wrong order cannot corrupt data.
 """
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass, field
 from math import inf
 
+from msgspec import Struct
+
 from mufakat_server.common.parsers import Address
-from mufakat_server.common.wire import WireError, pack, unpacker
+from mufakat_server.common.wire import WireError, pack, pack_known, unpacker
 from mufakat_server.raft.core.quorum import quorum_size
 from mufakat_server.raft.node import PEER_LOST_TOPIC
+from mufakat_server.raft.pulse import PULSE_MS
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.leaderless import LEADERLESS_SECONDS
 
-#: Pause between two probes of a peer.
-PROBE_SECONDS = 0.2
-#: The timeout of a probe. So if this node has been silent for this long, it assumes that its peers see it as failed.
-#: The value is a copy of `raft.transport.client.POST_TIMEOUT_S`, because this package may not import that module.
-SILENCE_MS = 1_000
-#: If a probe fails this late, well after its timeout, this process was paused. The peer is then not to blame.
-PAUSED_MS = SILENCE_MS + 250
-#: The "available since" time of a peer that does not report one, such as an older release. Such a peer comes last.
+#: A peer is probed if it has been silent for this long. A probe that fails sooner than this was refused.
+OVERDUE_MS = 500
+#: A peer may be silent for this long, or for an election timeout and a pulse if that is longer.
+SILENCE_MS_MIN = 1_150
+#: An older release probes its peers well within the first time, and drops a peer that is silent for the second.
+OLD_PROBE_SECONDS, OLD_SILENCE_MS = 0.3, 1_000
+#: The "available since" time of a peer whose release does not report one. Such a peer comes last.
 UNKNOWN = inf
+#: The text of the probes and beacons, and the reply of a node that has no Redis port.
+QUESTION, NO_PORT = b"", pack((None, None))
 
-#: The reply of a node that has no Redis port.
-NO_PORT = pack((None, None))
 
-_unpack_reply = unpacker(tuple[int | None, Address | None])
+class _Report(Struct, frozen=True, array_like=True):
+    """The body of a beacon. The reply to a probe has only the first two fields, as older releases require."""
+
+    #: The cluster time since which the sender is available, or None.
+    since_ms: float | None = None
+    address: Address | None = None
+    #: The sender's election timeout. Its pauses raise this value, even if no other node notices them.
+    timeout_ms: int = 0
+    #: The available peers that the sender reaches.
+    reached: tuple[str, ...] = ()
+    #: The sender's `_Peer.dropped_ms` for the receiver.
+    dropped_ms: float | None = None
+
+
+_unpack_report = unpacker(_Report)
 
 
 @dataclass(slots=True)
 class _Peer:
     #: The cluster time since which the peer is available, `UNKNOWN`, or None if it is unavailable.
     since_ms: float | None = None
-    #: Local time of the last reply.
-    replied_ms: float = -inf
-    #: Local time when the peer stopped replying (the middle of the first failed probe), or None while it replies.
-    #: The peer counts as failed once a majority has replied after this time, which shows that our network works.
-    failed_ms: float | None = None
-    #: Set to end the pause before the next probe.
-    is_urgent: asyncio.Event = field(default_factory=asyncio.Event)
+    #: Its `since_ms` when it last failed. It must report another time, or clients would return to it.
+    dropped_ms: float | None = None
+    beacon: _Report = field(default_factory=_Report)
+    #: Local time of the last beacon or reply.
+    heard_ms: int = 0
+    #: Local time at which this node lost the peer, or None if it was heard since.
+    lost_ms: int | None = None
+    is_probed: bool = False
 
 
 class Availability:
@@ -61,132 +79,177 @@ class Availability:
 
     def __init__(self, context: NodeContext, on_change: Callable[[], None]) -> None:
         self._node = context.nodes[GROUP]
+        self._background = context.background
         self._on_change = on_change
         self._site = context.settings.redis_site
-        #: The Redis address of each node. It comes from `redis_site`, or else from the node's reply to a probe.
+        #: The Redis address of each node. It comes from `redis_site`, or else from the node itself.
         self.addresses = dict(self._site)
         self._peers: dict[str, _Peer] = {}
         #: The cluster time since which this node is available, or None.
         self._since_ms: int | None = None
         #: Local times at which this node was last ready, and at which it was last probed.
-        self._ready_ms = self._probed_ms = -inf
+        self._ready_ms = self._probed_ms = 0
         self._is_leaving = False
-        #: Counts the probes that this node has answered since it began to leave.
-        self._informed = asyncio.Semaphore(0)
         #: Unset until each peer has been probed once. Before that, the order may lack its first node.
         self.is_complete = asyncio.Event()
         self.is_complete.set()
 
-    async def run(self) -> None:
-        """Probes the peers and replies to their probes, until cancelled."""
-        self._node.queries.probes[b""] = self._answer_probe
-        self._node.subscribe(PEER_LOST_TOPIC, self._suspect)
-        if not self._site:
-            return
-        self.is_complete.clear()
-        await asyncio.gather(*map(self._probe, self._add_members()))
-        self.is_complete.set()
-        async with asyncio.TaskGroup() as tasks:
-            added = list(self._peers)
-            while True:
-                for node in added:
-                    tasks.create_task(self._keep_probing(node), name=f"probe {node}")
-                await asyncio.sleep(PROBE_SECONDS)
-                added = self._add_members()
-
-    def _add_members(self) -> list[str]:
-        """Adds the members that are not probed yet, and returns them."""
-        added = sorted({*self._node.core.configuration.members} - {self._node.id, *self._peers})
-        self._peers.update((node, _Peer()) for node in added)
-        return added
+    async def start(self) -> None:
+        node = self._node
+        node.queries.probes[QUESTION], node.queries.beacons[QUESTION] = self._answer_probe, self._on_beacon
+        node.subscribe(PEER_LOST_TOPIC, self._on_lost)
+        node.pulse.listeners.append(self._on_pulse)
+        if self._site:
+            self.is_complete.clear()
+            self._update_members()
+            await asyncio.gather(*(self._probe(*each) for each in self._peers.items()))
+            self.is_complete.set()
 
     async def leave(self) -> None:
-        """Makes this node unavailable, and waits until its peers have learned that."""
-        probing = self._healthy_peers()
+        """Makes this node unavailable, and tells its peers."""
         self._is_leaving = True
         self._on_change()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(3 * PROBE_SECONDS):
-                for _ in probing:
-                    await self._informed.acquire()
+        if self._has_old_peers():
+            await asyncio.sleep(OLD_PROBE_SECONDS)
 
     def current(self) -> dict[str, float]:
         """Returns the available nodes in their order, each with the cluster time since which it is available."""
         self._check_self()
         found = [] if self._since_ms is None else [(float(self._since_ms), self._node.id)]
-        for node, peer in self._peers.items():
-            if peer.failed_ms is not None and (self._since_ms is None or self._reaches_majority(peer.failed_ms)):
-                peer.since_ms = None
-            if peer.since_ms is not None and node in self.addresses:
-                found.append((peer.since_ms, node))
-        return {node: since_ms for since_ms, node in sorted(found)}
+        for name, peer in self._peers.items():
+            if peer.since_ms is not None and peer.lost_ms is not None:
+                if self._has_failed(name, peer.lost_ms):
+                    peer.since_ms, peer.dropped_ms = None, peer.since_ms
+                elif self._since_ms is None and not any(name in each for each in self._witnesses(0).values()):
+                    continue
+            if peer.since_ms is not None and name in self.addresses:
+                found.append((peer.since_ms, name))
+        return {name: since_ms for since_ms, name in sorted(found)}
 
     def is_spare(self) -> bool:
         """Returns True if the group would keep its majority without this node."""
         return self._is_majority(self._healthy_peers())
 
     def _healthy_peers(self) -> list[str]:
-        return [node for node, peer in self._peers.items() if peer.since_ms not in (None, UNKNOWN)]
+        return [name for name, peer in self._peers.items() if peer.since_ms not in (None, UNKNOWN)]
 
-    def _reaches_majority(self, after_ms: float) -> bool:
-        """Returns True if a majority has replied since `after_ms`. Without a majority, this node itself may be cut
-        off from the network. Treating a silent peer as failed could then direct clients away from a healthy node."""
-        peers = self._peers.items()
-        replied = [node for node, peer in peers if peer.failed_ms is None and peer.replied_ms >= after_ms]
-        return self._is_majority([self._node.id, *replied])
+    def _has_failed(self, lost: str, lost_ms: int) -> bool:
+        """Returns True if a majority was heard since `lost_ms` and does not reach `lost` either."""
+        agreeing = [name for name, reached in self._witnesses(lost_ms).items() if lost not in reached]
+        return self._is_majority([self._node.id, *agreeing])
+
+    def _witnesses(self, since_ms: int) -> dict[str, tuple[str, ...]]:
+        """Returns the peers that were heard since `since_ms`, each with the nodes that it reaches."""
+        heard = ((name, peer) for name, peer in self._peers.items() if peer.heard_ms >= since_ms)
+        return {name: peer.beacon.reached for name, peer in heard if peer.lost_ms is None}
 
     def _is_majority(self, nodes: list[str]) -> bool:
         voters = self._node.core.configuration.voters
-        return sum(node in voters for node in nodes) >= quorum_size(len(voters))
+        return len({*nodes} & {*voters}) >= quorum_size(len(voters))
+
+    def _has_old_peers(self) -> bool:
+        return any(self._node.queries.is_old(name) for name in self._healthy_peers())
 
     def _check_self(self) -> None:
-        status, now_ms = self._node.status(), self._node.now_ms()
-        if status.ready:
-            self._ready_ms = now_ms
-        # Stay available during a short election. Other nodes have no leader either, so a failover would not help.
-        was_ready = now_ms - self._ready_ms < LEADERLESS_SECONDS * 1000
-        if not was_ready or self._is_leaving or self._node.closed is not None or status.disk_full:
+        node, status, before = self._node, self._node.status(), self._since_ms
+        if self._is_leaving or node.closed is not None or status.disk_full:
             self._since_ms = None
-        elif self._since_ms is None or now_ms - self._probed_ms >= SILENCE_MS:
-            self._since_ms = self._node.cluster_time_ms()
+        elif status.ready:
+            self._ready_ms = node.now_ms()
+            if before is None:
+                self._go_last()
+        else:
+            # Stay available during an election. Other nodes have no leader either, so a failover would not help.
+            unready_ms = node.core.timeouts.awake_ms(self._ready_ms, node.core.now_ms)
+            if unready_ms >= max(LEADERLESS_SECONDS * 1000, 2 * node.core.timeouts.max_ms):
+                self._since_ms = None
+        if self._since_ms != before:
+            self._pulse_now()
+
+    def _go_last(self) -> None:
+        # After a pause, this node's estimate of the cluster time may be behind.
+        times = [self._since_ms, *(peer.since_ms for peer in self._peers.values()), self._node.cluster_time_ms()]
+        self._since_ms = 1 + max(int(each) for each in times if each is not None and each != UNKNOWN)
+
+    def _pulse_now(self) -> None:
+        self._node.pulse.due_ms = 0
+        self._node.wake()
+
+    def _update_members(self) -> None:
+        members, own = self._node.core.configuration.members, self._node.id
+        self._peers = {name: self._peers.get(name) or _Peer() for name in members if name != own}
+
+    def _on_pulse(self) -> None:
+        node, timeouts, now_ms = self._node, self._node.core.timeouts, self._node.now_ms()
+        self._update_members()
+        reached, is_in_doubt = [], False
+        for name, peer in self._peers.items():
+            if peer.since_ms is None:
+                continue
+            silent_ms = timeouts.awake_ms(peer.heard_ms, now_ms)
+            left_ms = max(SILENCE_MS_MIN, timeouts.max_ms + PULSE_MS, peer.beacon.timeout_ms + PULSE_MS) - silent_ms
+            if peer.lost_ms is None and left_ms > 0:
+                reached.append(name)
+                node.pulse.due_ms = min(node.pulse.due_ms, now_ms + left_ms)
+            elif peer.lost_ms is None:
+                peer.lost_ms = now_ms
+            is_in_doubt |= silent_ms >= OVERDUE_MS or peer.lost_ms is not None
+        self._on_change()
+        own = self._since_ms, self._site.get(node.id), timeouts.max_ms, reached
+        for name, peer in self._peers.items():
+            is_sent = node.queries.send_beacon(name, QUESTION, pack_known((*own, peer.dropped_ms)))
+            if is_old := not is_sent and node.queries.is_old(name):
+                peer.beacon, peer.dropped_ms = _Report(), None
+            if is_in_doubt or is_old:
+                self._start_probe(name, peer)
+
+    def _on_beacon(self, name: str, body: bytes) -> None:
+        if (peer := self._peers.get(name)) is not None:
+            peer.beacon = _read(body)
+            if self._since_ms is not None and peer.beacon.dropped_ms == self._since_ms:
+                self._go_last()
+                self._pulse_now()
+            self._on_report(name, peer, peer.beacon)
+
+    def _on_report(self, name: str, peer: _Peer, report: _Report) -> None:
+        peer.heard_ms, peer.lost_ms = self._node.now_ms(), None
+        before, peer.since_ms = peer.since_ms, None if report.since_ms == peer.dropped_ms else report.since_ms
+        if report.address is not None and self._site and name not in self._site:
+            self.addresses[name] = report.address
+        if peer.since_ms != before or any([each.lost_ms is not None for each in self._peers.values()]):
+            self._on_change()
 
     def _answer_probe(self) -> bytes:
         self._check_self()
-        self._probed_ms = self._node.now_ms()
-        if self._is_leaving:
-            self._informed.release()
+        before_ms, self._probed_ms = self._probed_ms, self._node.now_ms()
+        if self._since_ms is not None and self._probed_ms - before_ms >= OLD_SILENCE_MS and self._has_old_peers():
+            self._go_last()
         return pack((self._since_ms, self._site.get(self._node.id)))
 
-    async def _keep_probing(self, node: str) -> None:
-        is_urgent = self._peers[node].is_urgent
-        while node in self._node.core.configuration.members:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(PROBE_SECONDS):
-                    await is_urgent.wait()
-            is_urgent.clear()
-            await self._probe(node)
-        del self._peers[node]
-        self._on_change()
+    def _on_lost(self, name: str) -> None:
+        if (peer := self._peers.get(name)) is not None and peer.since_ms is not None:
+            self._start_probe(name, peer)
 
-    def _suspect(self, node: str) -> None:
-        """Reacts to a sign that the peer `node` has failed. If it was still available, probes all peers now."""
-        if node in self._peers and self._peers[node].since_ms is not None:
-            for peer in self._peers.values():
-                peer.is_urgent.set()
+    def _start_probe(self, name: str, peer: _Peer) -> None:
+        if not peer.is_probed and self._node.closed is None:
+            peer.is_probed = True
+            self._background.start(f"probe {name}", self._probe(name, peer))
 
-    async def _probe(self, node: str) -> None:
-        peer, began_ms = self._peers[node], self._node.now_ms()
-        reply = await self._node.queries.probe(node)
-        now_ms = self._node.now_ms()
+    async def _probe(self, name: str, peer: _Peer) -> None:
+        began_ms, beacon = self._node.now_ms(), peer.beacon
+        reply = await self._node.queries.probe(name, QUESTION)
+        peer.is_probed, now_ms = False, self._node.now_ms()
         if reply is not None:
-            peer.replied_ms, peer.failed_ms = now_ms, None
-            try:
-                peer.since_ms, address = _unpack_reply(reply)
-            except WireError:
-                peer.since_ms, address = UNKNOWN, None
-            if address is not None and node not in self._site:
-                self.addresses[node] = address
-        elif peer.failed_ms is None and now_ms - began_ms < PAUSED_MS:
-            peer.failed_ms = (began_ms + now_ms) / 2
-            self._suspect(node)
-        self._on_change()
+            # A beacon that has arrived in the meantime may be newer than the reply.
+            self._on_report(name, peer, _read(reply) if peer.beacon == beacon else peer.beacon)
+        elif peer.lost_ms is None and now_ms - began_ms < OVERDUE_MS:
+            peer.lost_ms = now_ms
+            self._pulse_now()
+
+
+def _read(body: bytes) -> _Report:
+    try:
+        report: _Report = _unpack_report(body)
+    except WireError:
+        return _Report(UNKNOWN)
+    return report

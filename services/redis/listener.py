@@ -21,7 +21,7 @@ from mufakat_server.services.redis.commands.client_tracking import forget
 from mufakat_server.services.redis.connection import RedisConnection
 from mufakat_server.services.redis.counting import CommandCounts
 from mufakat_server.services.redis.errors import from_api
-from mufakat_server.services.redis.pauses import TICK_SECONDS, Pauses
+from mufakat_server.services.redis.pauses import Pauses
 from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.sentinel import AGREED_NAME, Sentinel
@@ -73,7 +73,8 @@ class RedisListener:
         self._sessions = context.parts[Sessions] = Sessions()
         context.parts[CommandCounts] = CommandCounts(context.metrics)
         context.parts[QueuedBytes] = QueuedBytes()
-        self._pauses = context.parts[Pauses] = Pauses()
+        pauses = context.parts[Pauses] = Pauses()
+        context.nodes[GROUP].pulse.listeners.append(pauses.tick)
         self.sentinel = context.parts[Sentinel] = Sentinel(context, self._channels, self._on_declining)
         #: Open connection -> client address.
         self._open: dict[RedisConnection, str] = {}
@@ -94,13 +95,10 @@ class RedisListener:
         self.context.metrics.http_refused_total.labels("redis", reason).add()
 
     async def look(self) -> None:
-        """Periodically drops stalled clients, refreshes the Sentinel state and retries replicating subscriptions."""
+        """Periodically drops stalled clients and retries replicating subscriptions."""
         loop = asyncio.get_running_loop()
         while True:
-            for _ in range(round(CHECK_SECONDS / TICK_SECONDS)):
-                self._pauses.tick()
-                await asyncio.sleep(TICK_SECONDS)
-            self.sentinel.look()
+            await asyncio.sleep(CHECK_SECONDS)
             self._registry.send()
             for connection in tuple(self._open):
                 self._look_at(connection, loop.time())

@@ -10,7 +10,7 @@ from mufakat_server.services.cache import GROUP
 from mufakat_server.services.http.listeners import OpenPort, listen_to
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.exit_reasons import CannotListen, advice_for
-from mufakat_server.services.redis.availability import NO_PORT
+from mufakat_server.services.redis.availability import NO_PORT, QUESTION
 from mufakat_server.services.redis.listener import RedisListener
 
 logger = get_logger("services.redis.port")
@@ -29,7 +29,7 @@ class RedisPort:
         context, settings = self._context, self._context.settings
         if GROUP not in context.nodes:
             return
-        context.nodes[GROUP].queries.probes[b""] = lambda: NO_PORT
+        context.nodes[GROUP].queries.probes[QUESTION] = lambda: NO_PORT
         if not settings.redis_port:
             if busy := settings.redis_port_busy:
                 context.redis_problem = (
@@ -62,7 +62,7 @@ class RedisPort:
             return
         self._opened = listener, port
         context.serves_redis = True
-        self._tasks.start("probe the Redis nodes", listener.sentinel.availability.run())
+        self._tasks.start("probe the Redis nodes", listener.sentinel.availability.start())
 
     async def hand_over(self) -> None:
         """Directs the clients to another node, and closes the port. The cache group must still be running."""

@@ -13,6 +13,7 @@ from mufakat_server.common.metrics import Metrics
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC
+from mufakat_server.raft.pulse import Pulse
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.http.routes import FAST_PATH
 from mufakat_server.services.node.context import NodeContext
@@ -67,6 +68,7 @@ class Replica:
         self.withheld: Any = None
         #: The first node is the leader.
         self.queries = SimpleNamespace(ask_leader=self._ask_leader)
+        self.pulse, self.wake = Pulse(), lambda: None
         #: If set, the node is closed and rejects proposals with this error.
         self.closed: RaftError | None = None
         self.shutdown_hooks: list[Callable[[], Awaitable[None]]] = []

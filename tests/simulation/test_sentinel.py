@@ -5,6 +5,9 @@ from contextlib import suppress
 
 import pytest
 
+from mufakat_server.common.wire import unpacker
+from mufakat_server.raft.core.timeouts import WINDOW_MS
+from mufakat_server.raft.queries import BEACONS_SINCE
 from mufakat_server.services.redis.sentinel import AGREED_NAME
 from mufakat_server.services.simulation.world import mufakat_world
 from tests.services.redis.tools import Refused, said
@@ -134,6 +137,7 @@ def test_a_sentinel_that_was_frozen_or_cut_off_does_not_take_clients_from_a_heal
         world.nodes["n3"].freeze()
         world.sleep(seconds)
         recover(world)
+    world.sleep(WINDOW_MS / 1000)
     world.isolate("n3")
     world.sleep(2.5)
     during = masters(world, AGREED_NAME, ["n3"])
@@ -142,13 +146,15 @@ def test_a_sentinel_that_was_frozen_or_cut_off_does_not_take_clients_from_a_heal
     assert [text for text in heard if text.startswith("+switch-master")] == []
     assert (during, masters(world, AGREED_NAME, ["n3"])) == (["n1"], [None])
     assert ask(world, "n3", "ROLE")[0] == b"slave"
+    recover(world)
+    assert (switches(heard), masters(world, AGREED_NAME)) == ([], ["declined", "n1", "n1"])
 
 
 def switches(heard):
     return [text.split()[2:] for text in heard if text.startswith("+switch-master")]
 
 
-@pytest.mark.parametrize("seconds", [0.82, 0.9, 0.98])
+@pytest.mark.parametrize("seconds", [0.9, 0.97, 1.04, 1.11, 1.18])
 def test_a_master_that_changes_after_a_short_stall_is_announced(world, seconds):
     heard = listen(world, "n3", AGREED_NAME)
 
@@ -156,17 +162,70 @@ def test_a_master_that_changes_after_a_short_stall_is_announced(world, seconds):
     world.sleep(seconds)
     recover(world)
 
-    assert (masters(world, AGREED_NAME, ["n3"]), switches(heard)) in [(["n1"], []), (["n2"], [["n1", "n2"]])]
+    kept, switched = (["declined", "n1", "n1"], []), (["n2", "declined", "n2"], [["n1", "n2"]])
+    assert (masters(world, AGREED_NAME), switches(heard)) in [kept, switched]
 
 
-def test_a_sentinel_announces_its_return_to_a_master_that_only_it_could_not_reach(world):
+def pause(world, nodes, seconds):
+    for node in nodes:
+        world.nodes[node].freeze()
+    world.sleep(seconds)
+    for node in nodes:
+        world.nodes[node].thaw()
+        world.sleep(0.03)
+    world.sleep(0.5)
+
+
+def lead(world, node):
+    world.leader("cache").context.nodes["cache"].transfer_leadership(node)
+    world.until(lambda: world.leader("cache") is world.nodes[node], 5, f"{node} leads")
+    world.sleep(1)
+
+
+@pytest.mark.parametrize("leader", ["n1", "n2"])
+def test_a_master_that_is_often_paused_is_kept_until_it_freezes(world, leader):
+    lead(world, leader)
+    heard = [listen(world, node, AGREED_NAME) for node in NODES]
+
+    for seconds in (0.5, 0.5, 0.5, 1.4, 1.4, 1.4, 3.2):
+        pause(world, ["n1"], seconds)
+    assert heard == [[], [], []]
+
+    world.nodes["n1"].freeze()
+    world.sleep(5.5)
+    assert switches(heard[2]) == [["n1", "n2"]]
+
+
+@pytest.mark.parametrize("seconds", [1.5, 60])
+@pytest.mark.parametrize("order", [NODES, NODES[::-1]])
+def test_a_pause_of_the_whole_host_switches_no_client(world, order, seconds):
+    heard = [listen(world, node, AGREED_NAME) for node in NODES]
+
+    pause(world, order, seconds)
+    world.sleep(2)
+
+    assert (heard, masters(world, AGREED_NAME)) == ([[], [], []], ["declined", "n1", "n1"])
+
+
+def test_a_master_whose_streams_break_or_are_backed_up_is_kept(world):
+    heard, queries = listen(world, "n3", AGREED_NAME), world.nodes["n1"].context.nodes["cache"].queries
+
+    queries.send_beacon = lambda *_: True
+    for link in queries._transport._links.values():
+        world.nodes["n1"].process.call_soon(link._stream.close)
+    world.sleep(3)
+
+    assert heard == []
+
+
+def test_a_sentinel_keeps_a_master_that_only_it_cannot_reach(world):
     heard = listen(world, "n3", AGREED_NAME)
 
     world.cut("n1", "n3")
     world.sleep(2)
     recover(world)
 
-    assert switches(heard) == [["n1", "n2"], ["n2", "n1"]]
+    assert switches(heard) == []
 
 
 def test_a_master_that_failed_without_a_majority_is_announced_when_the_majority_is_back(world):
@@ -216,7 +275,33 @@ def test_a_node_without_a_redis_port_is_never_named(world):
     assert masters(world, "n2", ["n1", "n3"]) == ["n3", "n3"]
 
 
+def disable_beacons(world):
+    """Makes each node see its peers as an older release."""
+    for node in world.nodes.values():
+        versions = node.context.nodes["cache"].versions
+        versions.reported = lambda peer, reported=versions.reported: reported(peer) and BEACONS_SINCE - 1
+
+
+@pytest.mark.parametrize(("fault", "seconds"), [("kill", 0.1), ("stop", 0.5), ("freeze", 1.3)])
+def test_probes_replace_the_beacons_of_an_older_release(world, fault, seconds):
+    disable_beacons(world)
+    world.sleep(2)
+    first = masters(world, AGREED_NAME).index("declined")
+    master, heard = world.nodes[NODES[first]], listen(world, NODES[first - 1], AGREED_NAME)
+    reply = master.context.nodes["cache"].queries.answer_here(b"")
+
+    world.sleep(3)
+    assert (heard, unpacker(tuple[int, tuple[str, int]])(reply)[1]) == ([], (master.name, REDIS_PORT))
+    getattr(master, fault)()
+    world.sleep(seconds)
+    assert len(switches(heard)) == 1
+    master.thaw()
+    world.sleep(2)
+    assert len(switches(heard)) == 1
+
+
 def test_a_peer_of_an_older_release_is_named_only_if_no_other_node_is_left(world):
+    disable_beacons(world)
     for node in ("n1", "n2"):
         world.nodes[node].context.nodes["cache"].queries.probes[b""] = lambda: b""
     world.sleep(1)
