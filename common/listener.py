@@ -27,6 +27,7 @@ from mufakat_server.common.http_fast_path import DirectHandler, Find
 from mufakat_server.common.keepalive import probe_when_quiet
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.parse_errors import describe_http_error
+from mufakat_server.common.timers import aligned
 from mufakat_server.common.web import error_response
 
 #: Interval between checks of all connections. It is reduced if the body timeout is short.
@@ -225,7 +226,7 @@ class Listener(web.Server):
         if len(some) == CONNECTIONS_PER_ITERATION:
             self._timer = self._loop.call_soon(self._check_batch, rest)
         else:
-            self._timer = self._loop.call_later(self._check_seconds, self._check_all)
+            self._timer = self._loop.call_later(aligned(self._check_seconds), self._check_all)
 
 
 class HttpConnection(DirectHandler):

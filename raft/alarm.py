@@ -9,13 +9,15 @@ WAKE_MS = 100
 LATE_MS = 20
 #: A pause that is longer than this counts as a *stall* in the node's status and metrics.
 STALL_MS = 200
+#: The timer is restarted if the deadline has moved by more than this. It is less than the heartbeat interval.
+EARLY_MS_MAX = 25
 
 
 class Alarm:
     """Calls `wake` at the deadline that was last passed to `set`.
 
-    Most deadlines are postponed before they expire, for example by each heartbeat. To make that cheap, `set` keeps
-    the running timer. When that timer fires too early, it is restarted for the remaining time.
+    Most deadlines are postponed before they expire, for example by each message from the leader. A busy node
+    keeps its timer for many messages. An idle node restarts it at each heartbeat, which is cheaper than a wake-up.
     """
 
     def __init__(self, clock_ms: Callable[[], int], wake: Callable[[], None]) -> None:
@@ -31,24 +33,21 @@ class Alarm:
         """Replaces the deadline with `due_ms`, but at least one millisecond after `now_ms`."""
         self.due_ms = max(due_ms, now_ms + 1)
         if self._timer is not None:
-            if self._timer_ms <= self.due_ms:
+            if 0 <= self.due_ms - self._timer_ms <= EARLY_MS_MAX:
                 return
             self._timer.cancel()
-        self._start(now_ms)
+        self._timer_ms = self.due_ms
+        self._timer = self._loop.call_later((self.due_ms - now_ms) / 1000, self._on_timer)
 
     def cancel(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
 
-    def _start(self, now_ms: int) -> None:
-        self._timer_ms = self.due_ms
-        self._timer = self._loop.call_later((self.due_ms - now_ms) / 1000, self._on_timer)
-
     def _on_timer(self) -> None:
         self._timer = None
         now_ms = self._clock_ms()
         if now_ms < self.due_ms:
-            self._start(now_ms)
+            self.set(self.due_ms, now_ms)
         else:
             self._wake()

@@ -45,6 +45,7 @@ from msgspec.structs import replace
 from mufakat_server.common.clock import wall_us
 from mufakat_server.common.logs import get_logger
 from mufakat_server.common.randomness import SYSTEM_RANDOM
+from mufakat_server.common.timers import aligned
 from mufakat_server.raft.core.errors import ConfigurationBusy, ConfigurationRefused
 from mufakat_server.raft.core.quorum import quorum_size
 from mufakat_server.raft.core.raft import RaftCore
@@ -327,7 +328,7 @@ class Joining:
             given = self._life_to_give(configuration) if leader == node.id else ""
             if is_bound and configuration.address_of(node.id) == request.address and not given:
                 node.not_ready_reason = ""
-                await asyncio.sleep(CHECK_SECONDS)
+                await asyncio.sleep(aligned(CHECK_SECONDS))
                 return
             if leader == node.id:
                 await answer(node, request, known=node.versions.known, given=given)

@@ -17,6 +17,7 @@ from mufakat_server.common.logs import configure_audit_log, configure_logs, get_
 from mufakat_server.common.runtime import freeze_garbage, on_hangup, on_stop_signals, run
 from mufakat_server.common.start_mark import start_mark
 from mufakat_server.common.threads import on_thread_error
+from mufakat_server.common.timers import aligned
 from mufakat_server.raft.storage import DataDirectoryGone, StorageError
 from mufakat_server.raft.storage.recovery import gc_paused
 from mufakat_server.services.last_run import SIGNAL_CODE_BASE, Run, load_run, oom_kills, save_run
@@ -26,7 +27,7 @@ from mufakat_server.services.process_file import ProcessFile, take_process
 from mufakat_server.services.version import VERSION
 
 #: Interval between checks that the data directory still exists.
-DIRECTORY_CHECK_SECONDS = 0.5
+DIRECTORY_CHECK_SECONDS = 1.0
 
 OnFatal = Callable[[BaseException], None]
 #: The function `services.app.serve`, with its `settings` and `environment` arguments already bound.
@@ -171,7 +172,7 @@ async def _watch_directory(lock: ProcessFile, on_fatal: OnFatal) -> None:
     """Stops the node if its data directory is deleted or replaced. Otherwise its writes would be lost, and a second
     process could use the new directory with the same node id."""
     while await asyncio.to_thread(lock.is_in_place):  # noqa: ASYNC110 - there is no event to wait for
-        await asyncio.sleep(DIRECTORY_CHECK_SECONDS)
+        await asyncio.sleep(aligned(DIRECTORY_CHECK_SECONDS))
     on_fatal(DataDirectoryGone(f"data directory {lock.path.parent} was deleted or replaced while the node ran"))
 
 

@@ -164,7 +164,8 @@ class RaftCore(Server):
         if progress is None or self.reads.count or self.transfer.to:
             return False
         # Allow the delay only if no client on that peer has waited for a commit recently or is waiting now.
-        return self.now_ms >= progress.notify_until_ms and progress.commit_sent >= progress.commit_wanted
+        is_informed = progress.commit_sent >= progress.commit_wanted or progress.commit_sent == reply.match_index
+        return is_informed and self.now_ms >= progress.notify_until_ms
 
     def applied(self, index: Index) -> None:
         """Records that the driver has applied all entries up to `index`."""

@@ -20,6 +20,8 @@ async def watch_leaderless(node: RaftNode) -> None:
     """Background task that announces `LEADERLESS_TOPIC`."""
     without_s = 0.0
     while True:
+        if node.core.state.leader != NO_NODE:
+            await node.pulse.wait_until(lambda: node.core.state.leader == NO_NODE)
         await asyncio.sleep(POLL_SECONDS)
         without_s = 0.0 if node.core.state.leader != NO_NODE else without_s + POLL_SECONDS
         if without_s >= LEADERLESS_SECONDS:

@@ -22,10 +22,8 @@ from mufakat_server.services.replicated.envelope import encode_command, join_com
 from mufakat_server.services.replicated.machine import RAISED_TOPIC, machine_of
 from mufakat_server.services.replicated.versions import AFTER_VERSION_0, RaiseVersion
 
-#: Interval at which a leader checks whether all members support a higher version.
-POLL_S = 0.5
-#: The interval while this node supports a higher version. It is short, as starting nodes may wait for that version.
-UPGRADE_POLL_S = 0.05
+#: Interval at which a leader checks whether all members support a higher version. Starting nodes may wait for it.
+POLL_S = 0.05
 
 logger = get_logger("services.node.versions")
 
@@ -53,10 +51,12 @@ async def begin_version0(node: RaftNode, directory: Path, files: Files) -> None:
 
 
 async def raise_versions(node: RaftNode) -> None:
-    """Runs forever. Whenever this node leads, raises the log version to the highest one that all members support."""
-    while True:
+    """Whenever this node leads, raises the log version to the highest one that all members support. Ends at the
+    highest version of this node, because a log's version never falls."""
+    while not node.admitted or node.versions.in_force() < node.versions.known:
         maybe_raise(node)
-        await asyncio.sleep(POLL_S if node.versions.in_force() == node.versions.known else UPGRADE_POLL_S)
+        await asyncio.sleep(POLL_S)
+    _let_agree(node)
 
 
 def maybe_raise(node: RaftNode) -> bool:

@@ -10,6 +10,7 @@ from itertools import count
 
 from mufakat_server.common.listener import CHECK_SECONDS, Limits, Progress, check_rate, counted_address
 from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.timers import aligned
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
@@ -98,7 +99,7 @@ class RedisListener:
         """Periodically drops stalled clients and retries replicating subscriptions."""
         loop = asyncio.get_running_loop()
         while True:
-            await asyncio.sleep(CHECK_SECONDS)
+            await asyncio.sleep(aligned(CHECK_SECONDS))
             self._registry.send()
             for connection in tuple(self._open):
                 self._look_at(connection, loop.time())

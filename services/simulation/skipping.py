@@ -40,7 +40,6 @@ TASKS = {
     "RedisListener.look",
     "carry_out_moves",
     "drop_absent_waiters",
-    "finish_sweeps",
     "fire_schedules",
     "record_history",
     "raise_versions",

@@ -33,7 +33,7 @@ from mufakat_server.services.replicated.machine import RAISED_TOPIC
 
 #: Without a restart, a time without a leader is an outage if it reaches this multiple of `election_timeout_max_ms`.
 OUTAGE_TIMEOUTS_MIN = 3
-#: Interval at which the leader compares the clocks with the logged offsets.
+#: Interval at which each member reports its clocks. The leader probes them only if they differ from the log.
 REFRESH_SECONDS = 2.0
 #: An offset may be wrong by this much before the leader logs it again. An outage counts as that much shorter.
 TOLERANCE_MS = 100
@@ -73,8 +73,9 @@ class Outages:
         self._context = context
         self._node = node
         self._outage_ms_min = OUTAGE_TIMEOUTS_MIN * context.settings.election_timeout_max_ms
-        #: Set if `run` has work before its next refresh.
+        #: Set if `run` has work.
         self._is_due = asyncio.Event()
+        self._report_due_ms = 0
         #: The latest period whose preceding outage `run` must measure.
         self._measured: _Period | None = None
         node.core.opens_late = True
@@ -82,19 +83,38 @@ class Outages:
         node.core.stop_ms_min = self._outage_ms_min + 2 * TOLERANCE_MS
         node.on_unopened_term = self._on_unopened_term
         node.queries.probes[_PROBE] = lambda: pack(tuple(self._clocks()))
+        node.queries.beacons[_PROBE] = self._on_report
+        node.pulse.listeners.append(self._report)
         node.subscribe(RAISED_TOPIC, lambda _: self._is_due.set())
 
     async def run(self) -> None:
         node = self._node
         while True:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(REFRESH_SECONDS):
-                    await self._is_due.wait()
+            await self._is_due.wait()
             self._is_due.clear()
             if self._leads(self._measured):
                 await self._open_after_outage(self._period)
             elif node.leads and node.applier.applied_index >= node.core.opening_index:
                 await self._refresh(self._period)
+
+    def _report(self) -> None:
+        node, queries, now_ms = self._node, self._node.queries, self._node.now_ms()
+        if now_ms < self._report_due_ms:
+            return
+        self._report_due_ms = now_ms + round(REFRESH_SECONDS * 1000)
+        if not node.leads:
+            queries.send_beacon(node.core.state.leader, _PROBE, queries.answer_here(_PROBE))
+        elif any(map(queries.is_old, node.core.configuration.members)):
+            self._is_due.set()
+        else:
+            self._on_report(node.id, queries.answer_here(_PROBE))
+
+    def _on_report(self, member: str, body: bytes) -> None:
+        """A report may have been delayed, so it can only start a refresh."""
+        with suppress(WireError):
+            offsets = Offsets(*_unpack_clocks(body)).shifted(-self._node.cluster_time_ms())
+            if member not in self._logged or not Reading(offsets, offsets).matches(self._logged[member]):
+                self._is_due.set()
 
     @property
     def _logged(self) -> Mapping[str, Offsets]:

@@ -15,7 +15,7 @@ from mufakat_server.services.lock.replicated.commands import DropWaiters
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import propose
 
-#: Interval at which the leader checks for silent nodes.
+#: Interval at which the leader checks for silent nodes while requests are waiting.
 LOOK_S = 0.5
 #: Pause between retries while no leader is reachable.
 RETRY_S = 0.5
@@ -23,9 +23,16 @@ RETRY_S = 0.5
 
 async def drop_absent_waiters(context: NodeContext, node: RaftNode) -> None:
     """Removes waiting requests: first from this node's earlier boots, then from absent nodes. Runs forever."""
+
+    def has_waiters() -> bool:
+        return node.leads and bool(node.machine.inner.boots)
+
     await _drop_own(node, DropWaiters(context.node_id, context.boot))
     while True:
-        await asyncio.sleep(LOOK_S)
+        if has_waiters():
+            await asyncio.sleep(LOOK_S)
+        else:
+            await node.pulse.wait_until(has_waiters)
         for absent in absent_nodes(node, context.settings.waiter_gone_ms):
             # Ignore a failure. The next check tries again, unless the node is reachable by then.
             with suppress(RaftError):

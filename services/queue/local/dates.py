@@ -12,6 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from mufakat_server.common.clock import since_1970_ms
+from mufakat_server.common.timers import aligned
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.api.call import Call
@@ -29,7 +30,7 @@ Send = Enqueue | EnqueueBatch | AckThen
 SKEW_MS_MAX = 60_000
 #: Replaces `SKEW_MS_MAX` for a retried request, because the date may have been in the future at the first attempt.
 REPEAT_MS_MAX = 86_400_000
-#: The longest sleep between checks of the dates. Meanwhile, the wall clock may jump or this node may become leader.
+#: The longest sleep between checks of the dates. Meanwhile, the wall clock may jump.
 POLL_S = 0.5
 
 
@@ -81,10 +82,12 @@ async def report_dates(context: NodeContext, node: RaftNode) -> None:
     changed = asyncio.Event()
     node.subscribe(DATES_TOPIC, lambda _: changed.set())
     while True:
+        if not node.leads:
+            await node.pulse.wait_until(lambda: node.leads)
         changed.clear()
         first = store_of(node).dates.first() if node.leads else None
         now_ms = context.environment.wall_ms()
-        wait_s = POLL_S
+        wait_s = aligned(POLL_S)
         if first is not None and first[0] > now_ms:
             wait_s = min(wait_s, (first[0] - now_ms) / 1000)
         elif first is not None:

@@ -22,7 +22,7 @@ from mufakat_server.services.replicated.envelope import propose
 COUNT_MAX = 250
 #: Target interval between the steps of a rate-limited move. A step moves at least one message.
 STEP_S = 0.1
-#: How often a node checks whether it is the leader and has new or unblocked moves to run.
+#: While a move is running, the leader looks this often for new or unblocked moves.
 POLL_S = 0.5
 
 
@@ -30,7 +30,13 @@ async def carry_out_moves(context: NodeContext, node: RaftNode) -> None:
     """Proposes steps while this node is the leader. Runs until the node stops."""
     pace = RateLimiter()
     clock = asyncio.get_running_loop().time
+
+    def has_moves() -> bool:
+        return node.leads and any(store_of(node).moves.running())
+
     while True:
+        if not has_moves():
+            await node.pulse.wait_until(has_moves)
         store = store_of(node)
         running = [each for each in store.moves.running() if not is_blocked(store, each)] if node.leads else []
         steps = tuple(shortened(store, each) for each in pace.steps(running, clock()))

@@ -14,6 +14,7 @@ from contextlib import suppress
 from itertools import islice, takewhile
 
 from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.timers import aligned
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.yielding import in_slices
@@ -35,7 +36,7 @@ RETRY_MS = 10_000
 CLOCK_WRONG_MS, CLOCK_WRONG_FOR_INTERVALS_MS = 3_600_000, 60_000
 #: The wall clock counts as changed if it gains or loses more than this against the monotonic clock.
 CLOCK_SET_MS = 1_000
-#: Interval at which the leader reads its clocks and other nodes check for leadership.
+#: Interval at which the leader reads its clocks.
 POLL_S = 0.5
 #: Maximum number of schedules and of messages per log entry. A full entry takes a few milliseconds to process.
 FIRED_MAX, MESSAGES_MAX = 250, 500
@@ -73,17 +74,16 @@ async def fire_schedules(context: NodeContext, node: RaftNode) -> None:
     """Fires schedules when they are due. Sleeps at most `POLL_S`, because the wall clock can jump."""
     period, times = FiringPeriod(), SharedTimes()
     while True:
-        now_ms, next_ms = context.environment.wall_ms(), None
-        if node.leads:
-            since_ms = period.since(now_ms, context.environment.clock_ms())
-            if await _fire_due(node, now_ms, since_ms, times):
-                continue
-            next_ms = store_of(node).schedules.next_ms()
-        else:
+        while not node.leads:
             period = FiringPeriod()
+            await node.pulse.wait_until(lambda: node.leads)
+        now_ms = context.environment.wall_ms()
+        if await _fire_due(node, now_ms, period.since(now_ms, context.environment.clock_ms()), times):
+            continue
+        next_ms = store_of(node).schedules.next_ms()
         until_s = POLL_S if next_ms is None else (next_ms - now_ms) / 1000
         # Sleep until the next due time. If that time has passed, the proposal failed, so pause before the retry.
-        await asyncio.sleep(min(until_s, POLL_S) if until_s > 0 else POLL_S)
+        await asyncio.sleep(min(until_s, aligned(POLL_S)) if until_s > 0 else POLL_S)
 
 
 async def _fire_due(node: RaftNode, now_ms: int, since_ms: int, times: SharedTimes) -> bool:
@@ -170,13 +170,14 @@ async def review_schedules(context: NodeContext, node: RaftNode) -> None:
     clock or time zone database."""
     known_ms: int | None = None
     while True:
-        ahead_ms = context.environment.wall_ms() - context.environment.clock_ms()
-        if not node.leads:
+        while not node.leads:
             known_ms = None
-        elif known_ms is None or abs(ahead_ms - known_ms) > CLOCK_SET_MS:
+            await node.pulse.wait_until(lambda: node.leads)
+        ahead_ms = context.environment.wall_ms() - context.environment.clock_ms()
+        if known_ms is None or abs(ahead_ms - known_ms) > CLOCK_SET_MS:
             known_ms = ahead_ms
             await _review_all(context, node)
-        await asyncio.sleep(POLL_S)
+        await asyncio.sleep(aligned(POLL_S))
 
 
 async def _review_all(context: NodeContext, node: RaftNode) -> None:

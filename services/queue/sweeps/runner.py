@@ -22,8 +22,6 @@ from mufakat_server.services.queue.sweeps.commands import COUNTED, ContinueSweep
 from mufakat_server.services.replicated.envelope import propose
 from mufakat_server.services.replicated.machine import machine_of
 
-#: How often a node checks whether it is the leader and has sweeps to run.
-POLL_S = 0.5
 #: How long a request retries one step, which covers an election, and the pause between the attempts.
 RETRY_S_MAX = 10.0
 RETRY_PAUSE_S = 0.1
@@ -36,7 +34,7 @@ async def finish_sweeps(node: RaftNode) -> None:
             while node.leads and (running := [*store_of(node).sweeps.running]):
                 for sweep_id in running:
                     await propose(node, ContinueSweep(sweep_id))
-        await asyncio.sleep(POLL_S)
+        await node.pulse.wait_until(lambda: node.leads and store_of(node).sweeps.running)
 
 
 async def run_sweep(call: Call, step: SweepStep, *, background: bool = False) -> dict[str, Any]:
