@@ -61,9 +61,9 @@ up down status logs kill-leader scale monitoring: export _MUFAKAT_CALLER := make
 help:  ## show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-18s %s\n", $$1, $$2}' Makefile
 
-up: $(RUN) $(wildcard $(WHEELS))  ## start a cluster: TOPOLOGY=separated|combined MODE=docker|local PORT_OFFSET=n
+up: $(RUN) $(wildcard $(WHEELS))  ## start a cluster: TOPOLOGY=separated|combined MODE=docker|local PORT_OFFSET=n TIMEOUT=s
 	@$(BIN)/mufakat up $(if $(TOPOLOGY),--topology $(TOPOLOGY)) $(if $(MODE),--mode $(MODE)) \
-		$(if $(PORT_OFFSET),--port-offset $(PORT_OFFSET))
+		$(if $(PORT_OFFSET),--port-offset $(PORT_OFFSET)) $(if $(TIMEOUT),--timeout $(TIMEOUT))
 
 down: $(RUN)  ## stop the cluster and keep its data
 	@$(BIN)/mufakat down
@@ -78,7 +78,7 @@ kill-leader: $(RUN)  ## kill the leader of GROUP=lock|queue|cache and show the n
 	@$(BIN)/mufakat kill-leader --group $(GROUP) $(if $(filter 1,$(FORCE)),--force)
 
 scale: $(RUN)  ## resize GROUP=lock|queue|cache to N=3 to 9 nodes; removes only added nodes
-	@$(BIN)/mufakat scale --group $(GROUP) $(or $(N),3)
+	@$(BIN)/mufakat scale --group $(GROUP) $(or $(N),3) $(if $(TIMEOUT),--timeout $(TIMEOUT))
 
 dev: $(DEV)  ## run one node with all services on port 8001, and reload when a file changes
 	@MUFAKAT_NODE_ID=node1 MUFAKAT_GROUPS=lock,queue,cache MUFAKAT_CLUSTER=node1=127.0.0.1:8001 \

@@ -43,8 +43,10 @@ ENV PATH=/opt/mufakat/bin:$PATH \
     MUFAKAT_CLIENT_PORT=8000
 
 # Checks only that the event loop responds. Restarting one node would not fix a missing leader.
-HEALTHCHECK --interval=10s --timeout=3s --start-period=20s --retries=3 \
-    CMD ["python3", "-I", "-S", "-c", "import http.client, os, sys; c = http.client.HTTPConnection(os.environ['MUFAKAT_LISTEN_HOST'], os.environ['MUFAKAT_CLIENT_PORT'], timeout=2); c.request('GET', '/livez'); sys.exit(c.getresponse().status != 200)"]
+# The check shares the container's CPU limit with the node, so it avoids the slow import of `http.client`.
+# The start period ends with the first success. It is long, because a node reads its data before it listens.
+HEALTHCHECK --interval=10s --timeout=15s --start-period=10m --retries=3 \
+    CMD ["python3", "-I", "-S", "-c", "import os, socket, sys; s = socket.create_connection((os.environ['MUFAKAT_LISTEN_HOST'], os.environ['MUFAKAT_CLIENT_PORT']), 10); s.sendall(b'GET /livez HTTP/1.0\\r\\nHost: localhost\\r\\n\\r\\n'); sys.exit(s.makefile('rb').read().split()[1:2] != [b'200'])"]
 
 STOPSIGNAL SIGTERM
 CMD ["mufakat", "serve"]

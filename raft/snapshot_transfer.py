@@ -150,6 +150,8 @@ class SnapshotReceiving:
         self._storage = storage
         #: The InstallSnapshot message in the most recently received chunk.
         self._message: InstallSnapshot | None = None
+        #: The part of that snapshot that is on disk.
+        self._fraction = 0.0
         #: The size of that snapshot in bytes if the disk has no space for it; otherwise 0.
         self._no_space_bytes = 0
 
@@ -163,7 +165,7 @@ class SnapshotReceiving:
                 f"not enough disk space for the leader's snapshot of {self._no_space_bytes} bytes; free some space, "
                 "and the transfer resumes automatically"
             )
-        return "the leader's snapshot is being received"
+        return f"the leader's snapshot is being received: {self._fraction:.0%}"
 
     async def receive(self, chunk: SnapshotChunk) -> SnapshotChunkReply:
         """Handles a chunk from the leader. An empty chunk asks for the offset at which to start. Raises DiskClosed
@@ -180,6 +182,7 @@ class SnapshotReceiving:
                 self._on_space_available()
             else:
                 offset = await run_aside(lambda: storage.received_bytes(chunk.snapshot_id))
+            self._fraction = offset / max(1, chunk.size)
             if offset < chunk.size:
                 return SnapshotChunkReply(offset)
             meta = await run_aside(lambda: storage.finish_snapshot(chunk.snapshot_id))

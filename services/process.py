@@ -24,6 +24,7 @@ from mufakat_server.services.last_run import SIGNAL_CODE_BASE, Run, load_run, oo
 from mufakat_server.services.node.damaged import note_release
 from mufakat_server.services.node.exit_reasons import CANNOT_LISTEN_CODE, CannotListen, advice_for, describe
 from mufakat_server.services.process_file import ProcessFile, take_process
+from mufakat_server.services.reading_progress import log_reading
 from mufakat_server.services.version import VERSION
 
 #: Interval between checks that the data directory still exists.
@@ -113,6 +114,7 @@ class Process:
         tasks = {"watch the data directory": partial(_watch_directory, lock), "watch the threads": _watch_threads}
         with contextlib.ExitStack() as start:
             start.enter_context(gc_paused())
+            start.callback(asyncio.create_task(log_reading(), name="log the progress of reading").cancel)
 
             def on_serving() -> None:
                 start.close()

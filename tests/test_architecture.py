@@ -24,7 +24,7 @@ LAYERS = (
     ("services.launcher", "services.simulation"),
     ("services.app", "services.offline"),
     ("services.process",),
-    ("services.web_app", "services.process_file", "services.last_run"),
+    ("services.web_app", "services.process_file", "services.last_run", "services.reading_progress"),
     ("services.redis", "services.sqs"),
     ("services.http",),
     ("services.operations",),

@@ -14,7 +14,7 @@ import os
 from collections.abc import Callable
 from functools import wraps
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, ClassVar, Protocol
 
 from mufakat_server.raft.storage.errors import DataDirectoryInUse
 
@@ -110,6 +110,9 @@ def _adds_file_name(method: Callable[..., Any]) -> Callable[..., Any]:
 class RealFile:
     __slots__ = ("_descriptor", "path")
 
+    #: Approximate number of bytes that this process has read from all files. It shows the progress of the startup.
+    read_bytes: ClassVar[int] = 0
+
     def __init__(self, path: Path, flags: int) -> None:
         self.path = path
         self._descriptor = os.open(path, flags | getattr(os, "O_CLOEXEC", 0), 0o600)
@@ -117,6 +120,7 @@ class RealFile:
     @_adds_file_name
     def read(self, offset: int, size: int) -> bytes:
         data = os.pread(self._descriptor, size, offset)
+        RealFile.read_bytes += len(data)
         if len(data) == size or not data:
             return data
         parts = [data]  # Keep reading: a call returns at most about 2 GiB, and a signal can interrupt it.

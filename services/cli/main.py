@@ -23,6 +23,7 @@ from mufakat_server.services.cli import members as cli_members
 from mufakat_server.services.cli import settings as cli_settings
 from mufakat_server.services.cli import storage as cli_storage
 from mufakat_server.services.cli.node_settings import ENV_FILE, settings_to_serve
+from mufakat_server.services.cli.timeout import TIMEOUT
 from mufakat_server.services.launcher.cluster_view import cluster_view_of
 from mufakat_server.services.launcher.errors import ClusterError, UsageError, format_os_error
 from mufakat_server.services.launcher.home import DOWN
@@ -30,6 +31,7 @@ from mufakat_server.services.launcher.lifecycle import LauncherContext, Request,
 from mufakat_server.services.launcher.log_view import LogView, by_time, wants_colours
 from mufakat_server.services.launcher.nodes import kill_leader, kill_nodes, start_nodes, stop_nodes
 from mufakat_server.services.launcher.printing import echo
+from mufakat_server.services.launcher.probe import SLOW_PROBE_TIMEOUT_SECONDS
 from mufakat_server.services.launcher.status import next_steps, status_json, status_text
 from mufakat_server.services.launcher.topology import TOPOLOGIES
 from mufakat_server.services.process_file import INHERITED_VARIABLE
@@ -125,11 +127,15 @@ def serve_command(env_file: Path | None, **flags: str | None) -> None:
     help="Run nodes as containers or as processes. Default: as in the last run, initially docker if it is available.",
 )
 @click.option("--port-offset", type=int, default=None, help="Added to every port. Default: as in the last run, or 0.")
-def up_command(topology: str | None, mode: str | None, port_offset: int | None) -> None:
+@TIMEOUT
+def up_command(
+    topology: str | None, mode: str | None, port_offset: int | None, timeout_seconds: float | None
+) -> None:
     """Start a cluster and wait until it is ready."""
-    context = LauncherContext.from_environ()
+    context = LauncherContext.from_environ(timeout_seconds)
     backend = up(context, Request(topology, mode, port_offset))
-    echo(f"{status_text(backend, cluster_view_of(backend))}\n\n{next_steps(backend)}")
+    view = cluster_view_of(backend, timeout_seconds=SLOW_PROBE_TIMEOUT_SECONDS)
+    echo(f"{status_text(backend, view)}\n\n{next_steps(backend)}")
     if backend.mode == "local":
         script = shlex.quote(str(context.home.stop_script_path))
         echo(f"\nThe nodes run until `mufakat down`. If you uninstall the package, stop them with: sh {script}")
@@ -144,9 +150,10 @@ def down_command(wipe: bool) -> None:
 
 @main.command("start")
 @click.argument("node", nargs=-1, required=True)
-def start_command(node: tuple[str, ...]) -> None:
+@TIMEOUT
+def start_command(node: tuple[str, ...], timeout_seconds: float | None) -> None:
     """Start nodes that were stopped or killed."""
-    start_nodes(LauncherContext.from_environ(), node)
+    start_nodes(LauncherContext.from_environ(timeout_seconds), node)
 
 
 @main.command("stop")

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 import click
 
+from mufakat_server.services.cli.timeout import TIMEOUT
 from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.members import Target, add_member, list_members, remove_member, scale
 from mufakat_server.services.launcher.printing import echo
@@ -35,13 +36,14 @@ def list_command(address: str, group: str | None) -> None:
 @click.argument("member", metavar="ID")
 @click.argument("where", metavar="[HOST:PORT]", default="")
 @_target_options
-def add_command(member: str, where: str, address: str, group: str | None) -> None:
+@TIMEOUT
+def add_command(member: str, where: str, address: str, group: str | None, timeout_seconds: float | None) -> None:
     """Add the server ID with the client address HOST:PORT. Without HOST:PORT, start the server on this host first.
 
     On another host, start the server with `mufakat serve`, MUFAKAT_JOIN=true and a MUFAKAT_CLUSTER that lists all
     members. You can do that before or after this command.
     """
-    add_member(LauncherContext.from_environ(), Target(address, group), member, where)
+    add_member(LauncherContext.from_environ(timeout_seconds), Target(address, group), member, where)
 
 
 @member_group.command("remove")
@@ -55,12 +57,13 @@ def remove_command(member: str, address: str, group: str | None) -> None:
 @click.command("scale")
 @click.option("--group", default="lock", show_default=True, help="lock, queue or cache.")
 @click.argument("count", type=int, metavar="N")
-def scale_command(group: str, count: int) -> None:
+@TIMEOUT
+def scale_command(group: str, count: int, timeout_seconds: float | None) -> None:
     """Add or remove nodes until a group has N nodes. The initial nodes are never removed.
 
     The group stays available. If all nodes host the same groups, a new node joins all of these groups.
     """
-    scale(LauncherContext.from_environ(), group, count)
+    scale(LauncherContext.from_environ(timeout_seconds), group, count)
 
 
 COMMANDS = (member_group, scale_command)

@@ -12,6 +12,7 @@ import click
 from mufakat_server.common.parsers import SettingsError, parse_folder
 from mufakat_server.raft.storage.dump import Found, dump, verify
 from mufakat_server.services.cli.node_settings import ENV_FILE, take_env_file
+from mufakat_server.services.cli.timeout import TIMEOUT
 from mufakat_server.services.launcher.access import own_address
 from mufakat_server.services.launcher.backup_files import describe_backup
 from mufakat_server.services.launcher.backups import CAVEAT, back_up_disk, take_backup
@@ -111,13 +112,14 @@ def restore_command(
 
 @click.command("repair")
 @click.argument("node")
-def repair_command(node: str) -> None:
+@TIMEOUT
+def repair_command(node: str, timeout_seconds: float | None) -> None:
     """Replace the damaged data of NODE with data from the other nodes.
 
     The damaged files are moved aside, not deleted, and the node joins the affected groups again. Each of these
     groups needs a healthy majority without NODE.
     """
-    repair_node(LauncherContext.from_environ(), node)
+    repair_node(LauncherContext.from_environ(timeout_seconds), node)
 
 
 @click.command("recover")

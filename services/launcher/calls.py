@@ -12,7 +12,13 @@ from mufakat_server.common.parsers import join_address
 from mufakat_server.services.launcher.access import NO_RESPONSE, UNTRUSTED, Access, access, call
 from mufakat_server.services.launcher.backend import Backend
 from mufakat_server.services.launcher.errors import ClusterError, Conflict
-from mufakat_server.services.launcher.probe import NodeReport, ask_health, ask_status, of_cluster
+from mufakat_server.services.launcher.probe import (
+    PROBE_TIMEOUT_SECONDS,
+    NodeReport,
+    ask_health,
+    ask_status,
+    of_cluster,
+)
 from mufakat_server.services.launcher.topology import Node
 
 #: If a node responds with one of these statuses, the request is retried on the next node.
@@ -22,7 +28,8 @@ RETRY_STATUSES = frozenset({NO_RESPONSE, UNTRUSTED, 429, 502, 503, 504})
 class Calls:
     """An HTTP client for the nodes of one running cluster."""
 
-    def __init__(self, backend: Backend) -> None:
+    def __init__(self, backend: Backend, probe_seconds: float = PROBE_TIMEOUT_SECONDS) -> None:
+        self._probe_seconds = probe_seconds
         self._backend = backend
         self.access = access(backend.cluster.settings)
 
@@ -34,11 +41,11 @@ class Calls:
         """Returns the node's status or an error text. Raises Conflict if a different node responds."""
         if self.access.token:
             # Do not send the token until the server has reported our cluster id.
-            health = ask_health(*self.address(node))
+            health = ask_health(*self.address(node), self._probe_seconds)
             if isinstance(health, str):
                 return health
             self._check(node, *health)
-        report = ask_status(*self.address(node), self.access)
+        report = ask_status(*self.address(node), self.access, self._probe_seconds)
         if isinstance(report, str):
             return report
         self._check(node, report.id, report.cluster)

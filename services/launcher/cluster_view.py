@@ -14,7 +14,7 @@ from mufakat_server.common.parsers import parse_address
 from mufakat_server.services.launcher.access import LOOPBACK_HOSTS
 from mufakat_server.services.launcher.backend import Backend, NodeProcess
 from mufakat_server.services.launcher.calls import Calls
-from mufakat_server.services.launcher.probe import GroupReport, NodeReport
+from mufakat_server.services.launcher.probe import PROBE_TIMEOUT_SECONDS, GroupReport, NodeReport
 from mufakat_server.services.launcher.topology import Node
 from mufakat_server.services.process_file import probe_any_release
 
@@ -79,9 +79,11 @@ class ClusterView:
         return " ".join(describe_too_new(nodes, working)) if nodes else ""
 
 
-def cluster_view_of(backend: Backend, group: str = "") -> ClusterView:
+def cluster_view_of(
+    backend: Backend, group: str = "", *, timeout_seconds: float = PROBE_TIMEOUT_SECONDS
+) -> ClusterView:
     """Queries the running nodes for their status and membership. `group` limits this to one group's nodes."""
-    calls = Calls(backend)
+    calls = Calls(backend, timeout_seconds)
     processes = backend.processes()
     nodes = backend.topology.members(group) if group else backend.topology.nodes
     asked = tuple(node for node in nodes if processes[node.id].is_running)

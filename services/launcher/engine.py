@@ -19,7 +19,8 @@ from pathlib import Path
 from mufakat_server.services.launcher.errors import ClusterError
 from mufakat_server.services.launcher.printing import ProgressLine
 
-DETECT_TIMEOUT_SECONDS = 10.0
+#: It is long, because `up` would select local mode if a slow engine seemed absent.
+DETECT_TIMEOUT_SECONDS = 30.0
 
 #: Timeout of short commands, which inspect, start or stop containers.
 CALL_TIMEOUT_SECONDS = 60.0

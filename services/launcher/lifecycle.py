@@ -61,10 +61,12 @@ class LauncherContext:
     detect: Callable[[], Engine | str] = detect_engine
     #: The command that starts a node's process in local mode.
     serve_command: tuple[str, ...] = SERVE_COMMAND
+    #: The value of `--timeout`. With None, a command waits for nodes as long as they make progress.
+    timeout_seconds: float | None = None
 
     @classmethod
-    def from_environ(cls) -> "LauncherContext":
-        return cls(Home.from_environ(os.environ), os.environ)
+    def from_environ(cls, timeout_seconds: float | None = None) -> "LauncherContext":
+        return cls(Home.from_environ(os.environ), os.environ, timeout_seconds=timeout_seconds)
 
     def backend(self, cluster: Cluster) -> Backend:
         """Returns the backend for the mode of the cluster's current or last run."""
@@ -150,8 +152,9 @@ def up(context: LauncherContext, request: Request) -> Backend:
         else:
             backend = _up_running(context, cluster, request)
         backend = context.backend(replace(backend.cluster, state=UP))
-    nodes = [node for node in backend.topology.nodes if backend.process_of(node).is_running]
-    seconds, found = wait_ready(backend, nodes)
+    processes = backend.processes()
+    nodes = [node for node in backend.topology.nodes if processes[node.id].is_running]
+    seconds, found = wait_ready(backend, nodes, timeout_seconds=context.timeout_seconds)
     ids = {node.id for node in nodes}
     removed = [member.node.id for member in found.nodes if member.is_removed and member.node.id in ids]
     echo(f"All {len(nodes) - len(removed)} nodes are ready ({seconds:.1f} s).")

@@ -127,7 +127,7 @@ def scale(context: LauncherContext, group: str, count: int) -> None:
             node_id = _free_id(backend, group)
             add_member(context, target, node_id, "")
             backend = context.require_backend()
-            wait_votes(backend, node_id, groups)
+            wait_votes(backend, node_id, groups, timeout_seconds=context.timeout_seconds)
         else:
             added = [node_id for node_id in ids if node_id in backend.topology.added]
             if not added:
@@ -135,7 +135,7 @@ def scale(context: LauncherContext, group: str, count: int) -> None:
             remove_member(context, target, added[-1])
             backend = context.require_backend()
     for node_id in ids:
-        wait_votes(backend, node_id, groups)
+        wait_votes(backend, node_id, groups, timeout_seconds=context.timeout_seconds)
     echo(f"The group {group} has {count} nodes: {', '.join(ids)}.")
 
 
@@ -205,7 +205,7 @@ def _start_locally(context: LauncherContext, target: Target, node_id: str) -> st
         if not backend.process_of(node).is_running:
             backend.start(node)
             echo(f"Starting {node.id} on {backend.host}:{node.client_port}.")
-    wait_live(backend, node)
+    wait_live(backend, [node], timeout_seconds=context.timeout_seconds)
     return backend.member_address(node)
 
 

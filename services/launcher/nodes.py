@@ -50,8 +50,8 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
             home.keep(replace(backend.cluster, state=UP))
         for node in missing:
             backend.start(node)
+    wait_live(backend, missing, timeout_seconds=context.timeout_seconds)
     for node in missing:
-        wait_live(backend, node)
         echo(f"{node.id} is running{_pid(backend.process_of(node))} on {backend.host}:{node.client_port}.")
     reports = Calls(backend).fetch_statuses(tuple(missing)).values()
     if any(not isinstance(report, str) and report.needed_releases for report in reports):

@@ -11,6 +11,8 @@ from mufakat_server.services.launcher.access import NO_RESPONSE, PUBLIC, UNTRUST
 
 #: A node that does not respond within this time counts as unreachable.
 PROBE_TIMEOUT_SECONDS = 2.0
+#: The same for nodes that are known to be starting or ready. On an overloaded host, they need seconds to respond.
+SLOW_PROBE_TIMEOUT_SECONDS = 20.0
 
 
 class GroupReport(Struct, frozen=True):
@@ -24,6 +26,7 @@ class GroupReport(Struct, frozen=True):
     #: Number of committed entries that the node has not applied yet.
     lag: int = 0
     commit_index: int = 0
+    snapshot_index: int = 0
     #: Size of the Raft log on disk.
     log_bytes: int = 0
     ready: bool = False
@@ -76,9 +79,9 @@ class NodeReport(Struct, frozen=True):
 Decoder(NodeReport)
 
 
-def ask_health(host: str, port: int) -> tuple[str, str | None] | str:
+def ask_health(host: str, port: int, timeout_seconds: float = PROBE_TIMEOUT_SECONDS) -> tuple[str, str | None] | str:
     """Returns the node id and cluster id from `/health`, or an error text. Needs neither a token nor TLS."""
-    status, answer = call((host, port), "/health", timeout_seconds=PROBE_TIMEOUT_SECONDS)
+    status, answer = call((host, port), "/health", timeout_seconds=timeout_seconds)
     if status == NO_RESPONSE:
         return "does not answer"
     if status != 200 or not answer:
@@ -90,9 +93,11 @@ def of_cluster(id: str | None) -> str:
     return f"the cluster {id}" if id else "a cluster without an id"
 
 
-def ask_status(host: str, port: int, access: Access = PUBLIC) -> NodeReport | str:
+def ask_status(
+    host: str, port: int, access: Access = PUBLIC, timeout_seconds: float = PROBE_TIMEOUT_SECONDS
+) -> NodeReport | str:
     """Returns the node's `/status`, or an error text."""
-    status, answer = call((host, port), "/status", access=access, timeout_seconds=PROBE_TIMEOUT_SECONDS)
+    status, answer = call((host, port), "/status", access=access, timeout_seconds=timeout_seconds)
     if status == NO_RESPONSE:
         return "does not answer"
     if status == UNTRUSTED:

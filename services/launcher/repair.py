@@ -12,9 +12,10 @@ from mufakat_server.services.launcher.cluster_view import ClusterMember, Cluster
 from mufakat_server.services.launcher.errors import ClusterError
 from mufakat_server.services.launcher.lifecycle import LauncherContext
 from mufakat_server.services.launcher.printing import echo
+from mufakat_server.services.launcher.probe import SLOW_PROBE_TIMEOUT_SECONDS
 from mufakat_server.services.launcher.topology import Node
 from mufakat_server.services.launcher.waiting import (
-    VOTES_SECONDS_MAX,
+    COPY_STUCK_SECONDS_MAX,
     find_during_election,
     wait_for_shutdown,
     wait_live,
@@ -36,8 +37,8 @@ def repair_node(context: LauncherContext, node_id: str) -> None:
         wait_for_shutdown(backend, [node])
         if not backend.process_of(node).is_running:
             backend.start(node)
-        wait_live(backend, node)
-        calls = Calls(backend)
+        wait_live(backend, [node], timeout_seconds=context.timeout_seconds)
+        calls = Calls(backend, SLOW_PROBE_TIMEOUT_SECONDS)
         report = calls.fetch_status(node)
         if not isinstance(report, str) and report.needed_releases:
             raise ClusterError(f"Nothing was changed. {cluster_view_of(backend).too_old([node_id])}".strip())
@@ -53,9 +54,10 @@ def repair_node(context: LauncherContext, node_id: str) -> None:
             echo(f"The damaged files of {group} are kept in {aside}.")
         backend.stop(node)
         backend.start(node)
-    wait_live(backend, node)
-    seconds, _ = wait_ready(backend, [node], timeout_seconds=VOTES_SECONDS_MAX)
-    seconds += wait_votes(backend, node_id, list(problems))
+    seconds, _ = wait_ready(
+        backend, [node], timeout_seconds=context.timeout_seconds, stuck_seconds=COPY_STUCK_SECONDS_MAX
+    )
+    seconds += wait_votes(backend, node_id, list(problems), timeout_seconds=context.timeout_seconds)
     echo(f"{node_id} has copied its data from the other nodes and is a voter again ({seconds:.1f} s).")
 
 

@@ -18,7 +18,7 @@ from typing import Any
 from mufakat_server.services.launcher.home import Home
 from tests.cluster.tools import ROOT, kill_nodes_of
 
-#: Timeout of one command. `make up` may wait for up to 90 seconds.
+#: Timeout of one command. `make up` fails after 90 seconds without progress.
 COMMAND_SECONDS_MAX = 100.0
 
 #: Fields that differ between runs, so only their type is compared. `source` varies because a node that was paused

@@ -87,7 +87,7 @@ def test_readiness_timeout_reports_the_reason_of_the_node(stubs):
     backend = stubs.require_backend()
     mark(stubs, "node2", "unready")
 
-    with pytest.raises(ClusterError, match=r"Not ready after 0 s: node2 \(lock: no leader is known\)"):
+    with pytest.raises(ClusterError, match=r"Not ready after \d+ s: node2 \(lock: no leader is known\)"):
         wait_ready(backend, backend.topology.nodes, timeout_seconds=0.2)
 
 

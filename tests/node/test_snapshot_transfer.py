@@ -1,6 +1,7 @@
 """Tests snapshot transfers that fail or are slow, and the status that the follower reports."""
 
 import asyncio
+import re
 from unittest.mock import AsyncMock
 
 import pytest
@@ -89,7 +90,7 @@ async def test_node_that_is_far_behind_is_not_ready_and_catches_up_with_one_snap
     status = returned.status()
 
     assert leader.core.log.commit_index == status.core.heard_commit_index > 50
-    assert "the leader's snapshot is being received" == status.not_ready_reason
+    assert re.fullmatch(r"the leader's snapshot is being received: \d\d?%", status.not_ready_reason)
 
     taken = leader.snapshotter.taken
     while leader.snapshotter.taken < taken + 2:

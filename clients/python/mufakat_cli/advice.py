@@ -26,6 +26,7 @@ MAKE_VARIABLES = {
     "--topology": "TOPOLOGY",
     "--mode": "MODE",
     "--port-offset": "PORT_OFFSET",
+    "--timeout": "TIMEOUT",
     "--group": "GROUP",
     "--force": "FORCE",
 }

@@ -125,13 +125,14 @@ spec:
                 $(SET)-2=$(SET)-2.$(PEERS).$(NAMESPACE).svc:6380"
             - name: MUFAKAT_DATA_DIR
               value: /var/lib/mufakat
-          # A node reads its log before it listens, and a large log takes longer. The probe allows five minutes.
+          # A node reads its log before it listens, and a large log takes longer. The probe allows 30 minutes.
           startupProbe:
             httpGet:
               path: /livez
               port: http
             periodSeconds: 2
-            failureThreshold: 150
+            timeoutSeconds: 10
+            failureThreshold: 900
           # Checks only that the process responds. It does not require a leader, because a restart would not help to
           # elect one.
           livenessProbe:
@@ -139,7 +140,7 @@ spec:
               path: /livez
               port: http
             periodSeconds: 10
-            timeoutSeconds: 3
+            timeoutSeconds: 10
             failureThreshold: 3
           # A frozen pod is unready within 4 s. An election makes /readyz fail on all pods, but three failures in a
           # row take 2 s, which is longer than an election.
