@@ -64,6 +64,14 @@ class Leases:
         """Ends the lease that this node holds as a follower."""
         self.valid_until_ms = 0
 
+    def on_pause(self, pause_ms: int) -> None:
+        """Assumes that the leases of other nodes have not aged, because the pause may be a jump of this clock."""
+        self.members_changed_ms += pause_ms
+        self._earlier_until_ms += pause_ms
+        for until_ms in (self._may_serve_until_ms, self._earlier_member_until_ms):
+            for node in until_ms:
+                until_ms[node] += pause_ms
+
     # Follower
 
     def on_reply(self, now_ms: int) -> int:

@@ -210,10 +210,14 @@ class RaftCore(Server):
         A leader keeps its role. That is safe even if it was replaced: a reply that waited in a socket confirms only
         the time at which its request was sent, so it neither extends a lease nor confirms a new read.
         """
+        # The pause may have begun right after the last event, before this node was due to wake.
+        gap_ms = max(pause_ms, now_ms - self.now_ms)
         self.now_ms = max(self.now_ms, now_ms)
         self.timeouts.on_pause(self.now_ms - pause_ms, self.now_ms)
         self.election.deadline_ms += pause_ms
         self.transfer.deadline_ms += pause_ms
+        if pause_ms > self.timeouts.harmless_ms:
+            self.leases.on_pause(gap_ms)
         cluster_time.on_pause(self, pause_ms)
 
     def step_down(self, now_ms: int) -> None:

@@ -461,3 +461,19 @@ def test_leader_that_opens_late_serves_nothing_before_its_opening_entry() -> Non
     acknowledged(leader)
 
     assert (may_serve(leader), leader.core.reads.count, leader.commands) == (True, 0, [b"first"])
+
+
+@pytest.mark.parametrize("peers", [("b",), ("b", "c")], ids=["from an earlier leader", "from this leader"])
+def test_a_jump_of_the_leaders_clock_does_not_end_the_lease_of_another_node(peers):
+    leader = leading(*peers)
+    if "c" in peers:
+        for _ in range(4):
+            acknowledged(leader)
+    index = leader.core.log.last_index + 1
+
+    leader.stall(60_000)
+
+    assert not may_serve(leader)
+    assert not leases.is_done(leader.core, "c", index)
+    leader.pass_ms(LONGEST_MS)
+    assert leases.is_done(leader.core, "c", index)
