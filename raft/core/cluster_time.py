@@ -7,7 +7,7 @@ heartbeat, carries the current value. Otherwise a leader failure would lose the 
 A new leader starts from the larger of two values: the time of its last entry, and the latest time that it received
 *from the leader that created that entry*. It does not add the time that has passed since then. Cluster time therefore
 pauses while there is no leader. So a lock does not expire during an election, when its owner cannot renew it.
-For the same reason, cluster time counts only the beginning of a pause of the leader, such as a laptop's sleep.
+For the same reason, cluster time stops during a long pause of the leader, such as a laptop's sleep.
 
 No timeout expires early. To see why, imagine that each leader's cluster time never stops, even after its term. Let
 A be the leader that created the last entry of a new leader B. B starts from a value that A has already reached, so
@@ -28,9 +28,14 @@ def begin(raft: Server) -> None:
     raft.cluster_time.since_ms = raft.now_ms
 
 
-def on_pause(raft: Server, pause_ms: int) -> None:
-    """Takes most of a long pause out of cluster time. Short pauses count fully, or a busy host would slow it down."""
-    stop_ms = pause_ms - raft.config.election_timeout_min_ms // 4
+def on_pause(raft: Server, pause_ms: int, gap_ms: int) -> None:
+    """Takes a pause out of cluster time. `gap_ms` is the time since the last event before the pause.
+
+    The beginning of a short pause counts, or a busy host would slow cluster time down. No part of a long pause
+    counts, because it may be a jump of the clock.
+    """
+    timeout_ms = raft.config.election_timeout_min_ms
+    stop_ms = gap_ms if pause_ms > timeout_ms else pause_ms - timeout_ms // 4
     if stop_ms < raft.stop_ms_min:
         return
     # A cached value may have expired in the lost time, so reads must ask the leader again.

@@ -218,7 +218,7 @@ class RaftCore(Server):
         self.transfer.deadline_ms += pause_ms
         if pause_ms > self.timeouts.harmless_ms:
             self.leases.on_pause(gap_ms)
-        cluster_time.on_pause(self, pause_ms)
+        cluster_time.on_pause(self, pause_ms, gap_ms)
 
     def step_down(self, now_ms: int) -> None:
         """Ends this node's leadership and lease, and restarts its election timer. For a node that cannot write."""

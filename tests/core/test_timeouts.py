@@ -52,8 +52,8 @@ def test_node_that_is_paused_all_the_time_still_detects_silence(make):
     assert node.role is not role
 
 
-@pytest.mark.parametrize(("pause_ms", "counted_ms"), [(100, 100), (300, 150), (86_400_000, 150)])
-def test_cluster_time_counts_only_the_beginning_of_a_pause(pause_ms, counted_ms):
+@pytest.mark.parametrize(("pause_ms", "counted_ms"), [(100, 100), (300, 150), (600, 150), (601, 0), (86_400_000, 0)])
+def test_cluster_time_counts_only_the_beginning_of_a_short_pause(pause_ms, counted_ms):
     leader = settled_leader(**ADAPTIVE)
     before_ms = leader.core.cluster_time_ms(leader.now_ms)
 
