@@ -10,7 +10,7 @@ from math import inf
 from mufakat_server.services.reading_progress import READING
 
 
-class Progress:
+class StartupProgress:
     """Stores the best result of each node in each step of its startup."""
 
     def __init__(self) -> None:

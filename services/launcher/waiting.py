@@ -15,7 +15,7 @@ from mufakat_server.services.launcher.errors import ClusterError
 from mufakat_server.services.launcher.log_view import LogLine, LogView
 from mufakat_server.services.launcher.printing import ProgressLine
 from mufakat_server.services.launcher.probe import PROBE_TIMEOUT_SECONDS, SLOW_PROBE_TIMEOUT_SECONDS
-from mufakat_server.services.launcher.progress import Progress
+from mufakat_server.services.launcher.progress import StartupProgress
 from mufakat_server.services.launcher.topology import Node
 from mufakat_server.services.reading_progress import REPORT_SECONDS, parse_reading
 
@@ -98,7 +98,7 @@ def _wait(
     Fails after `timeout_seconds` if given, and otherwise after `stuck_seconds` without progress of any node.
     `count` and `goal` are for messages, as in "2 of 3 nodes ready".
     """
-    line, progress = ProgressLine(), Progress()
+    line, progress = ProgressLine(), StartupProgress()
     began = time.monotonic()
     waited = advanced = 0.0
     try:
@@ -134,7 +134,7 @@ def _reading(backend: Backend, node: Node) -> str:
     return ""
 
 
-def _advances(progress: Progress, member: ClusterMember, reasons: dict[str, str]) -> int:
+def _advances(progress: StartupProgress, member: ClusterMember, reasons: dict[str, str]) -> int:
     """Returns the number of the node's groups that have made progress. Reaching the goal counts, too."""
     snapshots = {group: each.snapshot_index for group, each in member.report.groups.items()} if member.report else {}
     return sum(
