@@ -37,12 +37,13 @@ class Counter:
 
 
 class Histogram:
-    __slots__ = ("_bounds", "counts", "sum")
+    __slots__ = ("counts", "sum")
+
+    _bounds: tuple[float, ...] = SECONDS_BOUNDS
 
     def __init__(self) -> None:
-        self._bounds = SECONDS_BOUNDS
         #: One count per bound, plus an overflow bucket. The counts are not cumulative.
-        self.counts = [0] * (len(SECONDS_BOUNDS) + 1)
+        self.counts = [0] * (len(self._bounds) + 1)
         self.sum = 0.0
 
     def observe(self, value: float, count: int = 1) -> None:
@@ -62,6 +63,12 @@ class Histogram:
             total += count
             buckets.append((floatToGoString(bound), float(total)))
         return buckets
+
+
+class _PauseHistogram(Histogram):
+    __slots__ = ()
+
+    _bounds = (0.05, 0.1, 0.2, 0.3, 0.5, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0)
 
 
 class Family:
@@ -178,3 +185,9 @@ class HistogramFamily(_Counted[Histogram]):
         for values, child in self._children.items():
             family.add_metric(values, child.buckets(), child.sum)
         return family
+
+
+class PauseFamily(HistogramFamily):
+    """A histogram for durations of up to a minute."""
+
+    _kind = _PauseHistogram

@@ -13,7 +13,15 @@ from typing import NamedTuple
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.core import Metric
 
-from mufakat_server.common.metric_families import CounterFamily, Family, GaugeFamily, Histogram, HistogramFamily, Row
+from mufakat_server.common.metric_families import (
+    CounterFamily,
+    Family,
+    GaugeFamily,
+    Histogram,
+    HistogramFamily,
+    PauseFamily,
+    Row,
+)
 
 RPC_OPERATIONS = ("request_vote", "append_entries", "install_snapshot")
 
@@ -60,6 +68,7 @@ class Metrics:
     raft_applied_index = GaugeFamily("Highest applied index", "group")
     raft_elections_total = CounterFamily("Elections that this node started", "group")
     raft_leader_changes_total = CounterFamily("Changes of leader that this node saw", "group")
+    raft_election_timeout_seconds = GaugeFamily("Current minimum election timeout; it grows with delays", "group")
     mufakat_has_leader = GaugeFamily("1 while this node knows a leader of the group", "group")
     raft_fsync_seconds = HistogramFamily("Time of one fsync of the log", "group")
     raft_propose_seconds = HistogramFamily("Time from a proposal to its result on this node", "group")
@@ -103,8 +112,9 @@ class Metrics:
     mufakat_certificate_expires_timestamp_seconds = GaugeFamily(
         "Expiry of this node's certificate, in Unix seconds", "listener"
     )
-    event_loop_lag_seconds = HistogramFamily("Delay of timers in the event loop")
-    mufakat_stalls_total = CounterFamily("Times that this process stalled for too long to remain leader")
+    event_loop_lag_seconds = HistogramFamily("Delay of a timer in the event loop, sampled once per second")
+    event_loop_pause_seconds = PauseFamily("Pauses of the event loop that delayed Raft by over 20 ms")
+    mufakat_stalls_total = CounterFamily("Pauses of the event loop that delayed Raft by over 200 ms")
     mufakat_limit = GaugeFamily("Limit of a group, or of this node in the group", "group", "limit")
     mufakat_limit_used = GaugeFamily("Current usage of a limit", "group", "limit")
     mufakat_withdrawals_waiting = GaugeFamily(

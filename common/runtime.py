@@ -15,9 +15,10 @@ from time import perf_counter
 from typing import Any, TypeVar
 
 from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.timers import aligned
 
-#: Interval between measurements of the event loop's lag.
-LAG_INTERVAL_SECONDS = 0.25
+#: Interval between measurements of the event loop's lag. Other periodic tasks wake the node at the same times.
+LAG_INTERVAL_SECONDS = 1.0
 
 #: How long a thread may hold the GIL while another thread waits. The event loop gives up the GIL at every system
 #: call. While another thread is busy (loading a snapshot), getting the GIL back would take 5 ms by default.
@@ -174,6 +175,7 @@ async def measure_loop_lag(
 ) -> None:
     """Periodically calls `observe` with the seconds by which the event loop overslept."""
     while True:
-        due = perf_counter() + interval_seconds
-        await asyncio.sleep(interval_seconds)
+        sleep_seconds = aligned(interval_seconds)
+        due = perf_counter() + sleep_seconds
+        await asyncio.sleep(sleep_seconds)
         observe(max(0.0, perf_counter() - due))

@@ -127,6 +127,8 @@ class RaftNode(Driver):
         self._has_ended = False
         #: Number of times that the process was paused for more than `STALL_MS`.
         self.stalls = 0
+        #: Called with the start and the end of each pause.
+        self.on_pause: Callable[[int, int], None] = lambda start_ms, end_ms: None
         self._alarm = Alarm(clock_ms, self.wake)
         self._wake_ms = min(WAKE_MS, config.core.election_timeout_min_ms // 4)
         #: The last computed time until which this node may serve cached values. Reset to 0 whenever it could change.
@@ -389,6 +391,7 @@ class RaftNode(Driver):
                 # Only a turn tells the core of a pause. So calls between turns must pass `core.now_ms` as their time.
                 self.stalls += pause_ms > STALL_MS
                 self.core.paused(pause_ms, now_ms)
+                self.on_pause(now_ms - pause_ms, now_ms)
             messages, self._messages = self._messages, []
             lost_peers, self._lost_peers = self._lost_peers, []
             if now_ms >= self.pulse.due_ms:

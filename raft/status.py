@@ -78,6 +78,9 @@ class NodeStatus:
     #: Leader only: the number of entries that each peer lacks, as `(id, entries)`. If a peer has never answered
     #: this leader, only the entries since the election are known to be missing.
     replication_lags: tuple[tuple[NodeId, int], ...] = ()
+    #: The current minimum election timeout, and its ratio to the configured value.
+    election_timeout_ms: int = 0
+    timeout_factor: float = 1.0
 
     @property
     def ready(self) -> bool:
@@ -96,6 +99,8 @@ class NodeStatus:
             proposals=len(node.proposals),
             reads=len(node.reads),
             stalls=node.stalls,
+            election_timeout_ms=node.core.timeouts.min_ms,
+            timeout_factor=node.core.timeouts.factor,
             uptime_ms=now_ms - node.started_ms,
             log_bytes=node.disk.log_bytes,
             snapshot_index=node.core.log.snapshot.index,

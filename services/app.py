@@ -206,6 +206,7 @@ async def _groups(app: web.Application) -> AsyncIterator[None]:
     await context.cluster.maybe_keep()
     context.nodes = nodes
     scrape.watch_host(context)
+    scrape.watch_pauses(context)
     scrape.watch_nodes(context.metrics, nodes)
     scrape.watch_idempotency(context.metrics, nodes)
     watch_limits(context)

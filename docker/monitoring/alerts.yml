@@ -121,8 +121,19 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} stalls repeatedly"
-          description: "{{ $value | printf \"%.0f\" }} stalls in 15 minutes were too long to remain leader."
+          description: "It paused {{ $value | printf \"%.0f\" }} times for over 0.2 s in 15 minutes. Requests waited."
           runbook_url: docs/monitoring.md#mufakatstalls
+
+      # A CPU limit causes many pauses that are too short for a stall.
+      # `for` is longer than the range, so one long pause does not fire the alert.
+      - alert: MufakatOverloaded
+        expr: rate(event_loop_pause_seconds_sum[2m]) > 0.05
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} or its host is overloaded"
+          description: "It is paused for {{ $value | humanizePercentage }} of the time. Requests are slow."
+          runbook_url: docs/monitoring.md#mufakatoverloaded
 
   - name: mufakat-disks
     rules:

@@ -152,6 +152,12 @@ RAFT = Board("mufakat-raft", "Mufakat: Raft", "Leaders, logs, disks and the netw
               {"{{group}} {{instance}}": "increase(mufakat_snapshots_sent_total{@}[rate])"}),
         LOOP_LAG,
     ),
+    (
+        Panel("Time paused", "Share of the time in which a node could not react. `mufakat doctor` names the cause.",
+              {"{{instance}}": "rate(event_loop_pause_seconds_sum{@}[rate])"}, "percentunit", red=0.05),
+        Panel("Election timeout", "It grows while hosts, disks or the network are slow, so that the leader stays.",
+              {"{{group}} {{instance}}": "raft_election_timeout_seconds{@}"}, "s"),
+    ),
 ))  # fmt: skip
 
 LOCKS_AND_QUEUES = Board("mufakat-services", "Mufakat: locks and queues", "How applications use them.", (

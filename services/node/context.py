@@ -18,6 +18,7 @@ from mufakat_server.raft.cluster_id import ClusterId
 from mufakat_server.raft.flow_control import NodeQuotas
 from mufakat_server.services.node.encryption import Encryption
 from mufakat_server.services.node.environment import SYSTEM, Environment
+from mufakat_server.services.node.pauses import LoopPauses
 
 if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
@@ -56,6 +57,7 @@ class NodeContext:
     tokens: Tokens = field(init=False)
     #: Samples of this node's metrics from the last minutes.
     history: History = field(init=False)
+    loop_pauses: LoopPauses = field(init=False)
     #: Each client has a quota of pending writes. This object holds the state that all these quotas share.
     sharing: NodeQuotas = field(init=False)
     #: Tasks that outlive the request that started them.
@@ -68,6 +70,7 @@ class NodeContext:
         self.node_id = self.settings.node_id
         self.tokens = Tokens(self.settings.auth_tokens)
         self.history = History(self.environment.clock_ms())
+        self.loop_pauses = LoopPauses(self.environment, self.metrics.event_loop_pause_seconds.observe)
         self.sharing = NodeQuotas(self.settings.proposals_max, self.settings.proposals_bytes_max)
 
     @property

@@ -8,12 +8,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from random import Random
-from time import perf_counter
+from time import perf_counter, process_time
 from typing import Any
 
 from mufakat_server.common import clock, descriptors, disk_space
 from mufakat_server.common.disk_space import DiskSpace
 from mufakat_server.common.randomness import SYSTEM_RANDOM
+from mufakat_server.common.scheduler import SchedulerCounts, scheduler_counts
 from mufakat_server.common.threads import SYSTEM_THREADS, Threads
 from mufakat_server.common.web import is_hung_up
 from mufakat_server.raft.storage.files import Files, RealFiles
@@ -31,6 +32,9 @@ class Environment:
     wall_us: Callable[[], int] = clock.wall_us
     #: Measures durations in seconds. Used for metrics and logging, and to time short Lua scripts.
     stopwatch_s: Callable[[], float] = perf_counter
+    #: The processor time of all threads, and the counters of the system's scheduler. Both only explain pauses.
+    cpu_s: Callable[[], float] = process_time
+    scheduler_counts: Callable[[], SchedulerCounts] = scheduler_counts
     #: The node's only random number generator. Threads use it too.
     random: Random = SYSTEM_RANDOM
     #: The file system of the data directory.

@@ -115,6 +115,7 @@ def _columns(metrics: Metrics) -> tuple[tuple[GaugeFamily | CounterFamily, Calla
         (metrics.raft_applied_index, lambda each: each.applied_index),
         (metrics.raft_elections_total, lambda each: each.core.elections),
         (metrics.raft_leader_changes_total, lambda each: each.core.leader_changes),
+        (metrics.raft_election_timeout_seconds, lambda each: each.election_timeout_ms / 1000),
         (metrics.mufakat_has_leader, lambda each: each.core.leader != NO_NODE),
         (metrics.mufakat_apply_lag_entries, lambda each: each.lag),
         (metrics.mufakat_log_memory_bytes, lambda each: each.log_memory_bytes),
@@ -142,6 +143,16 @@ def watch_host(context: NodeContext) -> None:
     context.metrics.mufakat_group_too_new.watch(lambda: unusable(is_too_new=True))
     context.metrics.mufakat_disk_free_bytes.watch(free_bytes)
     context.metrics.mufakat_build_info.watch(lambda: [((VERSION,), 1)])
+
+
+def watch_pauses(context: NodeContext) -> None:
+    """Records the pauses that the replicas detect. All measurements use existing timers."""
+    pauses = context.loop_pauses
+    pauses.sample_scheduler()
+    context.history.follow(lambda seconds, intervals: pauses.sample_scheduler())
+    for node in context.nodes.values():
+        node.on_pause = pauses.on_pause
+        node.pulse.listeners.append(pauses.measure_usage)
 
 
 def watch_idempotency(metrics: Metrics, nodes: Mapping[str, "RaftNode"]) -> None:

@@ -17,6 +17,8 @@ from mufakat_server.services.api.errors import refused
 from mufakat_server.services.api.operation import Operations, get
 from mufakat_server.services.api.other_nodes import members_of
 from mufakat_server.services.node.context import NodeContext
+from mufakat_server.services.node.pauses import RecentPauses
+from mufakat_server.services.operations.overload import Overload, overload_of
 from mufakat_server.services.replicated.machine import machine_of
 from mufakat_server.services.version import VERSION
 
@@ -94,6 +96,7 @@ class GroupStatus(GroupHealth, kw_only=True):
     proposals: int
     reads: int
     stalls: int
+    election_timeout_ms: int
     uptime_s: float
     log_bytes: int
     snapshot_index: int
@@ -132,7 +135,8 @@ class Status(Answer, kw_only=True):
     `learner` or `none`. `lag` counts the committed entries that this node has not applied. On the leader, `peer_lags`
     has the number of entries that each other member lacks. It is a lower bound for a member that has never answered
     this leader. `disk_full` tells whether the disk is full. `known` is the highest [log version](design.md#versions)
-    that this node supports. `version` is the one in use; all members support it."""
+    that this node supports. `version` is the one in use; all members support it. `election_timeout_ms` is the current
+    minimum election timeout. The node's `pauses` and `overload` describe [a busy host](operations.md#a-busy-host)."""
 
     id: str
     node: str
@@ -152,6 +156,8 @@ class Status(Answer, kw_only=True):
     redis: str | None
     redis_problem: str | None
     warnings: list[str]
+    pauses: RecentPauses
+    overload: Overload | None
 
 
 @operations.answers("node.health", get("/health"), right="public")
@@ -187,6 +193,7 @@ async def status(call: Call, body: NoQuery) -> Status:
     """Get the detailed status of this node and its groups."""
     context = call.context
     statuses = {group: node.status() for group, node in _nodes(context)}
+    pauses = context.loop_pauses.recent()
     return Status(
         id=context.node_id,
         node=context.node_id,
@@ -206,6 +213,8 @@ async def status(call: Call, body: NoQuery) -> Status:
         redis=context.settings.redis_address if context.serves_redis else None,
         redis_problem=context.redis_problem,
         warnings=warnings(context),
+        pauses=pauses,
+        overload=overload_of(pauses, statuses.values()),
     )
 
 

@@ -17,6 +17,7 @@ from random import Random
 
 from mufakat_server.common.config import Settings
 from mufakat_server.common.disk_space import DiskSpace
+from mufakat_server.common.scheduler import SchedulerCounts
 from mufakat_server.services.app import serve
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.environment import Environment
@@ -120,6 +121,8 @@ class Node:
             steady_ms=lambda: self.clock.boottime_us(loop.now_us) // 1000,
             # `float()` returns 0.0, so every measured duration is 0. Computation takes no simulated time.
             stopwatch_s=float,
+            cpu_s=float,
+            scheduler_counts=SchedulerCounts,
             wall_us=lambda: self.wall_beginning_us + self.clock.boottime_us(loop.now_us),
             random=Random(f"{self._seed} {self.name} {self.lives}"),
             files=self.disk.files,

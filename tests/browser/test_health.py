@@ -10,6 +10,7 @@ from mufakat_server.services.launcher.members import scale
 from mufakat_server.services.launcher.nodes import kill_nodes
 from tests.browser.tools import check_on_all_screens, edit_bodies
 from tests.cluster.tools import ask
+from tests.services.test_overload import overloaded
 
 pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
@@ -36,6 +37,26 @@ def test_voter_that_is_not_ready_does_not_count_as_healthy(page):
     expect(queues.get_by_role("rowheader", name="queue2")).to_contain_text("is not ready")
     queues.get_by_role("row", name=re.compile("^queue3")).get_by_role("button", name="Remove").click()
     expect(page.get_by_role("dialog")).to_contain_text("queue2 is not ready. Too few voters are ready for a majority")
+
+
+def test_overload_is_shown_once_per_cause_until_the_host_recovers(page):
+    slow = {"queue1": 4000, "queue2": 9000}
+
+    def edit(body: dict[str, Any]) -> None:
+        if is_status(body, "") and body["id"] in slow:
+            body.update(overloaded(slow[body["id"]]))
+        elif is_status(body, ""):
+            # Older releases do not have these fields.
+            del body["pauses"], body["overload"]
+
+    edit_bodies(page, edit)
+    page.goto("/")
+
+    warning = page.locator(".summary.warned")
+    expect(warning).to_contain_text(re.compile(r"queue2: this host is overloaded\..*15% of.*Also affected: queue1\."))
+    check_on_all_screens(page)
+    slow.clear()
+    expect(warning).to_have_count(0)
 
 
 def test_members_do_not_blame_single_voters_during_an_election(page):

@@ -14,6 +14,7 @@ from mufakat_cli.site import NoResponse, Site
 from mufakat_server.raft.joining import JoinRequest, _other_disk
 from tests.library.scripted import scripted
 from tests.services.releases import NEXT
+from tests.services.test_overload import overloaded
 from tests.services.test_versions import write_raised
 from tests.storage.builders import segments
 from tests.storage.test_dump import filled
@@ -54,6 +55,18 @@ def findings(
 
 def test_healthy_cluster_has_no_findings():
     assert "" == findings()
+
+
+def test_overloaded_nodes_share_one_finding_which_explains_the_elections():
+    answers: Answers = {"a": status(**overloaded(4000)), "b": status(**overloaded(9000)), "c": status()}
+
+    host, elected = findings_of(answers, {"a": elections(count=ELECTIONS_MANY)}, [], LOCAL, ("lock",))
+
+    assert host.what == (
+        "b: this host is overloaded. The node paused 18 times in the last 60 s, for 15% of the time. The longest "
+        "pause took 500 ms. The node was not running for most of the pauses. Also affected: a."
+    )
+    assert elected.advice.startswith("The pauses of a, b are a likely cause.")
 
 
 AWAY = NoResponse("does not respond")

@@ -12,6 +12,7 @@ from mufakat_server.services import app
 from mufakat_server.services.http import listeners
 from tests.monitoring.actions import call, leader_first, post, repeating, restart, stop
 from tests.monitoring.recording import alert, recorded
+from tests.simulation.test_overload import pause_often
 from tests.tls import Authority, environ_of
 
 pytestmark = pytest.mark.nightly
@@ -129,6 +130,15 @@ def test_node_stalls_three_times():
             world.sleep(1)
             world.nodes["n2"].thaw()
             alerts.after(1, *expected)
+
+
+def test_node_has_many_pauses_that_are_too_short_for_a_stall():
+    with recorded("lock") as (world, alerts):
+        for minutes, expected in ((4, []), (2, [alert("Overloaded", instance="n2")])):
+            pause_often(world, "n2", times=120 * minutes, seconds=0.18, between=0.32)
+            alerts.after(0, *expected)
+
+        alerts.after(3)
 
 
 def test_follower_falls_behind_because_its_disk_hangs():

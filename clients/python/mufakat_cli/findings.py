@@ -106,6 +106,7 @@ def findings_of(
             _nodes_down(status, members, responses, groups),
             _disconnected_from_leader(responses),
             _not_ready(members, too_new),
+            _overloads(responses),
             _redis_ports(responses),
             _disks(responses),
             _limits(limits),
@@ -114,7 +115,7 @@ def findings_of(
             _single_voter(members),
             _authentication(responses, addresses),
             _versions(responses),
-            _elections(elections),
+            _elections(elections, responses),
             _clocks(elections),
             _dead_letters(queues),
         )
@@ -182,6 +183,8 @@ def _nodes_down(
             if node in learners:
                 # A learner that does not respond may have been added with a wrong address, so mention that too.
                 advice = f"Start it. {_address_advice(node, responses)}"
+            if _overloaded(responses):
+                advice += " If it shares a host with an overloaded node, it may only be slow."
             yield Finding(f"{node} {response.why}.", advice)
 
 
@@ -218,6 +221,22 @@ def _not_ready(members: Sequence[Member], too_new: Mapping[str, Mapping[str, str
     for (node, why), named in groups.items():
         advice = next((text for part, text in _ADVICE if part in why), "See `mufakat logs {node}`.")
         yield Finding(f"{node} is not ready for {', '.join(named)}: {why}.", advice.format(node=node))
+
+
+def _overloaded(responses: Mapping[str, Mapping[str, Any]]) -> list[str]:
+    """Returns the nodes that report an overload. Older releases report none."""
+    return [node for node, response in responses.items() if response.get("overload")]
+
+
+def _overloads(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
+    """Yields one finding per cause with the evidence of its slowest node, because nodes often share a host."""
+    by_cause: dict[str, list[str]] = {}
+    for node in sorted(_overloaded(responses), key=lambda node: -responses[node]["pauses"]["total_ms"]):
+        by_cause.setdefault(responses[node]["overload"]["cause"], []).append(node)
+    for slowest, *others in by_cause.values():
+        overload = responses[slowest]["overload"]
+        also = f" Also affected: {', '.join(sorted(others))}." if others else ""
+        yield Finding(f"{slowest}: {overload['problem']}. {overload['evidence']}{also}", overload["advice"])
 
 
 def _redis_ports(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
@@ -320,7 +339,7 @@ def _versions(responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
         yield Finding(what, "Upgrade all nodes to the newest release.")
 
 
-def _elections(elections: NodeResponses) -> Iterator[Finding]:
+def _elections(elections: NodeResponses, responses: Mapping[str, Mapping[str, Any]]) -> Iterator[Finding]:
     counts: dict[str, set[int]] = {}
     for response in [each for each in elections.values() if isinstance(each, dict)]:
         since = response["now"] - ELECTIONS_SECONDS
@@ -330,7 +349,10 @@ def _elections(elections: NodeResponses) -> Iterator[Finding]:
     for group, terms in counts.items():
         if len(terms) >= ELECTIONS_MANY:
             what = f"`{group}` had {len(terms)} elections in the last {seconds(ELECTIONS_SECONDS)}."
-            yield Finding(what, "A node or the network is overloaded, or nodes are crashing. See `mufakat watch`.")
+            why = "A node or the network is overloaded, or nodes are crashing."
+            if slow := [node for node in _overloaded(responses) if group in responses[node]["groups"]]:
+                why = f"The pauses of {', '.join(slow)} are a likely cause."
+            yield Finding(what, f"{why} See `mufakat watch`.")
 
 
 def _clocks(elections: NodeResponses) -> Iterator[Finding]:

@@ -151,7 +151,7 @@ spec:
             periodSeconds: 1
             timeoutSeconds: 1
             failureThreshold: 3
-          # There is no CPU limit, because a throttled node misses heartbeats and causes elections. The memory covers
+          # There is no CPU limit, because a throttled node delays the requests of its clients. The memory covers
           # the limits of all three groups (docs/limits.md), plus space for a snapshot.
           resources:
             requests:

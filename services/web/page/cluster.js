@@ -5,6 +5,7 @@ import { Elections, Takeovers, electionsOf } from "./elections.js";
 import { bytes, count, duration, plural } from "./format.js";
 import { useHistories } from "./histories.js";
 import { LimitWarnings } from "./limits.js";
+import { Overloads } from "./overload.js";
 import { LastSeen, Said, Tag, Unreached } from "./parts.js";
 import { notReady } from "./quorum.js";
 import { to } from "./route.js";
@@ -19,6 +20,7 @@ export function Cluster({ site, asked }) {
   return html`
     <h1 class="unseen">Cluster</h1>
     <${Summary} site=${site} groups=${groups} />
+    <${Overloads} site=${site} />
     <${Takeovers} elections=${elections} leaders=${leaders} />
     <${Unreached} site=${site} />
     ${groups.map((group) => html`<${LimitWarnings} key=${group} site=${site} group=${group} />`)}
