@@ -65,6 +65,10 @@ class Nemesis(Faults):
             self._told_us[node.name, node.lives] = self._world.loop.now_us
             node.stop()
 
+    def is_any_stopping(self) -> bool:
+        """Returns True if a node was told to stop and still runs. It may even serve, while it hands over clients."""
+        return any(node.runs and (node.name, node.lives) in self._told_us for node in self._world.nodes.values())
+
     def cut_for_good(self) -> None:
         """Partitions a leader until all faults are healed, so that its messages are effectively lost."""
         random = self._random = Random(f"nemesis {self._plan.seed} silence")

@@ -236,11 +236,9 @@ class Run:
         self.world.heal()
         self._until(lambda: not self.operator.is_busy, MEMBERS_S, "all nodes are members")
         # A node that is still stopping has to end and start again first. `Nemesis.check_stop` limits its time.
-        replicas = [
-            each for node in self.world.nodes.values() if node.context for each in node.context.nodes.values()
-        ]
-        stop_s = STOP_US_MAX / 1_000_000 + max(RESTART_S) if any(each.closed for each in replicas) else 0
-        self._until(self.world.all_serve, SERVE_S + stop_s, "all nodes serve again")
+        is_stopping = self.nemesis.is_any_stopping
+        stop_s = STOP_US_MAX / 1_000_000 + max(RESTART_S) if is_stopping() else 0
+        self._until(lambda: self.world.all_serve() and not is_stopping(), SERVE_S + stop_s, "all nodes serve again")
 
     def _clear(self) -> None:
         """Checks that abandoned locks, messages and leases disappear, and runs the trials."""
