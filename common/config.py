@@ -138,6 +138,12 @@ class Settings:
     )
     request_timeout_ms: int = _setting(1_800, "Maximum time to respond to a request.", bounds=(50, 600_000))
     leader_wait_ms: int = _setting(1_500, "Maximum time that a request waits for a leader.", bounds=(0, 600_000))
+    request_timeout_limit_ms: int = _setting(
+        30_000,
+        "For Redis commands and requests with a deadline, both times grow up to this value while the log makes "
+        "progress. 0 (fixed) if either is set.",
+        bounds=(0, 600_000),
+    )
     body_bytes_max: int = _setting(
         1_310_720, "Maximum size of a request body, except for SQS sends.", bounds=(1_024, 4 << 20)
     )
@@ -327,6 +333,8 @@ def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | Non
             values[name] = read(_BY_FIELD[name], value)
     if values.keys() & {"election_timeout_min_ms", "election_timeout_max_ms"}:
         values = {"election_timeout_min_ms": 400, "election_timeout_limit_ms": 0, **values}
+    if values.keys() & {"request_timeout_ms", "leader_wait_ms"}:
+        values.setdefault("request_timeout_limit_ms", 0)
     settings = _complete(Settings(**values))
     _check(settings)
     return settings

@@ -21,6 +21,8 @@ class NodeConfig:
     leader_wait_ms: int = 1500
     #: Maximum time that a request waits for its outcome.
     request_timeout_ms: int = 1800
+    #: For a request with a deadline, both times may grow up to this value (`raft.deadlines`).
+    request_timeout_limit_ms: int = 30_000
     #: Limits on the number and total memory of this node's unfinished commands. If no other command is pending, one
     #: command may exceed the byte limit.
     proposals_max: int = 10_000

@@ -25,7 +25,8 @@ from mufakat_server.raft.core.progress import NOTIFY_MS
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.ready import EMPTY_READY, Persist, Ready
 from mufakat_server.raft.core.types import NO_NODE, NOT_OPEN, Entry, Index, NodeId, Role, SnapshotMeta
-from mufakat_server.raft.errors import RaftError
+from mufakat_server.raft.deadlines import Deadlines
+from mufakat_server.raft.errors import NoQuorum, RaftError
 from mufakat_server.raft.peer_messages import Forward, ForwardReply, PeerMessage
 from mufakat_server.raft.proposals import Proposals
 from mufakat_server.raft.read_index import ReadIndexClient
@@ -61,6 +62,7 @@ class Driver(ABC):
         self.applier = Applier(machine, start=core.log.snapshot)
         self.proposals = Proposals(core, self.send, random)
         self.reads = ReadIndexClient(clock_ms, random)
+        self.deadlines = Deadlines(core, clock_ms, self.has_majority, self.wake)
         #: Set only if nodes may serve cached reads (read leases). Tracks writes that wait for cache invalidation.
         self.withheld: Withheld | None = None
         self.released = ReleaseWaits(core, self._want_release)
@@ -112,12 +114,16 @@ class Driver(ABC):
     def why_no_leader(self) -> RaftError:
         """Returns the error for a request that found no leader in time."""
 
+    def has_majority(self) -> bool:
+        """Returns False if this node knows that it cannot reach a majority of the voters."""
+        return not isinstance(self.why_no_leader(), NoQuorum)
+
     # The steps of a turn
 
     def turn(self, now_ms: int, messages: Sequence[PeerMessage], lost_peers: Sequence[NodeId]) -> None:
         """Runs one turn. Hot path: most turns have little to do, so most steps are guarded by a cheap check."""
         core, state = self.core, self.core.state
-        leader = state.leader
+        term = state.term
         self.applier.turn_work = 0
         self.feed_completions(now_ms)
         if self.proposals.early:
@@ -132,8 +138,8 @@ class Driver(ABC):
             self.applier.announce(TIMEOUTS_TOPIC, core.timeouts.factor)
         if core.log.last_index != self._last_index:
             self._on_log_changed(now_ms)
-        if state.leader != leader:
-            self._on_leader_changed(leader)
+        if state.term != term:
+            self._on_term_changed()
         if self.proposals.arrived:
             self.proposals.feed(now_ms)
         if self.reads.count:
@@ -223,9 +229,10 @@ class Driver(ABC):
         # Messages leave the transport at the end of a turn.
         self.wake()
 
-    def _on_leader_changed(self, before: NodeId) -> None:
-        if before != NO_NODE:
-            self.proposals.on_leader_lost(before)
+    def _on_term_changed(self) -> None:
+        """Stops waiting for the old leader's replies. A pre-vote is no reason to do so: this node forgets its
+        leader, but a leader that was only slow still replies."""
+        self.proposals.on_leader_lost()
         self.reads.ask_again()
 
     def _apply_committed(self, withheld: Withheld) -> None:
@@ -275,6 +282,7 @@ class Driver(ABC):
         if self.applier.applied_index == applied_before:
             return False
         self.core.applied(self.applier.applied_index)
+        self.deadlines.progress_ms = self.core.now_ms
         self.maybe_take_snapshot()
         return True
 

@@ -27,6 +27,7 @@ from functools import partial
 from typing import Any, TypeVar
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET
+from mufakat_server.raft.deadlines import Extension, step_timeout
 from mufakat_server.raft.errors import NoLeader, NoQuorum, NotDone, Overloaded
 
 #: A client's quota: the maximum number of commands that it has in flight in one group.
@@ -41,7 +42,8 @@ SMALL_BYTES_MAX = 64 << 10
 #: Maximum bytes of large commands that a node has in flight in one group. A command above this size runs alone.
 LARGE_BYTES_MAX = 1 << 20
 #: A command that waits longer than this is rejected, because its client will time out soon. `LargeCommands` uses a
-#: timer. `ClientQuota` has no timer, and checks the waiting time only when a slot is freed.
+#: timer. `ClientQuota` has no timer, and checks the waiting time only when a slot is freed. A request with a deadline
+#: may wait longer (`raft.deadlines`).
 WAIT_SECONDS_MAX = 2.5
 #: Each time a slot is freed, at most this many commands are rejected for having waited too long (*overdue*), because
 #: rejecting thousands at once would block the event loop. Further overdue commands may still get a slot.
@@ -49,6 +51,8 @@ REJECTED_MAX = 4
 
 Result = TypeVar("Result")
 Propose = Callable[[], Coroutine[Any, Any, Result]]
+#: The future, size, arrival time and extension of a waiting command.
+Waiting = tuple[asyncio.Future[None], int, float, Extension | None]
 
 
 class WaitList:
@@ -61,20 +65,20 @@ class WaitList:
         self._admitted = 0
         #: Set while all waiting commands are being rejected, a few per loop iteration. It is the error they get.
         self._rejection: NotDone | None = None
-        #: The future, size and arrival time of each waiting command. Created lazily, as most clients never wait.
-        self._waiting: deque[tuple[asyncio.Future[None], int, float]] | None = None
+        #: Created lazily, as most clients never wait.
+        self._waiting: deque[Waiting] | None = None
 
     @property
     def has_waiting(self) -> bool:
         return bool(self._waiting or self._admitted)
 
-    async def _wait(self, size: int, leave: Callable[[], None]) -> None:
+    async def _wait(self, size: int, leave: Callable[[], None], extension: Extension | None = None) -> None:
         """Waits until the command is admitted. Calls `leave` if the task is cancelled after it was admitted."""
         loop = asyncio.get_running_loop()
         admitted: asyncio.Future[None] = loop.create_future()
         if self._waiting is None:
             self._waiting = deque()
-        self._waiting.append((admitted, size, loop.time()))
+        self._waiting.append((admitted, size, loop.time(), extension))
         try:
             await admitted
             self._admitted -= 1
@@ -100,7 +104,7 @@ class WaitList:
             if not self._waiting:
                 self._rejection = None
                 return
-            admitted, _, _ = self._waiting.popleft()
+            admitted, *_ = self._waiting.popleft()
             if not admitted.done():
                 admitted.set_exception(type(why)(*why.args))
         asyncio.get_running_loop().call_soon(self._reject_some, why)
@@ -117,7 +121,9 @@ class LargeCommands(WaitList):
         self._in_flight_bytes = 0
         self._waiting_bytes = 0
 
-    def submit(self, size: int, propose: Propose[Result]) -> Coroutine[Any, Any, Result]:
+    def submit(
+        self, size: int, propose: Propose[Result], extension: Extension | None = None
+    ) -> Coroutine[Any, Any, Result]:
         """Calls `propose` as soon as `size` bytes fit into `LARGE_BYTES_MAX`. Returns a coroutine for the result.
 
         Raises:
@@ -128,11 +134,13 @@ class LargeCommands(WaitList):
         if not self.has_waiting and self._fits(size):
             self._in_flight_bytes += size
             task = self._begin(size, propose)
-        return self._outcome(size, propose, task)
+        return self._outcome(size, propose, task, extension)
 
-    async def _outcome(self, size: int, propose: Propose[Result], task: asyncio.Task[Result] | None) -> Result:
+    async def _outcome(
+        self, size: int, propose: Propose[Result], task: asyncio.Task[Result] | None, extension: Extension | None
+    ) -> Result:
         if task is None:
-            await self._wait_for_capacity(size)
+            await self._wait_for_capacity(size, extension)
             task = self._begin(size, propose)
         # Shield the task. The command stays in the log if the caller is cancelled, so its bytes must stay counted.
         return await asyncio.shield(task)
@@ -148,12 +156,12 @@ class LargeCommands(WaitList):
             self.reject_waiting(error)
         self._leave(size)
 
-    async def _wait_for_capacity(self, size: int) -> None:
+    async def _wait_for_capacity(self, size: int, extension: Extension | None) -> None:
         if self._in_flight_bytes + self._waiting_bytes + size > self._bytes_max:
             raise Overloaded("this node has too many pending requests")
         self._waiting_bytes += size
         try:
-            async with asyncio.timeout(WAIT_SECONDS_MAX):
+            async with step_timeout(WAIT_SECONDS_MAX, extension):
                 await self._wait(size, partial(self._leave, size))
         except TimeoutError:
             raise Overloaded("too many large requests are waiting; retry later") from None
@@ -164,7 +172,7 @@ class LargeCommands(WaitList):
         """Frees the bytes of a finished or cancelled command, and admits as many waiting commands as fit."""
         self._in_flight_bytes -= size
         while self._waiting and self._rejection is None:
-            admitted, size, _ = self._waiting[0]
+            admitted, size, *_ = self._waiting[0]
             if not admitted.done():
                 if not self._fits(size):
                     return
@@ -261,13 +269,13 @@ class ClientQuota(WaitList):
         self._begin()
         return True
 
-    async def wait_for_slot(self, size: int) -> None:
+    async def wait_for_slot(self, size: int, extension: Extension | None = None) -> None:
         """Waits for a slot, without a timer. Raises Overloaded if too many commands wait, or if this command is
         overdue when a slot is freed. Also raises the error that is passed to `reject_waiting`.
         """
         self._quotas.add_waiting(size)
         try:
-            await self._wait(size, self.leave)
+            await self._wait(size, self.leave, extension)
         finally:
             self._quotas.remove_waiting(size)
 
@@ -283,13 +291,14 @@ class ClientQuota(WaitList):
         if self._waiting and self._rejection is None:
             self._admit_next(self._waiting)
 
-    def _admit_next(self, waiting: deque[tuple[asyncio.Future[None], int, float]]) -> None:
+    def _admit_next(self, waiting: deque[Waiting]) -> None:
         late_s, rejected = asyncio.get_running_loop().time() - WAIT_SECONDS_MAX, 0
         while waiting and self._count < self._limit():
-            admitted, _, since_s = waiting.popleft()
+            admitted, _, since_s, extension = waiting.popleft()
             if admitted.done():
                 continue
-            if since_s < late_s and rejected < REJECTED_MAX:
+            has_time = extension is not None and extension.deadlines.clock_ms() < extension.until_ms
+            if since_s < late_s and not has_time and rejected < REJECTED_MAX:
                 rejected += 1
                 admitted.set_exception(Overloaded("this client has too many pending requests; slow down"))
                 continue

@@ -95,6 +95,7 @@ class RaftNode(Driver):
         super().__init__(recovered_core(config, recovered, clock_ms(), random), machine, clock_ms, random)
         self.config = config
         self.group = config.group
+        self.deadlines.limit_ms = config.request_timeout_limit_ms
         #: The clock for leases and timeouts.
         self.now_ms = clock_ms
         self.disk = disk
@@ -153,6 +154,7 @@ class RaftNode(Driver):
         is_cleanup: bool = False,
         on_undelivered: Callable[[Any], None] | None = None,
         shares: bool = False,
+        deadline_ms: int = 0,
         skip_large_wait: bool = False,
     ) -> Coroutine[Any, Any, Any]:
         """Proposes `command`. Returns a coroutine that yields the result after this node has applied the command.
@@ -163,6 +165,7 @@ class RaftNode(Driver):
             is_cleanup: the command cleans up after a disconnected client, so a stopping node still accepts it.
             on_undelivered: called with the result if the awaiting task was cancelled but the command was executed.
             shares: the command may share a log entry with other commands (`raft.proposals`).
+            deadline_ms: the client waits until this time (`raft.deadlines`).
             skip_large_wait: the command does not wait for earlier large commands.
 
         Raises:
@@ -172,9 +175,11 @@ class RaftNode(Driver):
         size = len(command)
         if size > SMALL_BYTES_MAX and not skip_large_wait:
             propose_now = partial(
-                self.propose, command, is_cleanup=is_cleanup, on_undelivered=on_undelivered, skip_large_wait=True
-            )
-            return self._large_commands.submit(size, propose_now)
+                self.propose, command, is_cleanup=is_cleanup, on_undelivered=on_undelivered, deadline_ms=deadline_ms,
+                skip_large_wait=True,
+            )  # fmt: skip
+            return self._large_commands.submit(size, propose_now, self.deadlines.admission(deadline_ms))
+        longer = self.deadlines.extension(deadline_ms) if deadline_ms else None
         now_ms, config, future = self.now_ms(), self.config, self._loop.create_future()
         waiting_bytes = self.proposals.memory_bytes
         too_much = waiting_bytes and waiting_bytes + size > config.proposals_bytes_max
@@ -188,7 +193,7 @@ class RaftNode(Driver):
             future.set_exception(Overloaded("this node has too many pending requests"))
         else:
             append_by_ms, settle_by_ms = now_ms + config.leader_wait_ms, now_ms + config.request_timeout_ms
-            self.proposals.add(Proposal(command, future, append_by_ms, settle_by_ms, on_undelivered, shares))
+            self.proposals.add(Proposal(command, future, append_by_ms, settle_by_ms, on_undelivered, shares, longer))
             if not self._scheduled:  # Hot path: skip the call if a turn is already scheduled.
                 self.wake()
         return self._outcome(future, now_ms, on_undelivered)
@@ -206,7 +211,7 @@ class RaftNode(Driver):
         self._observe_propose_seconds((self.now_ms() - since_ms) / 1000)
         return result
 
-    async def read_index(self) -> Index:
+    async def read_index(self, deadline_ms: int = 0) -> Index:
         """Waits until this node has applied all entries that were committed at the call. Returns the read index.
         Read the state next, without another await. Raises NoLeader, Overloaded, Stopping or StorageFailed."""
         if self.closed is not None:
@@ -214,7 +219,8 @@ class RaftNode(Driver):
         if self.reads.count >= self.config.core.reads_waiting_max:
             raise Overloaded("this node has too many pending reads")
         future: asyncio.Future[Index] = self._loop.create_future()
-        self.reads.add(future, give_up_ms=self.now_ms() + self.config.leader_wait_ms)
+        extension = self.deadlines.extension(deadline_ms) if deadline_ms else None
+        self.reads.add(future, give_up_ms=self.now_ms() + self.config.leader_wait_ms, extension=extension)
         self.wake()
         return await future
 

@@ -28,6 +28,7 @@ from mufakat_server.raft.applier import Answer
 from mufakat_server.raft.core.errors import NotLeading, ProposalRefused, TransferInProgress
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.types import NO_NODE, NOT_OPEN, Index, NodeId, Role, Term
+from mufakat_server.raft.deadlines import RECHECK_MS, Extension, is_extended
 from mufakat_server.raft.errors import OutcomeUnknown, Overloaded, RaftError
 from mufakat_server.raft.peer_messages import (
     FORWARD_BYTES_MAX,
@@ -61,6 +62,8 @@ class Proposal(Struct, eq=False):
     on_undelivered: Callable[[Any], None] | None = None
     #: True if the command may share an entry with other commands (`Proposals.join`).
     shares: bool = False
+    #: Postpones `append_by_ms` and `settle_by_ms` while the log makes progress.
+    extension: Extension | None = None
     #: The log index of the command's entry minus the log index of the first entry of its batch.
     offset: int = 0
     #: The position of the command within a shared entry. None means that the entry is not shared.
@@ -115,12 +118,15 @@ class AppendedProposals:
         removed = []
         waiting = self.by_deadline
         while waiting:
-            _, _, index, proposal = waiting[0]
+            due_ms, number, index, proposal = waiting[0]
             is_over = proposal.on_undelivered is None and proposal.future.done()
-            if not is_over and proposal.settle_by_ms > now_ms:
+            if not is_over and due_ms > now_ms:
                 break
             heappop(waiting)
             if not is_over:
+                if is_extended(proposal.extension, proposal.settle_by_ms, now_ms):
+                    heappush(waiting, (now_ms + RECHECK_MS, number, index, proposal))
+                    continue
                 proposal.fail(
                     OutcomeUnknown("no quorum confirmed the request in time; it may still be executed")
                 )
@@ -157,6 +163,8 @@ class Proposals:
         self.early: list[Forward] = []
         self._early_bytes = 0
         self._last_batch = random.getrandbits(61)
+        #: The batch of the latest reply. Replies arrive in order, so an earlier batch or its reply was lost.
+        self._replied_batch = 0
         self.appended = AppendedProposals()
         #: Applied writes whose response must wait, because another node may still serve the old value from its cache.
         #: When no node can do so anymore, the leader *releases* the response. Maps index -> (proposals, result).
@@ -235,6 +243,7 @@ class Proposals:
         if leader != message.sender:
             return
         del self._forwarded[message.batch]
+        self._replied_batch = message.batch
         if message.refused:
             self._on_refused(proposals, message.refused)
         elif message.index <= applied_index:
@@ -242,10 +251,13 @@ class Proposals:
             self._fail(proposals, OutcomeUnknown("the leader's reply arrived after the entry was applied"))
         else:
             self.appended.add(message.index, message.term, proposals)
+            for proposal in proposals:
+                if proposal.extension is not None:
+                    proposal.extension.appended_ms = self._core.now_ms
 
-    def on_leader_lost(self, leader: NodeId) -> None:
-        """Fails the batches forwarded to a lost or replaced leader. It is unknown whether it appended them."""
-        for batch in [batch for batch, (asked, _) in self._forwarded.items() if asked == leader]:
+    def on_leader_lost(self, leader: NodeId | None = None) -> None:
+        """Fails the batches forwarded to `leader`, or to any node. It is unknown whether they were appended."""
+        for batch in [batch for batch, (asked, _) in self._forwarded.items() if leader in (None, asked)]:
             _, proposals = self._forwarded.pop(batch)
             self._fail(proposals, OutcomeUnknown("the leader was lost after the request was forwarded to it"))
 
@@ -294,14 +306,26 @@ class Proposals:
             left: deque[Proposal] = deque()
             for proposal in self.arrived:
                 is_late = proposal.append_by_ms <= now_ms and len(late) < EXPIRED_PER_TURN_MAX
+                is_late = is_late and not is_extended(proposal.extension, proposal.append_by_ms, now_ms)
                 (late if is_late else left).append(proposal)
             self.arrived = left
             self._fail(late, why_no_leader())
         if self._forwarded:
             overdue = [b for b, (_, waiting) in self._forwarded.items() if waiting[0].settle_by_ms <= now_ms]
             for batch in overdue:
-                self._fail(self._forwarded.pop(batch)[1], OutcomeUnknown("the leader did not answer in time"))
+                self._expire_forwarded(batch, now_ms)
         return len(late) == EXPIRED_PER_TURN_MAX
+
+    def _expire_forwarded(self, batch: int, now_ms: int) -> None:
+        leader, proposals = self._forwarded.pop(batch)
+        kept: list[Proposal] = []
+        late: list[Proposal] = []
+        for proposal in proposals:
+            may_wait = batch > self._replied_batch and is_extended(proposal.extension, proposal.settle_by_ms, now_ms)
+            (kept if may_wait else late).append(proposal)
+        if kept:
+            self._forwarded[batch] = (leader, kept)
+        self._fail(late, OutcomeUnknown("the leader did not answer in time"))
 
     def fail_all(self, error: RaftError) -> None:
         """Fails all proposals: with `error` if they were not appended or forwarded, otherwise with OutcomeUnknown."""

@@ -18,12 +18,13 @@ from mufakat_server.common.randomness import SYSTEM_RANDOM
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.ready import ReadState
 from mufakat_server.raft.core.types import NO_NODE, Index
+from mufakat_server.raft.deadlines import Extension, is_extended
 from mufakat_server.raft.errors import NoLeader, RaftError
 
 #: A request without a reply is repeated after this time.
 ASK_AGAIN_MS = 150
 
-Read = tuple[Future[Index], int]
+Read = tuple[Future[Index], int, Extension | None]
 
 
 class ReadIndexClient:
@@ -42,9 +43,9 @@ class ReadIndexClient:
     def __len__(self) -> int:
         return self.count
 
-    def add(self, future: Future[Index], *, give_up_ms: int) -> None:
+    def add(self, future: Future[Index], *, give_up_ms: int, extension: Extension | None = None) -> None:
         self.count += 1
-        self._new.append((future, give_up_ms))
+        self._new.append((future, give_up_ms, extension))
 
     def ask(self, core: RaftCore, now_ms: int) -> None:
         """Sends one ReadIndex request for all new and overdue reads, if a leader is known."""
@@ -81,7 +82,7 @@ class ReadIndexClient:
                 waiting.append((index, reads))
                 continue
             self.count -= len(reads)
-            for future, _ in reads:
+            for future, _, _ in reads:
                 if not future.done():
                     future.set_result(index)
         self._known = waiting
@@ -103,14 +104,14 @@ class ReadIndexClient:
 
     def fail_all(self, error: Exception) -> None:
         self.ask_again()
-        for future, _ in self._new + [read for _, reads in self._known for read in reads]:
+        for future, _, _ in self._new + [read for _, reads in self._known for read in reads]:
             if not future.done():
                 future.set_exception(error)
         self._new, self._known, self.count = [], [], 0
 
     def _gave_up(self, read: Read, now_ms: int, why: Callable[[], RaftError | None]) -> bool:
-        future, give_up_ms = read
-        if not future.done() and give_up_ms > now_ms:
+        future, give_up_ms, extension = read
+        if not future.done() and (give_up_ms > now_ms or is_extended(extension, give_up_ms, now_ms)):
             return False
         if not future.done():
             future.set_exception(why() or NoLeader("no leader confirmed the read in time; try again shortly"))

@@ -405,6 +405,7 @@ def _node_config(settings: Settings, group: str) -> NodeConfig:
         addresses={node_id: settings.address_of(node_id) for node_id in settings.cluster},
         leader_wait_ms=settings.leader_wait_ms,
         request_timeout_ms=settings.request_timeout_ms,
+        request_timeout_limit_ms=settings.request_timeout_limit_ms,
         proposals_max=settings.proposals_max,
         proposals_bytes_max=settings.proposals_bytes_max,
         snapshot_entries=settings.snapshot_entries,

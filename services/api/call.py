@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 #: Maximum credit (flow control): the number of further events that a streaming client allows the node to send.
 CREDIT_MAX = 1_000_000
+#: The largest timeout of a request has 15 digits, so it is exact in languages that have only floats.
+TIMEOUT_DIGITS_MAX = 15
 
 _KEY = re.compile(r"[\x20-\x7e]{1,128}")
 
@@ -36,7 +38,7 @@ _KEY = re.compile(r"[\x20-\x7e]{1,128}")
 class Call(ABC):
     """One request: its client, its idempotency key, and access to the Raft groups of this node."""
 
-    __slots__ = ("context", "group", "on_undelivered", "token", "undo")
+    __slots__ = ("context", "deadline_ms", "group", "on_undelivered", "token", "undo")
 
     #: The protocol's name in the audit log.
     protocol: ClassVar[str] = "http"
@@ -49,6 +51,8 @@ class Call(ABC):
         self.token = token
         #: The Raft group of the operation. Empty for an operation that every node serves.
         self.group = group
+        #: The time until which the client waits, or 0 if the request does not say (`raft.deadlines`).
+        self.deadline_ms = 0
         #: An operation sets this callback to undo its effect if the response cannot be delivered.
         self.undo: Callable[[], None] | None = None
         #: Called if a command's result arrives after the call was cancelled, unless the call has an idempotency key.
@@ -141,17 +145,19 @@ class Call(ABC):
         """Like `replicate`, but uses the given replica. If `command` differs from the client's request (for example
         by a shorter wait time), pass the original as `asked`, so that a retry is recognized as the same request."""
         if self.given_key is None:
-            return propose(node, command, on_undelivered=self.on_undelivered)
+            return propose(node, command, on_undelivered=self.on_undelivered, deadline_ms=self.deadline_ms)
         key = self.idempotency_key
         if step:
             # Append the step after a NUL. A client's key is printable, so it cannot collide with this key.
             key = f"{key}\0{step}"
-        return propose(node, command, key=key, fingerprint=fingerprint(asked or command))
+        return propose(
+            node, command, key=key, fingerprint=fingerprint(asked or command), deadline_ms=self.deadline_ms
+        )
 
     def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
         """Like `replicate`, but ignores the idempotency key. Use it for reads that go through the log: a retry
         should return the current value, and storing values would overfill the idempotency table."""
-        return propose(self.node(), command)
+        return propose(self.node(), command, deadline_ms=self.deadline_ms)
 
     async def linearizable(self, group: str = "") -> Any:
         """Waits until this node has applied all writes that were acknowledged before this call, and returns the
@@ -161,5 +167,5 @@ class Call(ABC):
             RaftError: see `RaftNode.read_index`.
         """
         node = self.node(group)
-        await node.read_index()
+        await node.read_index(self.deadline_ms)
         return machine_of(node).inner

@@ -10,7 +10,6 @@ Only `services.cache.local.coherence` decides whether a read is a local hit. A f
 had when the `Fill` was applied, even if this node's replica has a newer value by the time of the response.
 """
 
-import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
@@ -20,6 +19,7 @@ from typing import Any
 from msgspec import Raw, Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
+from mufakat_server.raft.deadlines import step_timeout
 from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import refused
@@ -170,8 +170,9 @@ async def wait_released(call: Call, index: int) -> None:
     if node.machine.version < ORDERED_SINCE:
         await barrier(call)
         return
+    extension = node.deadlines.extension(call.deadline_ms)
     try:
-        async with asyncio.timeout((settings.leader_wait_ms + node.removal_unknown_ms()) / 1000):
+        async with step_timeout((settings.leader_wait_ms + node.removal_unknown_ms()) / 1000, extension):
             await node.released.wait(index)
     except TimeoutError:
         raise NoLeader("no leader confirmed the read in time; try again shortly") from None
@@ -210,7 +211,9 @@ async def _read_with_lease(call: Call, asked: ReadBody, key: str) -> dict[str, A
     context = call.context
     lines = context.parts[FillCoordinator]
     claim = call.idempotency_key or ""
-    result = await lines.read(key, lease_ms=lease_ms_of(asked), wait_s=asked.wait or 0, claim=claim)
+    result = await lines.read(
+        key, lease_ms=lease_ms_of(asked), wait_s=asked.wait or 0, claim=claim, deadline_ms=call.deadline_ms
+    )
     if result["hit"]:
         return _filled(context.parts[Coherence], key, result)
     left_s = max(0, result["lease_expires_ms"] - call.node().cluster_time_ms()) / 1000

@@ -98,7 +98,7 @@ async def _is_current(call: Call) -> bool:
     """Waits until this node has applied all committed entries. Returns False, after a delay, if ReadIndex fails."""
     node = call.node()
     try:
-        await node.read_index()
+        await node.read_index(call.deadline_ms)
     except RaftError:
         # A stopping node is about to end its watchers, so no delay is needed.
         await asyncio.sleep(RETRY_S if node.closed is None else 0)

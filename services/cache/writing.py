@@ -21,6 +21,8 @@ from mufakat_server.services.replicated.envelope import propose
 
 #: Maximum total size of the values in a batched entry. A larger value gets its own entry.
 BATCH_BYTES_MAX = 32 << 10
+#: A batch has the deadline of its first write. The deadlines of its other writes differ by at most this much.
+DEADLINES_APART_MS_MAX = 100
 
 
 async def write(call: Call, command: Any) -> dict[str, Any]:
@@ -32,7 +34,8 @@ async def write(call: Call, command: Any) -> dict[str, Any]:
     is_plain = type(command) is Put and command.if_version is None and command.lease is None
     if is_plain and call.given_key is None and not call.is_behind_others():
         item = (command.key, command.value, command.ttl_ms, None)
-        return await asyncio.shield(write_batcher.write((*item, command.tags) if command.tags else item))
+        answer = write_batcher.write((*item, command.tags) if command.tags else item, call.deadline_ms)
+        return await asyncio.shield(answer)
     write_batcher.close()
     return _on_result(call.context, command, await call.replicate(command))
 
@@ -53,15 +56,15 @@ class WriteBatcher:
         if self._open is not None:
             self._propose(self._open)
 
-    def write(self, item: PutItem) -> "asyncio.Future[dict[str, Any]]":
+    def write(self, item: PutItem, deadline_ms: int = 0) -> "asyncio.Future[dict[str, Any]]":
         """Adds a write to the open batch, and returns a future with the result or an error of `Call.replicate`.
 
         All writers of the batch share the future, so await it through `asyncio.shield`.
         """
         entry = self._open
-        if entry is None or not entry.fits(item):
+        if entry is None or not entry.fits(item, deadline_ms):
             self.close()
-            entry = self._open = _Batch()
+            entry = self._open = _Batch(deadline_ms)
             asyncio.get_running_loop().call_soon(self._propose, entry)
         entry.bytes += len(item[1])
         entry.items[item[0]] = item
@@ -77,7 +80,7 @@ class WriteBatcher:
             key, value, ttl_ms, _, *rest = items[0]
             command = Put(key, value, node_id, ttl_ms, tags=rest[0] if rest else ())
         try:
-            answer = propose(self._context.nodes[GROUP], command)
+            answer = propose(self._context.nodes[GROUP], command, deadline_ms=entry.deadline_ms)
         except Exception as error:
             entry.answer.set_exception(error)
         else:
@@ -96,18 +99,20 @@ class WriteBatcher:
 
 
 class _Batch:
-    __slots__ = ("answer", "bytes", "items")
+    __slots__ = ("answer", "bytes", "deadline_ms", "items")
 
-    def __init__(self) -> None:
+    def __init__(self, deadline_ms: int) -> None:
+        self.deadline_ms = deadline_ms
         self.items: dict[str, PutItem] = {}
         self.bytes = 0
         self.answer: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
 
-    def fits(self, item: PutItem) -> bool:
+    def fits(self, item: PutItem, deadline_ms: int) -> bool:
         return (
             self.bytes + len(item[1]) <= BATCH_BYTES_MAX
             and len(self.items) < KEYS_MAX
             and item[0] not in self.items
+            and abs(deadline_ms - self.deadline_ms) <= DEADLINES_APART_MS_MAX
         )
 
 

@@ -25,7 +25,7 @@ from aiohttp.http import SERVER_SOFTWARE, RawRequestMessage
 from aiohttp.web_protocol import RequestHandler
 from multidict import CIMultiDictProxy, istr
 
-from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.http_fast_path import Answer, DirectHandler
 from mufakat_server.common.json import encode
 from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
@@ -41,7 +41,7 @@ from mufakat_server.common.web import (
     read_query,
 )
 from mufakat_server.raft.node import RaftNode
-from mufakat_server.services.api.call import Call
+from mufakat_server.services.api.call import TIMEOUT_DIGITS_MAX, Call
 from mufakat_server.services.api.errors import from_raft
 from mufakat_server.services.api.operation import GET, File, Kind, Operation, Text
 from mufakat_server.services.api.table import Table
@@ -60,6 +60,8 @@ CONTEXT: web.AppKey[NodeContext] = web.AppKey("host", NodeContext)
 FAST_PATH: "web.AppKey[FastPath]" = web.AppKey("fast path")
 
 _IDEMPOTENCY_KEY = istr("Idempotency-Key")
+#: The time that the client waits for the response.
+TIMEOUT_HEADER = "Mufakat-Timeout-Ms"
 _STATUS = {status.value: f"{status.value} {status.phrase}" for status in HTTPStatus}
 
 #: Flow control (`raft.flow_control`) treats all HTTP clients as one client, which this object identifies.
@@ -79,6 +81,11 @@ class HttpCall(Call):
         self._method = method
         self._headers = headers
         self._connection = connection
+        if TIMEOUT_HEADER in headers:
+            text = headers[TIMEOUT_HEADER].strip()
+            if not (text.isascii() and text.isdecimal() and len(text) <= TIMEOUT_DIGITS_MAX):
+                raise bad_request(f"The header {TIMEOUT_HEADER} must be a number of milliseconds, such as 10000.")
+            self.deadline_ms = context.environment.clock_ms() + int(text)
 
     @property
     def given_key(self) -> str | None:
@@ -162,7 +169,7 @@ async def execute(operation: Operation, call: HttpCall, body: Any) -> tuple[Any,
     """Runs the operation and returns its result and the encoded body. On any failure, runs the undo hook."""
     try:
         if call.context.starting:
-            await call.context.wait_started(operation.group)
+            await call.context.wait_started(operation.group, call.deadline_ms)
         answer = await operation.carry_out(call, body)
         return answer, answer.body if type(answer) is Text else encode(answer)
     except BaseException as error:
@@ -204,7 +211,7 @@ async def _send_events(request: web.Request, operation: Operation, call: HttpCal
     since = request.headers.get(LAST_EVENT_ID)
     if since:
         body.since = since
-    await call.context.wait_started(operation.group)
+    await call.context.wait_started(operation.group, call.deadline_ms)
     async with aclosing(operation.carry_out(call, body)) as events:
         return await stream_events(request, events)
 

@@ -166,7 +166,7 @@ async def _change_hold(call: Call, command: Release | Renew) -> dict[str, Any]:
     machine = machine_of(node)
     if command.token is None or machine.version > VERSION_0:
         return await call.replicate(command)
-    await node.read_index()
+    await node.read_index(call.deadline_ms)
     inner: Any = machine.inner
     fits = inner.validate(command.key, command.token).get("owner") == command.owner
     if fits or call.idempotency_key in machine.idempotency:

@@ -82,14 +82,14 @@ class NodeContext:
         """The prefix of the ids of waiting requests, such as a blocked acquire. It is unique to this process."""
         return f"{self.settings.node_id}:{self.boot}:"
 
-    async def wait_started(self, group: str) -> None:
+    async def wait_started(self, group: str, deadline_ms: int) -> None:
         """Waits until the group's replica has caught up after startup. Returns at once if it already has.
 
         Raises:
             RaftError: see `StartGate.wait`.
         """
         if group in self.starting:
-            await self.starting[group].wait()
+            await self.starting[group].wait(deadline_ms)
 
     def note_client_left(self, operation: str, group: str) -> None:
         """Counts an aborted request as failed if the group has no leader. Otherwise the metrics would show no

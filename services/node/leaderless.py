@@ -24,6 +24,7 @@ async def watch_leaderless(node: RaftNode) -> None:
             await node.pulse.wait_until(lambda: node.core.state.leader == NO_NODE)
         await asyncio.sleep(POLL_SECONDS)
         without_s = 0.0 if node.core.state.leader != NO_NODE else without_s + POLL_SECONDS
-        if without_s >= LEADERLESS_SECONDS:
+        # An election takes longer on a busy host.
+        if without_s and without_s >= LEADERLESS_SECONDS * (node.core.timeouts.factor if node.has_majority() else 1):
             without_s = 0.0
             node.applier.announce(LEADERLESS_TOPIC, node.why_no_leader())

@@ -7,9 +7,11 @@ be stale just after a start. So the requests of all client protocols wait at thi
 import asyncio
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any
 
 from mufakat_server.common.loop_budget import WAKEUP_BUDGET
+from mufakat_server.raft.deadlines import StepTimer
 from mufakat_server.raft.errors import Overloaded, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
 from mufakat_server.raft.startup_read import CURRENT_TOPIC
@@ -26,13 +28,14 @@ class StartGate:
         self._node = node
         self._on_open = on_open
         #: The future of each request, and the timer that fails it.
-        self._waiting: OrderedDict[asyncio.Future[None], asyncio.TimerHandle] = OrderedDict()
+        self._waiting: OrderedDict[asyncio.Future[None], StepTimer] = OrderedDict()
         self._opened = asyncio.Event()
         node.subscribe(CURRENT_TOPIC, self._release)
         node.subscribe(CLOSED_TOPIC, self._fail_all)
 
-    async def wait(self) -> None:
-        """Returns when the request may start. Fails if the node has not caught up within `leader_wait_ms`.
+    async def wait(self, deadline_ms: int) -> None:
+        """Returns when the request may start. Fails if the node has not caught up within `leader_wait_ms`, which a
+        deadline can extend.
 
         Raises:
             NoLeader, NoQuorum, Overloaded, Stopping, StorageFailed: the request was not started.
@@ -44,7 +47,9 @@ class StartGate:
             raise Overloaded("too many requests are waiting for this node to start")
         loop = asyncio.get_running_loop()
         future: asyncio.Future[None] = loop.create_future()
-        timer = self._waiting[future] = loop.call_later(node.config.leader_wait_ms / 1000, self._expire, future)
+        timer = self._waiting[future] = StepTimer(
+            node.config.leader_wait_ms / 1000, node.deadlines.extension(deadline_ms), partial(self._expire, future)
+        )
         try:
             await future
         finally:

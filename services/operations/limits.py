@@ -112,7 +112,7 @@ async def show_limits(call: Call, body: GroupQuery) -> ShownLimits:
 async def set_limits(call: Call, body: LimitsBody) -> LimitsSet | NotKept:
     """Change limits of one group atomically."""
     group = single_group(call, body.group)
-    await call.context.wait_started(group)
+    await call.context.wait_started(group, call.deadline_ms)
     machine = machine_of(call.node(group))
     declared = machine.limits.declared
     if not body.limits:

@@ -81,7 +81,7 @@ async def backup(call: Call, body: OneGroup) -> AsyncIterator[File | bytes]:
         raise refused("overloaded", "Other backups are running at this node; wait for them to finish.")
     async with copies:
         node = call.node(group)
-        await node.read_index()
+        await node.read_index(call.deadline_ms)
         meta, chunks = _copy(node)
         head = _head(call.context, group)
         encoder = BackupEncoder(head, meta)

@@ -22,6 +22,7 @@ from typing import Any
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.runtime import settle
+from mufakat_server.raft.deadlines import ENDLESS
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.services.api.answers import check
 from mufakat_server.services.cache import GROUP
@@ -115,7 +116,7 @@ class Batches:
         """Reads the keys atomically, and runs a command that reads only these keys. Returns its reply and the
         versions that it read. Raises its error, `RowNotRead`, or an error of `Call.replicate`."""
         if self._context.starting:
-            await self._context.wait_started(GROUP)
+            await self._context.wait_started(GROUP, ENDLESS)
         rows = await read_rows(self._call, names)
 
         def find(name: str) -> Row | None:
@@ -221,7 +222,7 @@ class Batches:
     async def _wait_started(self) -> None:
         """Waits until this node has caught up after its start. Fails all waiting commands if that takes too long."""
         try:
-            await self._context.wait_started(GROUP)
+            await self._context.wait_started(GROUP, ENDLESS)
         except RaftError as error:
             for request in self._waiting:
                 settle(request.answered, [error] * len(request.runs))

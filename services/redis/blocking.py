@@ -60,7 +60,7 @@ def pops(kind: str, parse: Callable[[Arguments], tuple[Arguments, bytes]]) -> De
 
 
 async def _describe(describe: Describe, session: Session, arguments: Arguments) -> Wait | None:
-    await session.call.context.wait_started(GROUP)
+    await session.call.context.wait_started(GROUP, session.call.deadline_ms)
     try:
         return describe(session.batches.peek(session.call, session.database, is_current=False), arguments)
     except RowNotRead:

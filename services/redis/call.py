@@ -7,6 +7,7 @@ from typing import Any, ClassVar
 
 from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.tokens import Token
+from mufakat_server.raft.deadlines import ENDLESS
 from mufakat_server.services.api.access import check_role, name_refused, out_of_bounds
 from mufakat_server.services.api.audit import AuditEntry
 from mufakat_server.services.api.call import Call
@@ -33,6 +34,8 @@ class RedisCall(Call):
     def __init__(self, context: NodeContext, asked_from: str) -> None:
         super().__init__(context, GROUP)
         self._asked_from = asked_from
+        # A Redis server has no timeout for commands, and most clients do not retry after an error.
+        self.deadline_ms = ENDLESS
         self.is_gone = False
         self.use_token(None)
 
@@ -100,7 +103,7 @@ class RedisCall(Call):
         unsubscribe = node.subscribe(RAISED_TOPIC, lambda _: is_raised.set())
         try:
             with suppress(TimeoutError):
-                async with asyncio.timeout(self.context.settings.leader_wait_ms / 1000):
+                async with asyncio.timeout(self.context.settings.leader_wait_ms / 1000 * node.core.timeouts.factor):
                     while version > node.machine.version:
                         is_raised.clear()
                         await is_raised.wait()

@@ -21,6 +21,7 @@ from dataclasses import dataclass
 
 from mufakat_server.common.logs import SparseLog, get_logger
 from mufakat_server.common.metrics import RequestKind
+from mufakat_server.raft.deadlines import ENDLESS
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC
@@ -200,8 +201,8 @@ class Channels:
     async def _find_position(self, position: _Position) -> None:
         self._next_position, positioned, index = None, self._registry.positioned, 0
         with suppress(RaftError):
-            await self._context.wait_started(GROUP)
-            index = await self._node.read_index()
+            await self._context.wait_started(GROUP, ENDLESS)
+            index = await self._node.read_index(ENDLESS)
         position.index = index
         positioned.set()
         self._wake()

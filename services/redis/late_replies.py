@@ -7,6 +7,7 @@ have expired, and another client may hold it. A reply of `OK` would make both cl
 from collections.abc import Iterable, Mapping
 from typing import Any
 
+from mufakat_server.raft.deadlines import ENDLESS
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.redis.replies import OK, RedisError
@@ -38,7 +39,7 @@ class LateReplies:
         if keys and self._is_late:
             # Catch up first. After a pause, this node's replica and its estimate of the cluster time are outdated.
             try:
-                await self._node.read_index()
+                await self._node.read_index(ENDLESS)
             except RaftError:
                 self._expired = dict.fromkeys(keys, True)
                 return True

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import islice
 
 from mufakat_server.common.runtime import settle
+from mufakat_server.raft.deadlines import ENDLESS
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import RaftError
 from mufakat_server.services.cache import GROUP
@@ -113,7 +114,7 @@ class Registry:
         items = tuple(row for row in wanted if tables.get((own, row[0]), {}).get(row[1], 0) != row[2])
         if items:
             await self.positioned.wait()
-            await propose(self._node, SetSubscriptions(own, items))
+            await propose(self._node, SetSubscriptions(own, items), deadline_ms=ENDLESS)
 
     def _settle(self, count: int) -> None:
         for future in self._flushes[:count]:

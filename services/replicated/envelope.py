@@ -47,6 +47,7 @@ def propose(
     fingerprint: bytes | None = None,
     is_cleanup: bool = False,
     on_undelivered: Callable[[dict[str, Any]], None] | None = None,
+    deadline_ms: int = 0,
 ) -> Coroutine[Any, Any, dict[str, Any]]:
     """Proposes `command`. The coroutine returns the state machine's result after this node has applied the entry.
 
@@ -62,7 +63,9 @@ def propose(
     data = encode_command(command, idempotency_key=key, fingerprint=fingerprint)
     shares = version >= BATCH_SINCE and node.machine.inner.can_batch(command)
     # Return the coroutine instead of awaiting it, which is faster on this hot path.
-    return node.propose(data, is_cleanup=is_cleanup, on_undelivered=on_undelivered, shares=shares)
+    return node.propose(
+        data, is_cleanup=is_cleanup, on_undelivered=on_undelivered, shares=shares, deadline_ms=deadline_ms
+    )
 
 
 def append_as_leader(node: "RaftNode", command: Command) -> None:

@@ -20,6 +20,7 @@ from mufakat_server.common.loop_budget import SHORT_BODY_BYTES_MAX
 from mufakat_server.common.metrics import RequestKind
 from mufakat_server.common.middleware import CLIENT_CLOSED_REQUEST, unexpected_error
 from mufakat_server.common.tokens import Token
+from mufakat_server.raft.deadlines import step_timeout
 from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.services.api.access import check_role
 from mufakat_server.services.api.audit import AuditEntry
@@ -139,7 +140,7 @@ class SqsResource(web.DynamicResource):
         try:
             with nullcontext() if entry is None else entry.recording():
                 check_role(token, row.right)
-                await self._context.wait_started(GROUP)
+                await self._context.wait_started(GROUP, call.deadline_ms)
                 params = asked.read(row.asked)
                 if entry is not None:
                     entry.request = params
@@ -166,13 +167,14 @@ class SqsResource(web.DynamicResource):
         has_key = call.key is not None
         now = asyncio.get_running_loop().time
         give_up = now() + self._context.settings.request_timeout_ms / 1000
+        extension = call.node().deadlines.extension(call.deadline_ms) if call.deadline_ms else None
         try:
             return await row.carry_out(call, params)
         except OutcomeUnknown:
             if has_key and now() < give_up:
                 # If this attempt fails, too, the outcome of the first one is still unknown.
                 with suppress(TimeoutError, RaftError):
-                    async with asyncio.timeout_at(give_up):
+                    async with step_timeout(give_up - now(), extension):
                         return await row.carry_out(call, params)
             raise
 

@@ -253,6 +253,43 @@ async def test_reproposed_command_expires_at_its_own_deadline():
     assert not young.done()
 
 
+async def test_forwarded_command_survives_a_pre_vote_but_not_a_new_term():
+    node = Waiting(0)
+    node.grow(after_ms=1)
+    first, second = futures = [asyncio.get_running_loop().create_future() for _ in range(2)]
+    for future in futures:
+        node.proposals.add(Proposal(b"x", future, 5_000, 5_000))
+        node.turn(1_002, [], [])
+    batch = next(message.batch for message in node.sent if isinstance(message, Forward))
+    node.turn(2_000, [], [])
+    assert not node.core.state.leader
+
+    entries = (Entry(2, 5, 0, EntryKind.COMMAND, b"x"),)
+    node.turn(2_001, [ForwardReply("x", "f", batch, 5, 2), AppendEntries("x", "f", 5, 2, 1, 5, 2, entries)], [])
+    assert (None, False) == (first.exception(), second.done())
+
+    node.turn(2_002, [AppendEntries("y", "f", 6, 1, 2, 5, 2, ())], [])
+    assert isinstance(second.exception(), OutcomeUnknown)
+
+
+async def test_deadline_keeps_only_its_own_forwarded_command_and_only_until_a_later_batch_is_answered():
+    node, life = Waiting(0), Follower()
+    node.deadlines.limit_ms, node.deadlines.progress_ms = 30_000, 2_500
+    patient, plain = (asyncio.get_running_loop().create_future() for _ in range(2))
+    life.proposals.add(Proposal(b"x", patient, 2_500, 2_800, extension=node.deadlines.extension(11_000)))
+    life.proposals.add(Proposal(b"y", plain, 2_500, 2_800))
+    life.proposals.feed(1_000)
+
+    life.proposals.expire(2_800, NoLeader)
+    assert (False, OutcomeUnknown) == (patient.done(), type(plain.exception()))
+
+    later, _ = life.forward(b"later")
+    life.proposals.on_forward_reply(ForwardReply("x", "f", later.batch, 5, 1), 0)
+    life.proposals.on_applied([(1, 5, "result")])
+    life.proposals.expire(2_801, NoLeader)
+    assert (OutcomeUnknown, 0) == (type(patient.exception()), len(life.proposals))
+
+
 # Reads
 
 

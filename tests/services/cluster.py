@@ -66,6 +66,8 @@ class Replica:
         #: Number of calls to `read_index`.
         self.read_rounds = 0
         self.withheld: Any = None
+        self.config = SimpleNamespace(request_timeout_ms=60_000)
+        self.deadlines = SimpleNamespace(extension=lambda deadline_ms, wait_ms=0: None, admission=lambda _: None)
         #: The first node is the leader.
         self.queries = SimpleNamespace(ask_leader=self._ask_leader)
         self.pulse, self.wake = Pulse(), lambda: None
@@ -144,7 +146,7 @@ class Replica:
         self.machine, self.subscribers = restored, heard
         self.tell(RESTORED_TOPIC, SimpleNamespace(index=self.log.index))
 
-    async def read_index(self) -> int:
+    async def read_index(self, deadline_ms: int = 0) -> int:
         index = self.log.index
         self.read_rounds += 1
         if self.unreadable is not None:

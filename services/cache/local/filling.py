@@ -24,13 +24,16 @@ the old value any more. Otherwise a caller could see the new value here and then
 
 import asyncio
 from collections.abc import Coroutine
+from functools import partial
 from typing import Any
 
 from msgspec import Struct
 
 from mufakat_server.common.runtime import Background
+from mufakat_server.raft.core.types import NO_NODE
+from mufakat_server.raft.deadlines import StepTimer
 from mufakat_server.raft.driver import RESTORED_TOPIC
-from mufakat_server.raft.errors import RaftError
+from mufakat_server.raft.errors import OutcomeUnknown, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache.replicated.commands import Delete, Fill, ReturnLeases
@@ -52,9 +55,10 @@ Grant = tuple[str, int, int]
 class Caller:
     """One read in the wait list of a key."""
 
-    __slots__ = ("claim", "last", "lease_ms", "outcome", "timer", "until")
+    __slots__ = ("claim", "deadline_ms", "last", "lease_ms", "outcome", "timer", "until")
 
-    def __init__(self, lease_ms: int, claim: str, until: float) -> None:
+    def __init__(self, lease_ms: int, claim: str, until: float, deadline_ms: int) -> None:
+        self.deadline_ms = deadline_ms
         self.lease_ms = lease_ms
         #: The request's `Idempotency-Key`, or empty. A lease taken with this key belongs only to this request.
         self.claim = claim
@@ -145,7 +149,9 @@ class FillCoordinator:
         """The number of leases that still have to be given back."""
         return len(self._to_return)
 
-    async def read(self, key: str, *, lease_ms: int, wait_s: float, claim: str = "") -> dict[str, Any]:
+    async def read(
+        self, key: str, *, lease_ms: int, wait_s: float, claim: str = "", deadline_ms: int = 0
+    ) -> dict[str, Any]:
         """Reads `key`, and takes its fill lease or waits if the key is missing.
 
         The result is the value, or has the field `lease` (this caller must compute the value), or has `filling`
@@ -162,18 +168,31 @@ class FillCoordinator:
         if self._node.machine.version < Fill.FIELDS_SINCE["claim"]:
             # Ignore the claim. In older log versions (log formats), a lease belongs to the node, not to a request.
             claim = ""
-        caller = Caller(lease_ms, claim, asyncio.get_running_loop().time() + wait_s)
+        caller = Caller(lease_ms, claim, asyncio.get_running_loop().time() + wait_s, deadline_ms)
         wait_list = self._wait_lists.setdefault(key, WaitList())
         wait_list.callers[caller] = None
         self.waiting += 1
         self._request_fill(key, wait_list)
+        # Callers share a `Fill`, which may last until the latest of their deadlines. So each needs its own timer.
+        timer = StepTimer(
+            wait_s + self._node.config.request_timeout_ms / 1000,
+            self._node.deadlines.extension(deadline_ms, wait_ms=round(1000 * wait_s)),
+            partial(self._on_timeout, caller),
+        )
         try:
             return await caller.outcome
         except asyncio.CancelledError:
             self._on_cancelled(key, caller)
             raise
         finally:
+            timer.cancel()
             self._leave(key, wait_list, caller)
+
+    def _on_timeout(self, caller: Caller) -> None:
+        if self._node.core.state.leader == NO_NODE:
+            caller.settle(self._node.why_no_leader())
+        else:
+            caller.settle(OutcomeUnknown("no quorum confirmed the read in time"))
 
     def _leave(self, key: str, wait_list: WaitList, caller: Caller) -> None:
         self.waiting -= 1
@@ -230,8 +249,10 @@ class FillCoordinator:
                 wait_list.news = False
                 callers = tuple(wait_list.callers)
                 claimant = self._claimant(key, callers)
+                deadline_ms = max([caller.deadline_ms for caller in callers])
                 try:
-                    answer = await propose(self._node, await self._fill_command(key, claimant))
+                    command = await self._fill_command(key, claimant, deadline_ms)
+                    answer = await propose(self._node, command, deadline_ms=deadline_ms)
                 except RaftError as error:
                     # There is no leader, or the outcome is unknown. Retry: a repeated `Fill` gets the same lease.
                     if any([caller.keep_waiting(error) for caller in callers]):
@@ -257,12 +278,12 @@ class FillCoordinator:
                     return caller
         return callers[0]
 
-    async def _fill_command(self, key: str, caller: Caller) -> Fill:
+    async def _fill_command(self, key: str, caller: Caller, deadline_ms: int) -> Fill:
         """Builds the `Fill` for `caller`, with only the fields that the log version supports. Raises `RaftError`."""
         needed = Fill.FIELDS_SINCE["beside" if caller.claim else "claim"]
         if self._node.machine.version < needed:
             # The version may be stale: after a restart, this node may not have applied the entry that raised it.
-            await self._node.read_index()
+            await self._node.read_index(deadline_ms)
         version = self._node.machine.version
         claim = caller.claim if version >= Fill.FIELDS_SINCE["claim"] else None
         # An earlier attempt of this request may have got the lease through another node. If the flag `beside` is

@@ -10,6 +10,7 @@ import msgspec
 from msgspec import Struct
 
 from mufakat_server.services.api.answers import NotKept
+from mufakat_server.services.api.call import TIMEOUT_DIGITS_MAX
 from mufakat_server.services.api.errors import ALWAYS, REFUSALS, refusal_as
 from mufakat_server.services.api.operation import GET, Kind, Operation, Text
 from mufakat_server.services.api.table import Table
@@ -24,6 +25,7 @@ from mufakat_server.services.http.openapi.schemas import (
     plain,
     ref_to,
 )
+from mufakat_server.services.http.routes import TIMEOUT_HEADER
 
 #: The name of the security scheme.
 TOKEN = "token"
@@ -130,6 +132,10 @@ def _headers(operation: Operation) -> Iterator[dict[str, Any]]:
         # value). Otherwise any header value is accepted, so the schema has no pattern.
         text = "Works as for a write, but only if the request takes a fill lease."
         yield {"name": IDEMPOTENCY_KEY, "in": "header", "description": text, "schema": {"type": "string"}}
+    if "no_leader" in operation.refuses:
+        text = "How long the client waits, including `wait`. A slow cluster may use this time instead of failing."
+        schema = {"type": "string", "pattern": f"^[0-9]{{1,{TIMEOUT_DIGITS_MAX}}}$"}
+        yield {"name": TIMEOUT_HEADER, "in": "header", "description": text, "schema": schema}
     if operation.kind is Kind.EVENTS:
         yield {
             "name": LAST_EVENT_ID,

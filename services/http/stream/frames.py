@@ -17,7 +17,7 @@ from msgspec import Meta, Raw, Struct
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.common.json import encode
 from mufakat_server.common.parse_errors import describe_decode_error
-from mufakat_server.services.api.call import CREDIT_MAX
+from mufakat_server.services.api.call import CREDIT_MAX, TIMEOUT_DIGITS_MAX
 
 #: The id of responses that belong to no request: the node's first message, and errors about a whole frame.
 SOCKET_ID = 0
@@ -36,6 +36,8 @@ class Options(Struct, forbid_unknown_fields=True):
     idempotency_key: str | None = None
     #: Flow control: the number of events that the node may send. The client grants more with the operation `$credit`.
     credit: Credit = 0
+    #: The time that the client waits for the final response.
+    timeout_ms: Annotated[int, Meta(ge=0, le=10**TIMEOUT_DIGITS_MAX - 1)] = 0
 
 
 class StreamRequest(Struct, array_like=True, forbid_unknown_fields=True):

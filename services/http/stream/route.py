@@ -44,6 +44,8 @@ class StreamLimits(Struct):
     frame_bytes: int
     #: Maximum size of the responses that the client has not read yet.
     unread_bytes: int
+    #: The longest wait that the option `timeout_ms` can get. A node without this field rejects that option.
+    timeout_ms: int
 
 
 class Greeting(Struct):
@@ -75,7 +77,9 @@ class Streams:
             relays_max, settings.cluster_secret, context.encryption.clients, is_tls_optional=settings.tls_optional
         )
         frame_bytes_max = settings.body_bytes_max + ENVELOPE_BYTES_MAX
-        self._limits = StreamLimits(REQUESTS_MAX, frame_bytes_max, UNREAD_BYTES_MAX)
+        self._limits = StreamLimits(
+            REQUESTS_MAX, frame_bytes_max, UNREAD_BYTES_MAX, settings.request_timeout_limit_ms
+        )
         context.metrics.mufakat_streams.watch(lambda: [((), len(self._streams))])
 
     async def serve(self, request: web.Request) -> web.StreamResponse:

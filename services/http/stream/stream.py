@@ -14,6 +14,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine
 from contextlib import aclosing
+from functools import partial
 from time import perf_counter
 from typing import Annotated, Any, ClassVar
 
@@ -100,6 +101,8 @@ class StreamCall(Call):
         super().__init__(stream.context, group, stream.token)
         self._stream = stream
         self._asked = asked
+        if asked.options.timeout_ms:
+            self.deadline_ms = self.context.environment.clock_ms() + asked.options.timeout_ms
         #: Set only for a streaming operation.
         self.credit: Credit | None = None
         #: True if the request has failed or was cancelled.
@@ -120,10 +123,10 @@ class StreamCall(Call):
     def replicate_at(
         self, node: RaftNode, command: Command, asked: Command | None = None, *, step: int = 0
     ) -> Coroutine[Any, Any, dict[str, Any]]:
-        return self._with_flow_control(lambda: super(StreamCall, self).replicate_at(node, command, asked, step=step))
+        return self._with_flow_control(node, partial(super().replicate_at, node, command, asked, step=step))
 
     def replicate_without_key(self, command: Command) -> Coroutine[Any, Any, dict[str, Any]]:
-        return self._with_flow_control(lambda: super(StreamCall, self).replicate_without_key(command))
+        return self._with_flow_control(self.node(), partial(super().replicate_without_key, command))
 
     def is_disconnected(self) -> bool:
         return self._stream.is_disconnected()
@@ -145,11 +148,14 @@ class StreamCall(Call):
     def on_disconnect(self, do: Callable[[], None]) -> None:
         self._stream.on_disconnect(do)
 
-    async def _with_flow_control(self, propose: Callable[[], Coroutine[Any, Any, dict[str, Any]]]) -> dict[str, Any]:
+    async def _with_flow_control(
+        self, node: RaftNode, propose: Callable[[], Coroutine[Any, Any, dict[str, Any]]]
+    ) -> dict[str, Any]:
         """Runs `propose` once flow control allows this stream to propose another command."""
         quota = self._stream.quota_of(self.group)
         if not quota.try_take_slot():
-            await quota.wait_for_slot(memoryview(self._asked.body).nbytes)
+            extension = node.deadlines.admission(self.deadline_ms)
+            await quota.wait_for_slot(memoryview(self._asked.body).nbytes, extension)
         try:
             if self.is_over:
                 # The request was cancelled, but its operation is still running. Reject its further commands.
@@ -380,7 +386,7 @@ class Stream:
     async def _execute(self, call: StreamCall, operation: Operation, asked: StreamRequest) -> Any:
         body = decode_body(bytes(asked.body), operation.body)
         if self.context.starting:
-            await self.context.wait_started(operation.group)
+            await self.context.wait_started(operation.group, call.deadline_ms)
         answer = await operation.carry_out(call, body)
         return answer.body.decode() if type(answer) is Text else answer
 
@@ -389,7 +395,7 @@ class Stream:
         body = decode_body(bytes(asked.body), operation.body)
         credit = call.credit = self._credits[asked.id] = Credit(asked.options.credit)
         try:
-            await self.context.wait_started(operation.group)
+            await self.context.wait_started(operation.group, call.deadline_ms)
             async with aclosing(operation.carry_out(call, body)) as events:
                 async for batch in events:
                     for event in batch:

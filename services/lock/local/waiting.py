@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from mufakat_server.common.runtime import Background
+from mufakat_server.raft.deadlines import step_timeout
 from mufakat_server.raft.driver import RESTORED_TOPIC
 from mufakat_server.raft.errors import NotDone, OutcomeUnknown, RaftError
 from mufakat_server.raft.node import CLOSED_TOPIC, RaftNode
@@ -204,9 +205,9 @@ class LockWaits:
         """Makes one attempt. `asked` is the client's original command; `wait.command` has the remaining wait time."""
         answer: dict[str, Any] = await call.replicate_at(self._node, wait.command, asked)
         if answer.get("replayed") and self._was_cancelled(wait.command, answer):
-            answer = await propose(self._node, wait.command)
+            answer = await propose(self._node, wait.command, deadline_ms=call.deadline_ms)
         if answer.get("waiting"):
-            return await self._decision(wait)
+            return await self._decision(wait, call.deadline_ms)
         # If the Raft node has stopped in the meantime, this request is being cancelled. Do not report a grant.
         wait.check_not_failed()
         answer.pop("waiter", None)
@@ -219,9 +220,10 @@ class LockWaits:
             return False
         return not self.machine.validate(command.key, answer["token"])["ok"]
 
-    async def _decision(self, wait: Wait) -> dict[str, Any]:
+    async def _decision(self, wait: Wait, deadline_ms: int) -> dict[str, Any]:
+        extension = self._node.deadlines.extension(deadline_ms, wait_ms=wait.command.wait_ms)
         try:
-            async with asyncio.timeout(wait.command.wait_ms / 1000 + WAIT_GRACE_S):
+            async with step_timeout(wait.command.wait_ms / 1000 + WAIT_GRACE_S, extension):
                 return await wait.outcome
         except TimeoutError:
             raise OutcomeUnknown("the wait was not decided in time; retry with the same idempotency key") from None

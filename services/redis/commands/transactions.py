@@ -99,7 +99,7 @@ async def watch(session: Session, arguments: Arguments) -> Any:
     names -= watched.versions.keys()
     if len(names) + len(watched.versions) > KEYS_MAX:
         raise RedisError(f"ERR at most {KEYS_MAX} keys can be watched")
-    await context.wait_started(GROUP)
+    await context.wait_started(GROUP, session.call.deadline_ms)
     for name, row in (await read_rows(session.call, names)).items():
         context.parts[Watches].add(watched, name, 0 if row is None else row.version)
     session.watch = watched

@@ -7,6 +7,7 @@ remain, and all replicas must be equal.
 
 import asyncio
 import random
+from types import SimpleNamespace
 from typing import Any
 
 from mufakat_server.common.runtime import Background
@@ -63,6 +64,7 @@ class Node:
         self.requests: set[asyncio.Task] = set()
         self.placed: dict[int, asyncio.Future] = {}
         self.last_at = 0.0
+        self.deadlines = SimpleNamespace(extension=lambda deadline_ms, wait_ms=0: None)
         self.waits = LockWaits(self, f"{self.id}:{self.boot}:", self.background)
 
     def subscribe(self, topic: str, callback: Any) -> None:

@@ -234,7 +234,7 @@ async def test_a_lagging_node_finds_a_loaded_script(redis, client, other):
     digest = await client("SCRIPT", "LOAD", "return 1")
     node.carry_out = carry_out
 
-    async def catch_up():
+    async def catch_up(deadline_ms):
         for entry in missed:
             node.carry_out(*entry)
 
