@@ -17,6 +17,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from itertools import count
+from math import inf
 from secrets import token_hex
 from typing import Any
 
@@ -25,9 +26,8 @@ from mufakat._nodes import Link, Nodes
 from mufakat.backoff import BETWEEN_CALLS
 from mufakat.errors import MufakatError, OutcomeUnknown, Overloaded, Unavailable, error_of
 
-#: Timeout of one attempt. A request may have a `wait`: the seconds that it may block in the cluster, for example for
-#: a lock. That time is added to the timeout. A healthy node responds within 1.8 s plus `wait`.
-ANSWER_SECONDS = 3.0
+#: An attempt's own timeout ends this long after the deadline of its call, because only a cancelled attempt is undone.
+OVERRUN_SECONDS = 0.05
 #: Delay before `ask_until_answered` repeats a call that has timed out.
 RETRY_PAUSE_SECONDS = 1.0
 #: Smallest `wait` of a retry. A `wait` of 0 means "do not block", which the cluster treats as a different request.
@@ -84,7 +84,7 @@ class Calls:
         wait: float = 0.0,
         key: str | None = None,
         undo: Undo | None = None,
-        each: float = ANSWER_SECONDS,
+        each: float = inf,
     ) -> dict[str, Any]:
         """Calls an operation and returns the response body, in which `ok` may be false.
 
@@ -93,7 +93,8 @@ class Calls:
             wait: seconds that the request may wait in the cluster.
             key: the idempotency key. By default, a new key is generated.
             undo: called with a response that arrives after the call was cancelled, for example to release a lock.
-            each: the timeout of one attempt, in addition to `wait`. After a timeout, the next node is tried.
+            each: the timeout of one attempt, in addition to `wait`. After a timeout, the next node is tried. By
+                default, the call stays with a slow node until that node fails or is silent.
 
         Raises:
             MufakatError: any error in `errors` except `LockTimeout` and `LockLost`.
@@ -109,7 +110,8 @@ class Calls:
             if link is not None and (undo is None or each < self.seconds):
                 # Fast path: make the first attempt here. Only `_retry` calls `undo` when the call's deadline passes.
                 # So a call with `undo` takes this path only if the timeout of one attempt ends before that deadline.
-                found = await self._try(group, link, operation, body, key, wait + min(each, self.seconds), undo)
+                seconds = wait + min(each, self.seconds)
+                found = await self._try(group, link, operation, body, key, seconds, undo, wait)
                 if not isinstance(found, FailedAttempt):
                     return found
                 tried = found
@@ -189,7 +191,8 @@ class Calls:
                         wait = max(until_s - self.seconds - loop.time(), WAIT_SECONDS_MIN)
                         body = {**body, "wait": wait}
                     is_in_flight = True
-                    found = await self._try(group, link, operation, body, key, wait + each, undo)
+                    seconds = min(wait + each, until_s - loop.time() + OVERRUN_SECONDS)
+                    found = await self._try(group, link, operation, body, key, seconds, undo, wait)
                     if not isinstance(found, FailedAttempt):
                         return found
                     tried, is_in_flight = found, False
@@ -214,10 +217,11 @@ class Calls:
         key: str | None,
         seconds: float,
         undo: Undo | None,
+        wait: float,
     ) -> dict[str, Any] | FailedAttempt:
         """Sends the request to one node. Returns the response body or a retryable failure. Other errors raise."""
         try:
-            answer = await link.ask(operation, body, key, seconds, undo)
+            answer = await link.ask(operation, body, key, seconds, undo, wait)
         except NodeLost as lost:
             return self.on_lost(group, link, lost)
         return answer.body if answer.status == 200 else self.classify(group, link, answer)

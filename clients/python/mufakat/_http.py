@@ -1,12 +1,15 @@
 """Connects to a node over plain HTTP, with one request per call. This is the fallback if a proxy blocks WebSockets.
 
 Consumers use long polling. Watchers read server-sent events (HTML standard, section 9.2).
+
+HTTP has no pings. While a response is late, the link requests `/health` to tell a slow node from a frozen one.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -22,6 +25,7 @@ from aiohttp import (
 
 from mufakat._encoding import encode
 from mufakat._link import (
+    ANSWER_SECONDS,
     Answer,
     Ended,
     Events,
@@ -33,12 +37,17 @@ from mufakat._link import (
     Unreachable,
     call_undo,
     deliveries_in,
+    timeout_ms,
     why,
 )
 
 CONNECT_SECONDS = 2.0
 #: Duration of one long poll of a consumer.
 WAIT_SECONDS = 20.0
+#: Timeout of a long poll on a slow node.
+POLL_SECONDS_MAX = 30.0
+#: A response that is this late triggers a health check. The check is repeated at this interval.
+PROBE_SECONDS = 1.0
 #: Read timeout of a watch. A node sends an event or a keep-alive comment at least twice in this time.
 SILENT_SECONDS = 20.0
 #: If a caller is cancelled, the client still waits this long for the response, to undo its effect (for example, to
@@ -67,7 +76,9 @@ class HttpLink:
         headers: Mapping[str, str],
         groups: frozenset[str],
         parse_float: ParseFloat | None,
+        node: str | None = None,
     ) -> None:
+        self._node = node
         self.address = address
         self.groups = groups
         self.site: Mapping[str, Sequence[str]] = {}
@@ -76,14 +87,25 @@ class HttpLink:
         self._headers = headers
         self._read = Reader(parse_float).body
         self._events: set[HttpEvents] = set()
+        #: The timeouts of the late requests. Each successful health check restarts them.
+        self._late: dict[asyncio.Timeout, None] = {}
+        self._probing: asyncio.Task[None] | None = None
 
     async def ask(
-        self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float, undo: Undo | None = None
+        self,
+        operation: str,
+        body: Mapping[str, Any],
+        key: str | None,
+        seconds: float,
+        undo: Undo | None = None,
+        wait: float = 0.0,
     ) -> Answer:
         """See `WebSocketLink.ask`."""
         if undo is None:
-            return await self._ask(operation, body, key, seconds)
-        asking = asyncio.create_task(self._ask(operation, body, key, seconds), name=f"mufakat calls {operation}")
+            return await self._ask(operation, body, key, seconds, wait)
+        asking = asyncio.create_task(
+            self._ask(operation, body, key, seconds, wait), name=f"mufakat calls {operation}"
+        )
         try:
             return await asyncio.shield(asking)
         except asyncio.CancelledError:
@@ -91,12 +113,15 @@ class HttpLink:
             asking.add_done_callback(partial(call_undo, undo))
             raise
 
-    async def _ask(self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float) -> Answer:
+    async def _ask(
+        self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float, wait: float
+    ) -> Answer:
         headers = {} if key is None else {"Idempotency-Key": key}
+        headers["Mufakat-Timeout-Ms"] = str(timeout_ms(seconds))
         # Encode outside the `try`, so that an invalid body raises its own error instead of `NodeLost`.
         request = self.request(operation, body, headers)
         try:
-            async with asyncio.timeout(seconds), request as response:
+            async with asyncio.timeout(seconds), self._while_alive(wait), request as response:
                 if response.status == 413 and response.content_type != "application/json":
                     detail = f"A proxy for {self.address} rejected the request as too large; send less data."
                     return Answer(413, {"ok": False, "reason": "too_large", "detail": detail})
@@ -109,6 +134,37 @@ class HttpLink:
             return Answer(503, {"ok": False, "reason": "", "detail": detail})
         except (OSError, ClientError, TimeoutError, ValueError) as error:
             raise NodeLost(f"{self.address}: {why(error)}") from error
+
+    @asynccontextmanager
+    async def _while_alive(self, wait: float) -> AsyncIterator[None]:
+        """Raises TimeoutError if, after `wait`, the node passes no health check for `ANSWER_SECONDS`."""
+        async with asyncio.timeout(wait + ANSWER_SECONDS) as timeout:
+            timer = asyncio.get_running_loop().call_later(wait + PROBE_SECONDS, self._on_late, timeout)
+            try:
+                yield
+            finally:
+                timer.cancel()
+                self._late.pop(timeout, None)
+                if self._probing is not None and not self._late:
+                    self._probing.cancel()
+                    self._probing = None
+
+    def _on_late(self, timeout: asyncio.Timeout) -> None:
+        self._late[timeout] = None
+        if self._probing is None:
+            self._probing = asyncio.create_task(self._probe(), name=f"mufakat probes {self.address}")
+
+    async def _probe(self) -> None:
+        while self.is_open:
+            with suppress(Unreachable):
+                node, _ = await _health(self._session, self.address, self._headers)
+                if node != self._node:
+                    # A load balancer is in between. The health of one node says nothing about a request at another.
+                    return
+                for timeout in self._late:
+                    if not timeout.expired():
+                        timeout.reschedule(asyncio.get_running_loop().time() + ANSWER_SECONDS)
+            await asyncio.sleep(PROBE_SECONDS)
 
     def request(self, operation: str, body: Mapping[str, Any], headers: Mapping[str, str]) -> Any:
         """Returns the HTTP request for an operation, as an async context manager."""
@@ -142,7 +198,7 @@ class HttpLink:
         while True:
             count = min(await events.wait_credit(), TAKEN_MAX)
             asked = {**body, "max": count, "wait": WAIT_SECONDS}
-            answer = await self.ask("queue.deq", asked, None, WAIT_SECONDS + CONNECT_SECONDS, events.undo)
+            answer = await self.ask("queue.deq", asked, None, POLL_SECONDS_MAX, events.undo, WAIT_SECONDS)
             if answer.status != 200:
                 raise Ended(answer)
             for message in deliveries_in(answer.body):
@@ -228,11 +284,19 @@ async def open_http(
     session: ClientSession, address: str, headers: Mapping[str, str], parse_float: ParseFloat | None = None
 ) -> HttpLink:
     """Returns a link to the node at `address`. Raises `Unreachable` if no Mufakat node responds there."""
+    node, groups = await _health(session, address, headers)
+    return HttpLink(session, address, headers, groups, parse_float, node)
+
+
+async def _health(
+    session: ClientSession, address: str, headers: Mapping[str, str]
+) -> tuple[str | None, frozenset[str]]:
+    """Returns the id and the groups of the node at `address`. Raises `Unreachable`."""
     try:
         async with asyncio.timeout(CONNECT_SECONDS), session.get(f"{address}/health", headers=headers) as response:
-            groups = frozenset(_json.decode(await response.read(), type=dict[str, Any])["groups"])
+            health = _json.decode(await response.read(), type=dict[str, Any])
+            return health.get("id"), frozenset(health["groups"])
     except (msgspec.MsgspecError, KeyError, TypeError) as error:
         raise Unreachable(f"{address} is not the client port of a node") from error
     except (OSError, ClientError, TimeoutError) as error:
         raise Unreachable(f"{address}: {why(error)}") from error
-    return HttpLink(session, address, headers, groups, parse_float)

@@ -18,6 +18,12 @@ from typing import Any, NamedTuple, cast
 import msgspec
 from aiohttp import ClientConnectorError
 
+#: A request may have a `wait`: the seconds that it may block in the cluster, for example for a lock. A node that does
+#: not know the client's timeout responds within 1.8 s plus `wait`. It counts as lost after this time plus `wait`.
+ANSWER_SECONDS = 3.0
+#: The largest timeout that a node accepts.
+TIMEOUT_MS_MAX = 10**15 - 1
+
 #: Callback that undoes a request after its caller was cancelled. It receives the response body, or None if the
 #: response will never arrive.
 Undo = Callable[[Mapping[str, Any] | None], None]
@@ -103,6 +109,11 @@ class Events:
     def _wake(self) -> None:
         if self._waiting is not None and not self._waiting.done():
             self._waiting.set_result(None)
+
+
+def timeout_ms(seconds: float) -> int:
+    """Converts a timeout to the value that is sent to the node."""
+    return round(min(max(0.0, 1000 * seconds), TIMEOUT_MS_MAX))
 
 
 def call_undo(undo: Undo | None, answer: asyncio.Future[Answer]) -> None:

@@ -29,6 +29,8 @@ from aiohttp import (
 
 from mufakat._encoding import encode
 from mufakat._link import (
+    ANSWER_SECONDS,
+    TIMEOUT_MS_MAX,
     Answer,
     Ended,
     Events,
@@ -41,6 +43,7 @@ from mufakat._link import (
     Undo,
     Unreachable,
     call_undo,
+    timeout_ms,
     why,
 )
 
@@ -86,6 +89,8 @@ class WebSocketLink:
         #: Ids of all nodes that this node knows.
         self.nodes: tuple[str, ...] = tuple(greeting.get("nodes", (self.node,)))
         self._frame_bytes_max = int(greeting["limits"]["frame_bytes"])
+        #: False for an older node, which would close the connection if a request had the option `timeout_ms`.
+        self._sends_timeouts = "timeout_ms" in greeting["limits"]
         self._loop = asyncio.get_running_loop()
         self._socket = socket
         self._read_frame = Reader(parse_float).frame
@@ -110,7 +115,13 @@ class WebSocketLink:
         return self._lost is None
 
     async def ask(
-        self, operation: str, body: Mapping[str, Any], key: str | None, seconds: float, undo: Undo | None = None
+        self,
+        operation: str,
+        body: Mapping[str, Any],
+        key: str | None,
+        seconds: float,
+        undo: Undo | None = None,
+        wait: float = 0.0,
     ) -> Answer:
         """Sends a request and returns its response, with any status.
 
@@ -119,7 +130,8 @@ class WebSocketLink:
 
         Args:
             key: the idempotency key.
-            seconds: the timeout.
+            seconds: the timeout, including `wait`. A slow node may use all of it, as long as it replies to pings.
+            wait: seconds that the request may block in the cluster.
 
         Raises:
             NodeLost: the connection was lost, or the request timed out.
@@ -127,9 +139,13 @@ class WebSocketLink:
         if self._lost is not None:
             raise NodeLost(str(self._lost))
         number = self._last_id = self._last_id + 1
+        options: dict[str, Any] = {} if key is None else {"idempotency_key": key}
+        if self._sends_timeouts:
+            options["timeout_ms"] = timeout_ms(seconds)
+        else:
+            seconds = min(seconds, wait + ANSWER_SECONDS)
         # Encode before registering the request, because a body that is not valid JSON raises here.
-        options = () if key is None else ({"idempotency_key": key},)
-        data = encode((number, operation, body, *options))
+        data = encode((number, operation, body, options))
         answer: asyncio.Future[Answer] = self._loop.create_future()
         # After a timeout, undo only a request without an idempotency key. With a key, the caller retries and is given
         # the result of this attempt, so the attempt must not be undone.
@@ -150,7 +166,8 @@ class WebSocketLink:
             raise NodeLost(str(self._lost))
         number = self._last_id = self._last_id + 1
         events = self._events[number] = WebSocketEvents(self, number, on_late)
-        self._send(number, encode((number, operation, body, {"credit": credit})))
+        options = {"credit": credit, "timeout_ms": TIMEOUT_MS_MAX} if self._sends_timeouts else {"credit": credit}
+        self._send(number, encode((number, operation, body, options)))
         return events
 
     def send_control(self, operation: str, of: int, **more: int) -> None:

@@ -21,7 +21,7 @@ from types import MappingProxyType, TracebackType
 from typing import Any, TypeVar
 
 from mufakat._arguments import seconds, text
-from mufakat._calls import ANSWER_SECONDS, now_s
+from mufakat._calls import now_s
 from mufakat._client_base import ClientBase, Holder, asker
 from mufakat._tasks import Body
 from mufakat.backoff import BETWEEN_CALLS
@@ -235,7 +235,7 @@ class Held(Holder):
 
     async def _renew_one(self, key: str) -> bool:
         body = {"key": key, "client_id": self.owner, "token": self.tokens[key], "ttl": self._ttl}
-        each = min(self._ttl * ASKED_SHARE, ANSWER_SECONDS)
+        each = self._ttl * ASKED_SHARE
         return bool((await self._client.calls.ask("lock.renew", body, changes=False, each=each))["ok"])
 
     def _on_lost(self) -> None:
