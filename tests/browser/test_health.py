@@ -51,6 +51,7 @@ def test_overload_is_shown_once_per_cause_until_the_host_recovers(page):
 
     edit_bodies(page, edit)
     page.goto("/")
+    page.get_by_text(ALL_WELL).wait_for()
 
     warning = page.locator(".summary.warned")
     expect(warning).to_contain_text(re.compile(r"queue2: this host is overloaded\..*15% of.*Also affected: queue1\."))

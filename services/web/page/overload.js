@@ -10,6 +10,6 @@ export function Overloads({ site }) {
     const { problem, evidence, advice } = slowest.status.overload;
     const also = others.length ? ` Also affected: ${others.map(({ id }) => id).sort().join(", ")}.` : "";
     return html`<p class="summary warned" key=${cause}>
-      <strong>${slowest.id}: ${problem}.</strong> ${evidence}${also}<br />${advice}</p>`;
+      ${slowest.id}: ${problem}. <span class="evidence">${evidence}${also}<br />${advice}</span></p>`;
   });
 }
