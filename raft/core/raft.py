@@ -154,15 +154,21 @@ class RaftCore(Server):
 
     def may_wait(self, reply: messages.AppendEntriesReply) -> bool:
         """Leader: returns True if `reply` is not urgent, so the driver may handle it later, with the next event.
-        This requires at least that the group uses no read leases, the whole log is committed, the sender of the
-        reply has the whole log, and no read or leadership transfer is pending."""
-        if self.config.lease_ms or not self.config.commit_notice_ms:
+        This requires at least that the whole log is committed, the sender of the reply has the whole log, and no
+        read or leadership transfer is pending."""
+        if not self.config.commit_notice_ms:
             return False
         if not reply.match_index == self.log.commit_index == self.log.last_index:
             return False
         progress = self.progress.get(reply.sender)
         if progress is None or self.reads.count or self.transfer.to:
             return False
+        if self.config.lease_ms:
+            # A response may wait for the applied index. The delay also shortens the next lease by one heartbeat,
+            # like a slow network. So most of the current lease must be left.
+            is_fresh = 4 * (self.now_ms - progress.acked_sent_ms) < self.config.lease_ms
+            if not is_fresh or progress.applied_index < reply.match_index:
+                return False
         # Allow the delay only if no client on that peer has waited for a commit recently or is waiting now.
         is_informed = progress.commit_sent >= progress.commit_wanted or progress.commit_sent == reply.match_index
         return is_informed and self.now_ms >= progress.notify_until_ms

@@ -134,8 +134,8 @@ def _snapshot_to_list(snapshot: SnapshotMeta) -> list[Any]:
 def _from_wire(message: Any) -> Any:
     if type(message) is _AppendEntries:
         values = list(astuple(message))
-        previous = values[_PREVIOUS_AT]
-        values[_ENTRIES_AT] = tuple([Entry(i, *row) for i, row in enumerate(values[_ENTRIES_AT], previous + 1)])
+        if rows := values[_ENTRIES_AT]:
+            values[_ENTRIES_AT] = tuple([Entry(i, *row) for i, row in enumerate(rows, values[_PREVIOUS_AT] + 1)])
         return AppendEntries(*values)
     if type(message) is _InstallSnapshot:
         index, term, time_ms, *configuration = astuple(message.snapshot)

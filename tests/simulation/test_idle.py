@@ -13,7 +13,7 @@ SECONDS = 10
 AWAKE_US = 2_000
 #: Limits per second. Heartbeats cause 20 wake-ups and 20 Raft turns.
 WAKE_UPS_MAX = {"lock": 27, "queue": 28, "cache": 27}
-TURNS_MAX = {"lock": 21, "queue": 21, "cache": 61}
+TURNS_MAX = 21
 
 
 @pytest.mark.parametrize("group", WAKE_UPS_MAX)
@@ -45,4 +45,13 @@ def test_an_idle_node_sends_no_http_request_and_wakes_mostly_for_heartbeats(grou
         assert (requests, world.failures) == ({}, [])
         for name in world.nodes:
             assert 19 <= wake_ups[name] / SECONDS <= WAKE_UPS_MAX[group]
-            assert 19 <= turns[name] / SECONDS <= TURNS_MAX[group]
+            assert 19 <= turns[name] / SECONDS <= TURNS_MAX
+
+
+@pytest.mark.parametrize("lease_ms", [150, 210, 600])
+def test_idle_nodes_keep_their_read_leases_although_replies_wait(lease_ms):
+    with mufakat_world(seed=5, groups=("cache",), settings={"MUFAKAT_CACHE_LEASE_MS": str(lease_ms)}) as world:
+        world.sleep(5)
+        for _ in range(200):
+            world.sleep(0.003)
+            assert all(node.context.nodes["cache"].may_serve_locally() for node in world.nodes.values())
