@@ -12,7 +12,7 @@ SECONDS = 10
 #: Callbacks that follow each other within this time count as one wake-up, such as a heartbeat and its replies.
 AWAKE_US = 2_000
 #: Limits per second. Heartbeats cause 20 wake-ups and 20 Raft turns.
-WAKE_UPS_MAX = {"lock": 27, "queue": 28, "cache": 27}
+WAKE_UPS_MAX = {"lock": 23, "queue": 24, "cache": 27}
 TURNS_MAX = 21
 
 
