@@ -102,6 +102,8 @@ class Process:
         self._is_scheduled = False
         #: The process is busy and starts no round before this true time.
         self.busy_until_us = 0
+        #: Range of the duration of one round. A slow computer has longer rounds.
+        self.round_us = ROUND_US
         #: Calls that became due while the process was frozen.
         self._held: list[Callable[[], object]] = []
         #: The unfinished tasks, in creation order.
@@ -194,7 +196,7 @@ class Process:
             if self.state is not State.RUNS:
                 break
         loop.after_round(self)
-        self.busy_until_us = max(self.busy_until_us, loop.now_us + int(loop.random.uniform(*ROUND_US)))
+        self.busy_until_us = max(self.busy_until_us, loop.now_us + int(loop.random.uniform(*self.round_us)))
         self._is_scheduled = False
         self._schedule()
 

@@ -23,7 +23,7 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.environment import Environment
 from mufakat_server.services.simulation.clock import ComputerClock
 from mufakat_server.services.simulation.disk import Disk
-from mufakat_server.services.simulation.loop import Process, State, WorldLoop
+from mufakat_server.services.simulation.loop import ROUND_US, Process, State, WorldLoop
 from mufakat_server.services.simulation.network import DESCRIPTORS_MAX, Network
 from mufakat_server.services.simulation.threads import SimulatedThreads
 
@@ -205,6 +205,8 @@ class Node:
         self.resume()
         self.clock_runs_at(1000)
         self.thaw()
+        if self.process is not None:
+            self.process.round_us = ROUND_US
         self.start()
 
     def clock_runs_at(self, rate_permille: int) -> None:

@@ -1,16 +1,19 @@
 """Coverage counters for faults, client behaviours and rare situations. A long campaign fails if one stays at zero."""
 
+from tests.simulation.busy_host import COUNTERS
 from tests.simulation.plan import BEHAVIOURS, FAULT_WEIGHTS, SPEED_FAULTS
 from tests.simulation.transaction_clients import READS
 
 FAULTS: tuple[str, ...] = (
     *(f"fault: {kind}" for kind in (*FAULT_WEIGHTS, *SPEED_FAULTS)),
+    *COUNTERS,
     "fault: a connection broke in silence",
     "fault: a piece arrived in two",
     "fault: a quiet connection broke in silence",
     "fault: bytes lost and sent again",
     "fault: disk full",
     "fault: disk hangs",
+    "fault: host sleeps",
     "fault: slow disk",
     "fault: sync failed",
     "fault: unsynced name kept",

@@ -152,6 +152,23 @@ class Faults:
         node.process.busy_until_us = self._world.loop.now_us + round(seconds * 1_000_000)
         return _nothing
 
+    # Implementation of `busy_host.Host`
+
+    def pause(self, name: str, length_us: int, *, only_leader: bool) -> None:
+        node = self._world.nodes[name]
+        if not node.is_frozen and (not only_leader or node in map(self._world.leader, self._plan.groups)):
+            self._tell(f"{name} pauses for {length_us // 1000} ms")
+            node.freeze()
+            self._world.loop.after(length_us, lambda: self._stopped or node.thaw())
+
+    def slow_down(self, round_trip_us: int) -> None:
+        for node in self._world.nodes.values():
+            node.disk.delay_s = (round_trip_us / 20e6, round_trip_us / 10e6)
+            for link in self._ways_to(node):
+                link.delay_us = (round_trip_us // 3, round_trip_us * 2 // 5)
+            if node.process is not None:
+                node.process.round_us = (round_trip_us // 100, round_trip_us // 25)
+
     # The network
 
     def _cut(self, pairs: list[tuple[Host, Host]], text: str) -> Undo:
@@ -270,8 +287,13 @@ class Faults:
         self._after(0.005, lambda: node.clock_runs_at(1000))
         return _nothing
 
-    def _clock_jumps(self) -> Undo:
-        node, seconds = self._any(), self._random.choice((1.5, 5.0, 60.0))
+    def _clock_jumps(self) -> Undo | None:
+        node, seconds = self._random.choice((self._any, self._leader))(), self._random.choice((1.5, 5.0, 60.0))
+        if "cache" in self._plan.groups:
+            # Values age in a short pause, and in an outage that a majority confirms. A jump must look like neither.
+            if self._plan.node_count < 3 or self._world.cover["fault: clock_jumps"]:
+                return None
+            seconds = 60.0
         self._tell(f"the clocks of {node.name} jump by {seconds} s")
         node.clock_jumps(seconds)
         return _nothing

@@ -4,7 +4,7 @@
     parts        an owner that waits for several locks holds none of them
     dead nodes   the leader removes the waiters of a node that has died
     responses    a request gets its response once its node has applied the decision
-    time         under one leader, cluster time advances at least as fast as the leader's clock
+    time         under one leader, cluster time advances at least as fast as the leader's clock, except in pauses
 """
 
 from __future__ import annotations
@@ -138,13 +138,13 @@ class LockInvariants:
             del self._gone[boot]
 
     def _check_time(self, leader: Node, replica: RaftNode, *, is_same: bool) -> None:
-        assert leader.process is not None
-        now_ms = leader.process.now_ms()
+        now_ms = replica.core.now_ms
         time_ms = replica.core.cluster_time_ms(now_ms)
-        if not is_same:
+        passed_ms = self.run.groups["lock"].nodes[leader.name].awake_ms(self._time_from[0])
+        # A long pause stops cluster time from the last turn on, which is before the measured start of the pause.
+        if not is_same or now_ms - self._time_from[0] - passed_ms > self.run.plan.timeout_ms:
             self._time_from = (now_ms, time_ms)
             return
-        passed_ms = now_ms - self._time_from[0]
         if passed_ms < TIME_LOOK_MS:
             return
         if time_ms - self._time_from[1] < passed_ms:

@@ -1,5 +1,4 @@
-"""A targeted lock scenario that runs after all faults are healed. Random faults rarely kill a node during a wait
-that is long enough to show whether the waiter is removed."""
+"""Targeted lock scenarios that run after all faults are healed, because random faults rarely produce them."""
 
 from __future__ import annotations
 
@@ -17,6 +16,8 @@ if TYPE_CHECKING:
 WAIT_S = 30.0
 #: Time for a request to enter the wait list, and for a killed node to start again.
 ENTER_S, RESTART_S = 0.3, 1.0
+#: A lock with this TTL must outlast a much longer sleep of the host.
+TTL_S, SLEEP_S = 3.0, 30.0
 
 
 async def node_dies_while_its_client_waits(run: Run, probe: Client) -> bool:
@@ -43,4 +44,19 @@ async def node_dies_while_its_client_waits(run: Run, probe: Client) -> bool:
     await asyncio.sleep(RESTART_S + CLEARED_US / 1_000_000 + ENTER_S)
     if not node.runs:
         node.start()
+    return True
+
+
+async def host_sleeps_while_a_lock_is_held(run: Run, probe: Client) -> bool:
+    """Suspends all nodes for longer than the TTL of a lock. Afterwards, the owner must be able to renew the lock."""
+    probe.node, body = "", {"key": probe.new_key(), "client_id": probe.name, "ttl": TTL_S}
+    granted = await probe.settle("/lock/acquire", body, key=probe.new_key())
+    for node in run.world.nodes.values():
+        node.suspend()
+    await asyncio.sleep(SLEEP_S)
+    for node in run.world.nodes.values():
+        node.resume()
+    renewed = await probe.settle("/lock/renew", {**body, "token": granted["token"]}, key=probe.new_key())
+    if not renewed["ok"]:
+        run.fail(f"a lock expired while the host slept: {renewed}")
     return True

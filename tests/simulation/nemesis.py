@@ -7,6 +7,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from mufakat_server.services.simulation.node import Node
+from tests.simulation.busy_host import BusyHost
 from tests.simulation.faults import SLOW_DISK_S, Faults, Undo
 from tests.simulation.plan import Plan
 
@@ -45,16 +46,44 @@ class Nemesis(Faults):
         self.silent = ""
         #: For each node, the time until which faults may delay its shutdown.
         self._delayed_us: defaultdict[str, int] = defaultdict(int)
+        self._busy_host: BusyHost | None = None
 
     def begin(self) -> None:
+        plan, world = self._plan, self._world
+        if plan.load:
+            world.count(f"busy host: {plan.load.kind}")
+            self._busy_host = BusyHost(plan.load, plan.seed, plan.timeout_ms, world.loop, self)
+            self._busy_host.begin(tuple(world.nodes))
+            self._delay_all(plan.duration_s + plan.sleep_s)
+        if plan.sleep_s:
+            self._after(plan.duration_s * Random(f"sleep {plan.seed}").uniform(0.2, 0.7), self._host_sleeps)
         if self._plan.late_us:
             self._delay_a_follower()
         if self._plan.faults:
             self._after(self._plan.fault_gap_s * self._random.random(), self._next)
 
+    def _host_sleeps(self) -> None:
+        """Suspends all nodes at once, as when a laptop sleeps. The clients keep running."""
+        self._world.count("fault: host sleeps")
+        self._tell(f"the host sleeps for {self._plan.sleep_s} s")
+        for node in self._world.nodes.values():
+            node.suspend()
+            self._after(self._plan.sleep_s, node.resume)
+        self._delay_all(self._plan.sleep_s)
+
+    def _delay_all(self, seconds: float) -> None:
+        """Records that all nodes may respond and stop late in the next `seconds`."""
+        now_us = self._world.loop.now_us
+        until_us = now_us + round(seconds * 1_000_000)
+        for name in self._world.nodes:
+            self._met[name].append([now_us, until_us])
+            self._delayed_us[name] = max(self._delayed_us[name], until_us + AFTER_US)
+
     def stop(self) -> None:
         """Stops injecting faults. `World.heal` ends the active ones."""
         self._stopped = True
+        if self._busy_host:
+            self._busy_host.stopped = True
         for spans in self._met.values():
             for span in spans:
                 span[1] = span[1] or self._world.loop.now_us
@@ -166,7 +195,8 @@ class Nemesis(Faults):
         now_us = self._world.loop.now_us
         for node in self._chosen:
             if kind in EXCUSE_SLOW_STOP:
-                self._delayed_us[node.name] = now_us + round(2 * self._plan.fault_length_s * 1_000_000) + AFTER_US
+                until_us = now_us + round(2 * self._plan.fault_length_s * 1_000_000) + AFTER_US
+                self._delayed_us[node.name] = max(self._delayed_us[node.name], until_us)
         if kind not in EXCUSE_LATE_RESPONSE:
             return []
         nodes = self._chosen or tuple(self._world.nodes.values())

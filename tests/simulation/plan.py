@@ -4,9 +4,11 @@ and client behaviours, at random intensity."""
 from random import Random
 from types import SimpleNamespace
 
+from mufakat_server.common.config import Settings
 from mufakat_server.raft.driver import TURN_WORK_MAX
 from mufakat_server.raft.flow_control import CONTENDED_QUOTA, QUOTA
 from mufakat_server.services.redis.staging import SLICE_STEPS
+from tests.simulation.busy_host import draw_load
 
 #: The kinds of faults, each with its weight if it is enabled.
 FAULT_WEIGHTS = {
@@ -44,8 +46,16 @@ FAULT_WEIGHTS = {
 #: Bandwidth faults, with the share of seeds that enable them, in permille. They use a separate random number
 #: generator, so they do not change the rest of a plan.
 SPEED_FAULTS = {"thin_lines": 150, "worn_disk": 150}
+#: Share of the seeds in which all nodes are suspended together, and the choices for the length of that sleep.
+SLEEP_SHARE, SLEEPS_S = 0.2, (1.0, 3.0, 6.0)
+#: Share of the seeds with frequent clock jumps.
+JUMPS_SHARE = 0.15
 #: With these settings, a follower needs a snapshot even after a short absence.
 SMALL_SNAPSHOTS = {"MUFAKAT_SNAPSHOT_ENTRIES": "10", "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0"}
+DEFAULT_TIMEOUTS = {
+    f"MUFAKAT_{name.upper()}": str(getattr(Settings(), name))
+    for name in ("heartbeat_ms", "election_timeout_min_ms", "election_timeout_max_ms")
+}
 #: Client behaviours, each with its probability per request in permille if it is enabled.
 BEHAVIOURS = {
     "vanishes": 120,
@@ -81,10 +91,10 @@ SERVICES = ("lock", "queue", "cache")
 TRANSACTIONS = "transactions"
 GROUPS: tuple[tuple[str, ...], ...] = (("lock",), ("queue",), ("cache",), SERVICES)
 #: Faults that are disabled in runs with the cache. Read leases assume a bounded difference between clock rates at
-#: all times (docs/coherence.md). If the leader's clock jumps, or the holder's clock stops, the holder keeps serving
-#: after the leader considers the lease expired. Freezing or suspending a node is safe: the node serves nothing in
-#: that time, and CLOCK_BOOTTIME keeps running.
-OUTSIDE_OF_LEASES = ("clock_stops", "clock_jumps")
+#: all times (docs/coherence.md). If the holder's clock stops, the holder keeps serving after the leader considers
+#: the lease expired. Freezing or suspending a node is safe: the node serves nothing in that time, and CLOCK_BOOTTIME
+#: keeps running.
+OUTSIDE_OF_LEASES = ("clock_stops",)
 #: Clients rely only on this fraction of a TTL or delay: cluster time may run fast, and a leader may stall.
 CERTAIN = 0.97
 
@@ -149,10 +159,16 @@ class Plan(SimpleNamespace):
         self._draw_extras(seed)
         if group == TRANSACTIONS:
             self._keep_only_transactions()
+        self._draw_host(seed)
 
     @property
     def all_clients(self) -> int:
         return self.client_count + self.collection_clients + self.transaction_clients
+
+    @property
+    def timeout_ms(self) -> int:
+        """The minimum election timeout on a quiet host."""
+        return int(self.settings["MUFAKAT_ELECTION_TIMEOUT_MIN_MS"])
 
     def _keep_only_transactions(self) -> None:
         """Makes the run short, and makes late nodes frequent."""
@@ -162,6 +178,25 @@ class Plan(SimpleNamespace):
         self.think_s, self.fault_gap_s = min(self.think_s, 0.1), min(self.fault_gap_s, 0.8)
         self.late_us = Random(f"plan {self.seed}, late").choice((0, 20_000, 40_000, 80_000))
         self.manners.pop("sends_much", None)
+
+    def _draw_host(self, seed: int) -> None:
+        """Draws the load, the sleep and the clock jumps of the host, and whether the timeouts adapt."""
+        random, settings = Random(f"plan {seed}, host"), self.settings
+        adapts = random.random() < 0.5
+        self.load = load = draw_load(seed)
+        #: All nodes are suspended once for this long. 0 means never.
+        self.sleep_s = random.choice(SLEEPS_S) if random.random() < SLEEP_SHARE else 0.0
+        if random.random() < JUMPS_SHARE:
+            self.faults["clock_jumps"] = 20
+        if load and load.is_alone:
+            settings |= DEFAULT_TIMEOUTS
+            adapts |= load.grows
+            self.faults, self.late_us = {}, 0
+            self.duration_s = load.timeouts * self.timeout_ms / 1000
+            self.think_s = max(self.think_s, 0.1)
+            # A load that grew during a sleep would be a sudden change for the nodes.
+            self.sleep_s = 0.0 if load.grows else random.choice((0.0, *SLEEPS_S))
+        settings["MUFAKAT_ELECTION_TIMEOUT_LIMIT_MS"] = "5000" if adapts else "0"
 
     def _draw_extras(self, seed: int) -> None:
         """Draws further choices from separate generators, so that adding one does not change the choices above."""

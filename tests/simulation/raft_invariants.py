@@ -46,7 +46,7 @@ class _Replica(Replica):
         return self.core is not None and self._process.state is State.RUNS
 
 
-class _Group(Group):
+class CheckedGroup(Group):
     def __init__(self, run: Run, name: str) -> None:
         super().__init__(Configuration(tuple(run.world.nodes)))
         self._run, self._name = run, name
@@ -66,10 +66,10 @@ class _Group(Group):
 @contextmanager
 def replicas_checked(run: Run) -> Iterator[None]:
     """Within this context, the run fails if a replica violates an invariant."""
-    groups, start = {name: _Group(run, name) for name in run.plan.groups}, RaftNode.start
+    start = RaftNode.start
 
     def observed_start(node: RaftNode) -> None:
-        groups[node.group].observe(node)
+        run.groups[node.group].observe(node)
         start(node)
 
     with patch.object(RaftNode, "start", observed_start):

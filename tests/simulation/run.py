@@ -34,7 +34,7 @@ from tests.simulation.client import Client
 from tests.simulation.collection_clients import CollectionClient, CollectionProbe, CollectionRecord, check_collections
 from tests.simulation.lock_clients import LockClient, LockProbe, LockRecord, check_locks, locks_are_free
 from tests.simulation.lock_invariants import LockInvariants
-from tests.simulation.lock_scenarios import node_dies_while_its_client_waits
+from tests.simulation.lock_scenarios import host_sleeps_while_a_lock_is_held, node_dies_while_its_client_waits
 from tests.simulation.moves import MoveClient
 from tests.simulation.nemesis import RESTART_S, STOP_US_MAX, Nemesis
 from tests.simulation.node_invariants import NodeInvariants
@@ -43,7 +43,7 @@ from tests.simulation.plan import TRANSACTIONS, Plan
 from tests.simulation.queue_clients import QueueClient, check_queues, queues_are_empty
 from tests.simulation.queue_history import Record as QueueRecord
 from tests.simulation.queue_scenarios import trials_of
-from tests.simulation.raft_invariants import replicas_checked
+from tests.simulation.raft_invariants import CheckedGroup, replicas_checked
 from tests.simulation.redis_clients import RedisCacheClient
 from tests.simulation.reduced_limits import planned_bounds
 from tests.simulation.resend_limit import entries_counted
@@ -108,6 +108,7 @@ class Run:
         self.detail: str = ""
         self.world.on_exit = self._on_exit
         self.world.on_log = self._on_log
+        self.groups = {name: CheckedGroup(self, name) for name in plan.groups}
         self.turns = NodeInvariants(self)
         self.lines = LockInvariants(self)
         self.world.loop.after_round = self.turns.after_round
@@ -189,11 +190,7 @@ class Run:
             self.schedules.start()
             self.moves.start()
         self.set_links()
-        self.nemesis.begin()
-        self._sleep(plan.duration_s)
-        self.phase = "healed"
-        self.nemesis.stop()
-        self._heal()
+        self._inject_faults()
         if plan.silence_s:
             self.nemesis.cut_for_good()
             self._sleep(plan.silence_s)
@@ -225,6 +222,18 @@ class Run:
         check_collections(self)
         check_transactions(self)
 
+    def _inject_faults(self) -> None:
+        plan = self.plan
+        for group in self.groups.values():
+            group.must_keep_leader = plan.load is not None and plan.load.is_alone
+        self.nemesis.begin()
+        self._sleep(plan.duration_s + plan.sleep_s)
+        self.phase = "healed"
+        self.nemesis.stop()
+        self._heal()
+        for group in self.groups.values():
+            group.must_keep_leader = False
+
     def set_links(self) -> None:
         """Applies the plan's network settings to the links between all existing hosts."""
         for link in self.world.network.links():
@@ -249,6 +258,7 @@ class Run:
             locks = LockProbe(self)
             self._until_told(locks, locks.all_take_locks, "every node takes locks", LOCKS_CLEAR_S)
         if self.plan.groups == ("lock",):
+            self._until_told(locks, partial(host_sleeps_while_a_lock_is_held, self, locks), "the host sleeps")
             self._until_told(locks, partial(node_dies_while_its_client_waits, self, locks), "a node dies")
             self._until(self.world.all_serve, SERVE_S, "all nodes serve again")
         if "queue" in self.plan.groups:

@@ -4,13 +4,17 @@ import os
 import re
 import subprocess
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from tests.simulation.__main__ import parse_arguments
-from tests.simulation.planted import load_bugs, planted
-from tests.simulation.selftest import FIRST_SEED, hunt
+from tests.simulation.busy_host import Load
+from tests.simulation.core.plan import Plan as CorePlan
+from tests.simulation.plan import Plan
+from tests.simulation.planted import CORE, load_bugs, planted
+from tests.simulation.selftest import FIRST_SEED, failure_of, hunt
 from tests.simulation.shrink import kind_of, shrink
 
 long, nightly = pytest.mark.long, pytest.mark.nightly
@@ -49,6 +53,19 @@ def test_seeds_pass_all_checks(arguments):
     assert " 0 failed" in simulate(arguments)
 
 
+@pytest.mark.parametrize("kind", ["pauses of the leader", "slow nodes"])
+@pytest.mark.parametrize("group", [CORE, pytest.param("lock", marks=long)])
+def test_a_growing_load_causes_an_election_only_if_timeouts_do_not_adapt(group, kind):
+    """The seed is selected by its plan, so a change of the product's timers does not invalidate it."""
+    plans = map(CorePlan if group == CORE else Plan, range(1, 1_000))
+    load = Load(kind, grows=True, is_alone=True)
+    seed = next(plan.seed for plan in plans if plan.node_count == 3 and plan.load == load)
+    bug = replace(load_bugs()["timeouts_do_not_adapt"], group=group)
+
+    assert failure_of(bug, seed, is_planted=False) == ""
+    assert failure_of(bug, seed, is_planted=True).startswith("NoElectionOnBusyHost")
+
+
 @nightly
 def test_whole_node_seed_is_deterministic():
     """Seed 30 has Lua scripts and idle HTTP connections, which both depended on real clocks."""
@@ -77,7 +94,7 @@ def test_options_that_would_be_ignored_are_rejected(arguments, capsys):
 
 
 def test_every_planted_bug_matches_the_source():
-    assert len(load_bugs()) >= 197
+    assert len(load_bugs()) >= 212
     for bug in load_bugs().values():
         with planted(bug):
             pass

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from tests.simulation.busy_host import BusyHost
 from tests.simulation.core import reconfiguration
 from tests.simulation.core.clients import BURST_MAX
 from tests.simulation.core.node import BOUNDARIES, SimNode
@@ -22,12 +23,22 @@ class Nemesis:
         self._kinds = sorted(world.plan.faults)
         self._weights = [world.plan.faults[kind] for kind in self._kinds]
         self.replacements = reconfiguration.Reconfiguration(world)
+        self._busy_host: BusyHost | None = None
+
+    def begin(self) -> None:
+        world, plan = self.world, self.world.plan
+        if plan.load:
+            world.count(f"busy host: {plan.load.kind}")
+            self._busy_host = BusyHost(plan.load, plan.seed, plan.election_timeout_min_ms, world, self)
+            self._busy_host.begin(tuple(world.nodes))
         if self._kinds:
             self._schedule()
 
     def stop(self) -> None:
         """Stops injecting faults, heals links and disks, and disarms pending crashes."""
         self.stopped = True
+        if self._busy_host:
+            self._busy_host.stopped = True
         world = self.world
         world.network.heal()
         world.slow_disks.clear()
@@ -120,6 +131,35 @@ class Nemesis:
 
     def _pause_leader(self) -> None:
         self._pause_node(self.world.any_leader())
+
+    def _host_sleeps(self) -> None:
+        """Pauses all nodes at once, as when a laptop sleeps."""
+        world = self.world
+        world.count("fault: host sleeps")
+        length_us = world.plan.election_timeout_max_ms * world.random.choice((1_200, 3_000, 8_000))
+        for node in world.nodes.values():
+            node.pause_for(length_us)
+
+    def _clock_jumps(self) -> None:
+        """Moves a clock forward by more than an election timeout. A shorter jump would be unbounded drift."""
+        node, world = self._often_leader(0.7), self.world
+        if node is not None and node.runs:
+            world.count("fault: clock jumps")
+            node.pause()
+            node.clock.jump(world.now_us, world.plan.election_timeout_max_ms * world.random.choice((1_000, 50_000)))
+            node.resume()
+
+    # Implementation of `busy_host.Host`
+
+    def pause(self, name: str, length_us: int, *, only_leader: bool) -> None:
+        node = self.world.nodes[name]
+        if node.leads or not only_leader:
+            node.pause_for(length_us)
+
+    def slow_down(self, round_trip_us: int) -> None:
+        world = self.world
+        world.network.delay_min_us, world.network.delay_max_us = round_trip_us * 2 // 5, round_trip_us // 2
+        world.slow_disks.update(dict.fromkeys(world.nodes, round_trip_us // 4))
 
     # The network
 

@@ -7,9 +7,11 @@ power fails.
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 from random import Random
 from typing import TYPE_CHECKING, Any
 
+from mufakat_server.raft.alarm import LATE_MS, WAKE_MS
 from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.types import Configuration, Index
@@ -104,16 +106,28 @@ class SimNode(Replica):
             raise PowerFailure
 
     def pause(self) -> None:
-        self.frozen = True
-        self._frozen_since_ms = self.now_ms()
+        """Freezes the node until `resume`."""
+        if not self.frozen:
+            self.frozen, self._frozen_since_ms = True, self.now_ms()
+        self._frozen_until_us = inf
+
+    def pause_for(self, length_us: int) -> None:
+        """Freezes the node, or extends its pause."""
+        until_us = self.group.now_us + length_us
+        if self.runs or (self.frozen and self._frozen_until_us < until_us):
+            self.pause()
+            self._frozen_until_us = until_us
+            self.group.at(until_us, lambda: self._frozen_until_us == until_us and self.resume())
 
     def resume(self) -> None:
-        """Resumes a frozen node. After a long pause, the core learns of the stall before it receives any message."""
+        """Resumes a frozen node. Like `RaftNode`, it measures the pause from the time at which it was due to wake."""
         if not self.frozen:
             return
         self.frozen = False
-        if self.now_ms() - self._frozen_since_ms > self.group.plan.election_timeout_min_ms / 2:
-            self.core.step_down(self.now_ms())
+        wake_ms = min(WAKE_MS, self.group.plan.election_timeout_min_ms // 4)
+        due_ms = max(self._frozen_since_ms, min(self.core.next_deadline_ms(), self._frozen_since_ms + wake_ms))
+        if (pause_ms := self.now_ms() - due_ms) > LATE_MS:
+            self.core.paused(pause_ms, self.now_ms())
         held, self._held = self._held, []
         for call, arguments in held:
             self.later(0, call, *arguments)
@@ -126,6 +140,7 @@ class SimNode(Replica):
             heartbeat_ms=plan.heartbeat_ms,
             election_timeout_min_ms=plan.election_timeout_min_ms,
             election_timeout_max_ms=plan.election_timeout_max_ms,
+            election_timeout_limit_ms=plan.election_timeout_limit_ms,
             fast_election_delay_max_ms=max(1, plan.heartbeat_ms),
             pre_vote=self._has_pre_vote(),
             check_quorum=plan.check_quorum,

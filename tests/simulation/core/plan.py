@@ -7,6 +7,8 @@ at once would hide the bugs that need a specific combination.
 from random import Random
 from types import SimpleNamespace
 
+from tests.simulation.busy_host import COUNTERS, draw_load
+
 #: The kinds of faults, each with its relative weight if it is enabled.
 FAULT_WEIGHTS = {
     "crash": 5,
@@ -38,11 +40,18 @@ SPEED_FAULT_WEIGHTS = {
     "worn_disk": 4,
     "old_stream": 6,
 }
+#: Faults that a node sees as a long pause. They are also drawn separately.
+TIME_FAULT_WEIGHTS = {
+    "host_sleeps": 3,
+    "clock_jumps": 6,
+}
 
 #: Coverage counters that must not stay at zero in a campaign.
 FAULTS: tuple[str, ...] = (
+    *COUNTERS,
     "fault: all nodes crashed at once",
     "fault: bit flip in what is read back",
+    "fault: clock jumps",
     "fault: cluster cut in two",
     "fault: configuration changed by a leader that nobody hears",
     "fault: connection loss was told falsely",
@@ -55,6 +64,7 @@ FAULTS: tuple[str, ...] = (
     "fault: disk hangs",
     "fault: follower left behind",
     "fault: fsync failed",
+    "fault: host sleeps",
     "fault: message cut off",
     "fault: message delayed",
     "fault: message doubled",
@@ -143,3 +153,26 @@ class Plan(SimpleNamespace):
         #: Throughput of a slow link or disk.
         self.slow_bytes_per_ms = max(1, speeds.choice((300, 1_000, 10_000)) // heartbeat_ms)
         self.limits["catch_up_bytes_max"] = speeds.choice((128 << 20, 128 << 20, 2_000, 8_000))
+
+        times = Random(f"times {seed}")
+        if self.faults:
+            self.faults |= {kind: weight for kind, weight in TIME_FAULT_WEIGHTS.items() if times.random() < 0.25}
+        #: Upper bound of adaptive timeouts. 0 means fixed timeouts.
+        self.election_timeout_limit_ms = self.election_timeout_max_ms * times.choice((0, 0, 2, 6))
+        self.load = draw_load(seed)
+        if self.load and self.load.is_alone:
+            self._keep_only_the_load(times)
+
+    def _keep_only_the_load(self, random: Random) -> None:
+        """Selects the product's default timeouts, a reliable network and fast disks."""
+        self.heartbeat_ms, self.election_timeout_min_ms, self.election_timeout_max_ms = 50, 600, 800
+        self.election_timeout_limit_ms = 5_000 if self.load.grows else random.choice((0, 5_000))
+        self.pre_vote = self.check_quorum = True
+        self.pre_vote_mixed = self.reorder = False
+        self.loss_permille = self.duplicate_permille = self.slow_permille = self.disk_min_us = 0
+        self.delay_max_us, self.disk_max_us = min(self.delay_max_us, 3_000), min(self.disk_max_us, 10_000)
+        self.lease_ms = self.lease_ms and 600
+        self.think_us = 100_000 * self.client_count
+        # A load that grew during a sleep would be a sudden change for the nodes.
+        self.faults = {} if self.load.grows else random.choice(({}, {"host_sleeps": 1}))
+        self.fault_gap_us = 2_000_000

@@ -1,6 +1,6 @@
 """Runs one seed of the Raft core simulation. A run has these phases:
 
-    chaos      the nemesis injects faults for `EVENTS` events
+    chaos      the nemesis injects faults for `EVENTS` events, or the host is only busy and the leader must stay
     majority   a random majority is healed and the rest is frozen; it must elect a leader, commit and serve in time
     all        all nodes are healed and must converge to the same state
     after      no acknowledged write may be missing
@@ -41,11 +41,25 @@ class Run:
     def run(self) -> None:
         """Raises `Violation` if an invariant fails. The core's own assertions may also fail."""
         self.phase = "chaos"
-        while self.world.events < EVENTS:
-            self.world.run_event()
+        if self.plan.load and self.plan.load.is_alone:
+            self._run_on_busy_host()
+        else:
+            self.nemesis.begin()
+            while self.world.events < EVENTS:
+                self.world.run_event()
         self._heal_majority()
         self._heal_all()
         self._check_after()
+
+    def _run_on_busy_host(self) -> None:
+        world, timeout_us = self.world, self.plan.election_timeout_min_ms * 1000
+        nodes = world.nodes.values()
+        if not world.run_until(lambda: all(node.applied_index for node in nodes), SERVE_TIMEOUTS_MAX * timeout_us):
+            world.fail("liveness: no first leader")
+        world.must_keep_leader = True
+        self.nemesis.begin()
+        world.run_until(lambda: False, self.plan.load.timeouts * timeout_us)
+        world.must_keep_leader = False
 
     # Phase "majority"
 
@@ -81,7 +95,7 @@ class Run:
         return (SERVE_TIMEOUTS_MAX * plan.election_timeout_max_ms + waiting * plan.heartbeat_ms) * 1000
 
     def _freeze(self, node: SimNode) -> None:
-        if node.runs:
+        if node.up:
             node.pause()
         self.world.network.cuts.update(self.world.links_of(node.id))
 

@@ -1,5 +1,6 @@
 """Invariants of terms, votes and leaders."""
 
+from mufakat_server.raft.core.config import CoreConfig
 from mufakat_server.raft.core.messages import Message, RequestVote, RequestVoteReply
 from mufakat_server.raft.core.quorum import quorum_size
 from mufakat_server.raft.core.ready import Persist
@@ -190,6 +191,28 @@ class TermDurableBeforeMessage(Observer):
             self.fail(f"{node.id} granted a vote that is not on its disk")
 
 
+class NoElectionOnBusyHost(Observer):
+    """Pauses and slow nodes alone neither start an election nor make a leader step down. A pre-vote may fail."""
+
+    section = "design: timeouts"
+
+    def on_role(self, node: Replica, role: Role, term: Term) -> None:
+        state = node.core.state
+        if self.group.must_keep_leader and (role is Role.LEADER or state.term != term):
+            self.fail(f"{node.id} was {role.name} in term {term}, and is {state.role.name} in term {state.term}")
+
+
+class TimeoutsWithinBounds(Observer):
+    """The election timeout stays between the configured value and its limit. Without a limit, it never changes."""
+
+    section = "design: timeouts"
+
+    def on_state(self, node: Replica) -> None:
+        config, timeout_ms = node.core.config, node.core.timeouts.max_ms
+        if not config.election_timeout_max_ms <= timeout_ms <= _limit_ms(config):
+            self.fail(f"{node.id} has an election timeout of {timeout_ms} ms")
+
+
 class LeaderKeepsQuorumContact(Observer):
     """A leader steps down if no quorum has acknowledged it for an election timeout (CheckQuorum)."""
 
@@ -199,12 +222,17 @@ class LeaderKeepsQuorumContact(Observer):
         super().__init__(group)
         #: Each node's configuration and the local time of its adoption. A new configuration has a different quorum.
         self._since: dict[str, tuple[Configuration, int]] = {}
+        #: Each node's longest timeout of the last two heartbeats, and the latest time at which it had that timeout.
+        self._timeouts: dict[str, tuple[int, int]] = {}
 
     def on_state(self, node: Replica) -> None:
         core = node.core
         config = core.config
         if core.state.role is not Role.LEADER or not config.check_quorum:
             return
+        timeout_ms, seen_ms = self._timeouts.get(node.id, (0, 0))
+        if core.timeouts.max_ms >= timeout_ms or core.now_ms - seen_ms > 2 * config.heartbeat_ms:
+            timeout_ms, _ = self._timeouts[node.id] = core.timeouts.max_ms, core.now_ms
         known = self._since.get(node.id)
         if known is None or known[0] is not core.configuration:
             known = self._since[node.id] = (core.configuration, core.now_ms)
@@ -215,9 +243,9 @@ class LeaderKeepsQuorumContact(Observer):
             core.now_ms if voter == node.id else core.progress[voter].acked_sent_ms for voter in voters
         ]
         contacts.sort(reverse=True)
-        silent_ms = core.now_ms - contacts[len(voters) // 2]
+        silent_ms = node.awake_ms(contacts[len(voters) // 2])
         # The leader checks its quorum at least once per heartbeat.
-        if silent_ms > config.election_timeout_max_ms + 2 * config.heartbeat_ms:
+        if silent_ms > timeout_ms + 2 * config.heartbeat_ms:
             self.fail(f"{node.id} leads without a quorum for {silent_ms} ms")
 
 
@@ -231,9 +259,9 @@ class LeaderDiskAnswers(Observer):
         since_ms = core.oldest_persist_ms
         if core.state.role is not Role.LEADER or since_ms is None:
             return
-        waited_ms = core.now_ms - since_ms
+        waited_ms = node.awake_ms(since_ms)
         # The leader checks at each heartbeat. The guarantee is two timeouts, but this bound is tighter.
-        if waited_ms > 3 * core.config.election_timeout_max_ms // 2:
+        if waited_ms > _limit_ms(core.config) + core.config.election_timeout_max_ms // 2:
             self.fail(f"{node.id} leads though its disk has not answered for {waited_ms} ms")
 
 
@@ -251,3 +279,7 @@ class TransferEnds(Observer):
         late_ms = core.now_ms - core.transfer.deadline_ms
         if late_ms > 2 * core.config.heartbeat_ms:
             self.fail(f"{node.id} has been handing over for {late_ms} ms too long")
+
+
+def _limit_ms(config: CoreConfig) -> int:
+    return max(config.election_timeout_max_ms, config.election_timeout_limit_ms)

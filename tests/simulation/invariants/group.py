@@ -13,6 +13,8 @@ class Group:
     def __init__(self, first_configuration: Configuration, *more_checks: type) -> None:
         self.first_configuration = first_configuration
         self.nodes: dict[NodeId, Replica] = {}
+        #: True while a busy host is the only fault.
+        self.must_keep_leader = False
         self.truth = Truth(self)
         self.checks = [self.truth, *(check(self) for check in (*INVARIANTS, *more_checks))]
         self.observers = Observers(self.checks)

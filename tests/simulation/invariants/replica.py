@@ -57,9 +57,11 @@ class Replica:
         self._base, self._shadow = core.log.compacted_index, []
         #: The highest commit index of any node at the start of each read, by the read's context.
         self._read_floors: dict[int, Index] = {}
+        #: The start and end of each pause that the core was told of.
+        self._pauses: list[tuple[int, int]] = []
         for owner, name in (
             (driver, "turn"), (driver, "dispatch"), (driver.applier, "apply"), (core, "receive"), (core, "propose"),
-            (core, "read"), (core, "take_ready"), (core, "snapshot_taken"),
+            (core, "read"), (core, "take_ready"), (core, "snapshot_taken"), (core, "paused"),
         ):  # fmt: skip
             setattr(owner, name, partial(getattr(self, f"_{name}"), getattr(owner, name)))
         self.notify("on_start")
@@ -71,7 +73,16 @@ class Replica:
         if persist.snapshot is not None:
             self.notify("on_snapshot", persist.snapshot)
 
+    def awake_ms(self, since_ms: int) -> int:
+        """Returns the elapsed time without pauses. The checks must not rely on the core's own computation."""
+        paused_ms = sum(end_ms - max(start_ms, since_ms) for start_ms, end_ms in self._pauses if end_ms > since_ms)
+        return self.core.now_ms - since_ms - paused_ms
+
     # Wrappers. Each receives the original method first.
+
+    def _paused(self, paused, pause_ms, now_ms):
+        self._pauses.append((now_ms - pause_ms, now_ms))
+        paused(pause_ms, now_ms)
 
     def _dispatch(self, dispatch, message):
         self.notify("on_sent", message)

@@ -1,7 +1,7 @@
 """Invariants of cluster time and read leases."""
 
 from mufakat_server.raft.core import election, leases
-from mufakat_server.raft.core.types import Configuration, Entry, Index, Role
+from mufakat_server.raft.core.types import Configuration, Entry, Index, Role, Term
 from tests.simulation.invariants.observer import Observer
 from tests.simulation.invariants.replica import Replica
 
@@ -21,6 +21,30 @@ class ClusterTimeMonotone(Observer):
             if entry.time_ms < time_ms:
                 self.fail(f"{node.id}: time falls from {time_ms} to {entry.time_ms} at {entry.index}")
             time_ms = entry.time_ms
+
+
+class ClusterTimeStopsInPause(Observer):
+    """Cluster time advances by at most an election timeout between two turns of a leader, however long it slept.
+
+    Otherwise locks would expire while their owners cannot renew them. The cache's values must age, so it is exempt.
+    """
+
+    section = "design: time"
+
+    def __init__(self, group) -> None:
+        super().__init__(group)
+        #: The cluster time at the latest turn of each term's leader.
+        self._times_ms: dict[Term, int] = {}
+
+    def on_state(self, node: Replica) -> None:
+        core = node.core
+        if not node.leads or core.opens_late:
+            return
+        time_ms = core.cluster_time_ms(core.now_ms)
+        step_ms = time_ms - self._times_ms.get(core.state.term, time_ms)
+        self._times_ms[core.state.term] = time_ms
+        if not 0 <= step_ms <= core.config.election_timeout_min_ms:
+            self.fail(f"{node.id} advances cluster time by {step_ms} ms between two turns")
 
 
 class LeaseStopsFirst(Observer):
@@ -51,6 +75,9 @@ class LeaseStopsFirst(Observer):
             return
         core, leader_ms = leader.core, leader.now_ms()
         if core.state.term != max(self.group.truth.leaders):
+            return
+        if leader_ms - core.now_ms > core.config.election_timeout_min_ms:
+            # The leader has not noticed its pause or clock jump yet. It decides in its next turn, which is checked.
             return
         until_ms = core.leases.may_serve_until_ms(node.id)
         if leader_ms >= until_ms and leases.is_open(core):

@@ -11,6 +11,37 @@ BUGS = (
         known=(69,),
     ),
     Bug(
+        "lease_counts_from_the_receipt_of_its_grant",
+        "raft.core.raft:RaftCore.receive",
+        "self.now_ms = max(self.now_ms, now_ms)",
+        "self.now_ms = max(self.now_ms, now_ms); "
+        "self.leases._replied_ms.update(dict.fromkeys(self.leases._replied_ms, now_ms))",
+    ),
+    Bug(
+        "lease_grows_with_the_timeout",
+        "raft.core.leases:on_ack",
+        "min(raft.config.lease_ms, agreed.lease_ms)",
+        "round(raft.timeouts.factor * min(raft.config.lease_ms, agreed.lease_ms))",
+    ),
+    Bug(
+        "leaders_lease_grows_with_the_timeout",
+        "raft.core.leases:_own_until_ms",
+        "_length_ms(raft)",
+        "round(raft.timeouts.factor * _length_ms(raft))",
+    ),
+    Bug(
+        "pause_extends_the_leaders_lease",
+        "raft.core.lease_records:Leases.on_pause",
+        "self._earlier_until_ms += pause_ms",
+        "self._earlier_until_ms += pause_ms; self.leader_until_ms += pause_ms",
+    ),
+    Bug(
+        "clock_jump_ends_granted_leases",
+        "raft.core.lease_records:Leases.on_pause",
+        "until_ms[node] += pause_ms",
+        "pass",
+    ),
+    Bug(
         "lease_outlives_the_leaders_own",
         "raft.core.leases:on_ack",
         "election.quorum_contact_ms(raft) + lease_ms, ",
