@@ -10,16 +10,17 @@ import os
 import signal
 import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack
 from functools import partial
 from statistics import median
 from typing import NamedTuple, TypeVar
 
 from bench.busy import situations
-from bench.busy.clusters import Cluster, EtcdCluster, MufakatCluster, etcd, mufakat
+from bench.busy.clusters import Cluster, EtcdCluster, MufakatCluster, QueueCluster, etcd, mufakat
 from bench.busy.writers import Outcome
 from bench.program import run_program
 from bench.systems.programs import Missing
+from mufakat_server.common.config import Settings
 from mufakat_server.common.parsers import GROUPS
 from mufakat_server.common.runtime import run
 
@@ -27,8 +28,11 @@ from mufakat_server.common.runtime import run
 IDLE_RATIO_MAX = 1.5
 KILLED_MEDIAN_MS_MAX = 100
 FROZEN_MS_MAX = 1_500
+#: A new leader of the cache cannot know that the old one is dead, so it waits until that node's read lease has ended.
+LEASE_WAIT_MS = Settings().cache_lease_ms * (100 + Settings().cache_lease_drift_percent) // 100
 
 Result = TypeVar("Result")
+Start = Callable[[], AbstractContextManager[Cluster]]
 Situation = Callable[[Cluster, float], Coroutine[None, None, Outcome]]
 
 
@@ -39,15 +43,15 @@ class Row(NamedTuple):
     is_met: bool
 
 
-def _alternate(title: str, runs: int, measure: Callable[[Cluster], Result]) -> tuple[list[Result], list[Result]]:
-    """Returns the results of Mufakat and of etcd."""
+def _alternate(title: str, runs: int, measure: Callable[[Cluster], Result], *starts: Start) -> list[list[Result]]:
+    """Returns the results of each kind of cluster."""
     print(f"Measuring: {title}.", flush=True)
-    results: tuple[list[Result], list[Result]] = [], []
+    results: list[list[Result]] = [[] for _ in starts]
     for number in range(1, runs + 1):
-        for found, running in zip(results, (mufakat(), etcd()), strict=True):
-            with running as cluster:
+        for found, start in zip(results, starts, strict=True):
+            with start() as cluster:
                 found.append(measure(cluster))
-            print(f"  {number}/{runs} {cluster.name}: {found[-1]}", flush=True)
+            print(f"  {number}/{runs} {cluster.name} {cluster.write_path}: {found[-1]}", flush=True)
     return results
 
 
@@ -68,7 +72,7 @@ def _stability(title: str, situation: Situation, runs: int, seconds: float) -> I
         slowest_s = max(each.slowest_s for each in outcomes)
         return f"{_range(elections)} elections, {_range(failed)} failed writes, slowest {slowest_s:.1f} s"
 
-    ours, theirs = _alternate(title, runs, measure)
+    ours, theirs = _alternate(title, runs, measure, mufakat, etcd)
     yield Row(title, cell(ours), cell(theirs), not any(each.elections or each.errors for each in ours))
 
 
@@ -76,10 +80,15 @@ def _failover(sent: signal.Signals, runs: int, _: float) -> Iterator[Row]:
     def cell(times_ms: list[int]) -> str:
         return f"median {median(times_ms):,.0f} ({_range(times_ms)})"
 
-    title = f"milliseconds from {sent.name} of the leader to the next write"
-    ours, theirs = _alternate(title, runs, lambda each: round(1000 * run(situations.failover_seconds(each, sent))))
-    is_met = median(ours) < KILLED_MEDIAN_MS_MAX if sent is signal.SIGKILL else max(ours) <= FROZEN_MS_MAX
-    yield Row(title, cell(ours), cell(theirs), is_met)
+    def measure(cluster: Cluster) -> int:
+        return round(1000 * run(situations.failover_seconds(cluster, sent)))
+
+    title = f"ms from {sent.name} of the leader to the next write"
+    queue, cache, theirs = _alternate(title, runs, measure, partial(mufakat, kind=QueueCluster), mufakat, etcd)
+    for group, ours, lease_ms in (("queue", queue, 0), ("cache", cache, LEASE_WAIT_MS)):
+        is_killed = sent is signal.SIGKILL
+        is_met = median(ours) < KILLED_MEDIAN_MS_MAX + lease_ms if is_killed else max(ours) <= FROZEN_MS_MAX
+        yield Row(f"{title}, {group}", cell(ours), cell(theirs), is_met)
 
 
 def _idle(_: int, seconds: float) -> Iterator[Row]:

@@ -45,6 +45,7 @@ class Cluster(ABC):
 
 class MufakatCluster(Cluster):
     name = OURS
+    group = "cache"
     write_path = "/cache/put"
 
     def write_body(self, key: bytes, value: bytes) -> bytes:
@@ -56,7 +57,17 @@ class MufakatCluster(Cluster):
 
     def leads(self, address: Address) -> bool:
         status = _ask(address, "/status")
-        return bool(status["groups"]["cache"]["leader"] == status["id"])
+        return bool(status["groups"][self.group]["leader"] == status["id"])
+
+
+class QueueCluster(MufakatCluster):
+    """Writes to a queue. Unlike the cache, its new leader does not wait for the old leader's read lease."""
+
+    group = "queue"
+    write_path = "/queue/push"
+
+    def write_body(self, key: bytes, value: bytes) -> bytes:
+        return b'{"queue":"%b","payload":"%b"}' % (key, value)
 
 
 class EtcdCluster(Cluster):
@@ -75,7 +86,7 @@ class EtcdCluster(Cluster):
 
 
 @contextmanager
-def mufakat(groups: str = "lock,queue,cache") -> Iterator[Cluster]:
+def mufakat(groups: str = "lock,queue,cache", kind: type[MufakatCluster] = MufakatCluster) -> Iterator[Cluster]:
     """Runs nodes with Redis ports and Sentinels, as `make up` does."""
     free = free_addresses(2 * NODES)
     addresses, ports = free[:NODES], [port for _, port in free[NODES:]]
@@ -84,7 +95,7 @@ def mufakat(groups: str = "lock,queue,cache") -> Iterator[Cluster]:
         TemporaryDirectory(prefix="mufakat-bench-") as home,
         Nodes(Path(home), addresses, redis_ports=ports, MUFAKAT_GROUPS=groups, MUFAKAT_REDIS_SITE=site).running(),
     ):
-        yield MufakatCluster(addresses)
+        yield kind(addresses)
 
 
 @contextmanager
