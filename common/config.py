@@ -46,6 +46,9 @@ _REQUIRED_TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key",
 
 CLUSTER_SECRET_LENGTH_MIN = 16
 
+#: The lower bound of the adaptive election timeout. It must cover the first pauses, before a node has adapted.
+ADAPTIVE_TIMEOUT_MS_MIN = 600
+
 #: By default, the audit log is `<log_file>.audit`. Without a log file, it is `<data_dir>/audit.log`.
 AUDIT_SUFFIX, AUDIT_NAME = ".audit", "audit.log"
 
@@ -128,13 +131,17 @@ class Settings:
     data_dir: str = _setting("", "Directory for Raft logs and snapshots. Empty: .mufakat/<node_id>.", parse_folder)
     heartbeat_ms: int = _setting(50, "Interval between the leader's heartbeats.", bounds=(5, 10_000))
     election_timeout_min_ms: int = _setting(
-        600, "Minimum time without a heartbeat before an election. 400 if only MAX_MS is set.", bounds=(20, 60_000)
+        400,
+        "Minimum time without a heartbeat before an election, if this or the maximum is set.",
+        bounds=(20, 60_000),
     )
     election_timeout_max_ms: int = _setting(
         800, "Maximum time without a heartbeat before an election.", bounds=(21, 120_000)
     )
     election_timeout_limit_ms: int = _setting(
-        5_000, "On a busy host, both times grow up to this value. 0 (fixed) if either is set.", bounds=(0, 120_000)
+        5_000,
+        "If neither is set, that time is 600 to 800 ms, and grows up to this value on a busy host.",
+        bounds=(0, 120_000),
     )
     request_timeout_ms: int = _setting(1_800, "Maximum time to respond to a request.", bounds=(50, 600_000))
     leader_wait_ms: int = _setting(1_500, "Maximum time that a request waits for a leader.", bounds=(0, 600_000))
@@ -332,7 +339,9 @@ def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | Non
         if value is not None:
             values[name] = read(_BY_FIELD[name], value)
     if values.keys() & {"election_timeout_min_ms", "election_timeout_max_ms"}:
-        values = {"election_timeout_min_ms": 400, "election_timeout_limit_ms": 0, **values}
+        values.setdefault("election_timeout_limit_ms", 0)
+    else:
+        values["election_timeout_min_ms"] = ADAPTIVE_TIMEOUT_MS_MIN
     if values.keys() & {"request_timeout_ms", "leader_wait_ms"}:
         values.setdefault("request_timeout_limit_ms", 0)
     settings = _complete(Settings(**values))
