@@ -122,7 +122,8 @@ def test_dates_around_the_current_time_are_on_time():
                 await client.queue("mail").send(1, at=soon)
                 assert 0 <= await lateness_s(cluster, soon) < 0.05, "the leader does not wait for its next poll"
 
-            await client.queue("now").send(1, at=cluster.datetime.now(UTC))
+            # A date is rounded up to a millisecond, and a simulated request can take less than that.
+            await client.queue("now").send(1, at=cluster.datetime.now(UTC) - timedelta(milliseconds=1))
             assert (await client.queue("now").stats())["ready"] == 1, "ready when the response arrives"
 
             passed = (cluster.datetime.now(UTC) - timedelta(seconds=10)).isoformat()
