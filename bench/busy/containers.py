@@ -33,12 +33,14 @@ def limited_cluster(cpus: float) -> Iterator[Cluster]:
     with TemporaryDirectory(prefix="mufakat-bench-") as home:
         environ = {**os.environ, "MUFAKAT_HOME": home, "COMPOSE_PROJECT_NAME": project}
         try:
-            subprocess.run((MUFAKAT, "up", *options), env=environ, check=True)
+            if subprocess.run((MUFAKAT, "up", *options), env=environ, check=False).returncode:
+                raise SystemExit("The containers did not start; the lines above say why.")
             listing = ("docker", "ps", "--quiet", "--filter", f"label=com.docker.compose.project={project}")
             containers = subprocess.check_output(listing, text=True).split()
             assert len(containers) == NODES, containers
             subprocess.check_output(("docker", "update", "--cpus", str(cpus), *containers))
             yield MufakatCluster(addresses)
+            subprocess.run((MUFAKAT, "doctor"), env=environ, check=False)
         finally:
             subprocess.run((MUFAKAT, "down", "--wipe"), env=environ, check=False)
 
