@@ -320,3 +320,39 @@ def test_library_leaves_a_frozen_node_after_three_seconds(world, attempts):
 
     assert 3 <= world.run(use()) < 3.8
     assert ["cache.put"] * 2 == attempts
+
+
+def test_timeout_of_a_renewal_does_not_keep_other_calls_at_a_frozen_node():
+    async def use(world):
+        nodes = {world.url(name): node for name, node in world.nodes.items()}
+        async with mufakat.connect([*nodes]) as client, client.lock("a", ttl=4):
+            nodes[(await client.calls.nodes.find("lock")).address].freeze()
+            began_s = world.loop.time()
+            await client.ask("lock.status", {"key": "a"})
+            return world.loop.time() - began_s
+
+    with cluster(("lock",)) as world:
+        assert 3 <= world.run(use(world)) < 3.8
+
+
+@pytest.mark.parametrize(("is_frozen", "pause_s", "count"), [(True, 0.6, 2), (False, 3.5, 1)])
+def test_client_that_pauses_often_leaves_only_a_frozen_node(attempts, is_frozen, pause_s, count):
+    async def use(world):
+        nodes = {world.url(name): node for name, node in world.nodes.items()}
+        async with mufakat.connect([*nodes]) as client:
+            if is_frozen:
+                nodes[(await client.calls.nodes.find("queue")).address].freeze()
+            wait = 0 if is_frozen else 20
+            await client.calls.ask("queue.deq", {"wait": wait}, wait=wait)
+
+    with cluster(("queue",)) as world:
+        process = world.new_client()
+        task = process.start(use(world), "use")
+        while not task.done():
+            world.sleep(0.2)
+            process.freeze()
+            world.sleep(pause_s)
+            process.thaw()
+
+        task.result()
+        assert ["queue.deq"] * count == attempts

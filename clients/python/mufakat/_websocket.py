@@ -55,6 +55,9 @@ PING_SECONDS = 1.0
 SILENT_SECONDS = 3.0
 #: Interval between checks for silence and for request timeouts.
 CHECK_SECONDS = 0.25
+#: At most this many pauses of the client extend one silence, so that a busy client still detects a frozen node.
+#: Sending a ping and reading its pong takes three iterations of the event loop.
+PAUSES_MAX = 3
 #: Timeout for the node's close frame.
 CLOSE_SECONDS = 0.5
 
@@ -104,6 +107,8 @@ class WebSocketLink:
         self._outgoing: list[bytes] = []
         self._writing: asyncio.Task[None] | None = None
         self._received_s = 0.0
+        #: Number of pauses of this process during the current silence.
+        self._pauses = 0
         self._watch: asyncio.TimerHandle | None = None
         self._watch_due_s = 0.0
         self._lost: NodeLost | None = None
@@ -206,7 +211,7 @@ class WebSocketLink:
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name=f"mufakat writes to {self.address}")
         if self._watch is None:
-            self._received_s = self._loop.time()
+            self._received_s, self._pauses = self._loop.time(), 0
             self._schedule_check()
 
     async def _write(self) -> None:
@@ -236,7 +241,7 @@ class WebSocketLink:
         try:
             while True:
                 message = await self._socket.receive()
-                self._received_s = self._loop.time()
+                self._received_s, self._pauses = self._loop.time(), 0
                 if message.type is WSMsgType.TEXT:
                     for number, status, body in self._read_frame(message.data):
                         self._answer(number, status, body)
@@ -293,14 +298,16 @@ class WebSocketLink:
         self._watch = self._loop.call_at(self._watch_due_s, self._check_timeouts)
 
     def _check_timeouts(self) -> None:
-        self._watch = None
+        # `_watch` stays set during the check. Otherwise, sending a `$cancel` would restart the measured silence.
         if not self._pending and not self._events:
+            self._watch = None
             return
         now_s = self._loop.time()
-        if now_s - self._watch_due_s > CHECK_SECONDS:
+        if now_s - self._watch_due_s > CHECK_SECONDS and self._pauses < PAUSES_MAX:
             # The timer is late, so this process was paused. The node may have sent data that is still unread. Treat
             # the silence as no longer than `PING_SECONDS`, so that the node has time to reply to a ping.
             self._received_s = max(self._received_s, now_s - PING_SECONDS)
+            self._pauses += 1
         silent_s = now_s - self._received_s
         if silent_s >= SILENT_SECONDS:
             self._end(f"the node has been silent for {silent_s:.0f} s")
