@@ -260,7 +260,7 @@ def _up_running(context: LauncherContext, cluster: Cluster, request: Request) ->
             f"A cluster is already up: {record}; you asked for {wanted}. Stop it first with `mufakat down`."
         )
     backend = context.backend(cluster)
-    wait_for_shutdown(backend, backend.topology.nodes)
+    wait_for_shutdown(backend, backend.topology.nodes, timeout_seconds=context.timeout_seconds)
     processes = backend.processes()
     missing = [node_id for node_id, process in processes.items() if not process.is_running]
     if not missing:

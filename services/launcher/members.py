@@ -201,7 +201,7 @@ def _start_locally(context: LauncherContext, target: Target, node_id: str) -> st
             # Save the node before starting it, so that it is known even if this command is interrupted.
             home.keep(cluster)
             backend = context.backend(cluster)
-        wait_for_shutdown(backend, [node])
+        wait_for_shutdown(backend, [node], timeout_seconds=context.timeout_seconds)
         if not backend.process_of(node).is_running:
             backend.start(node)
             echo(f"Starting {node.id} on {backend.host}:{node.client_port}.")

@@ -33,7 +33,7 @@ def start_nodes(context: LauncherContext, node_ids: Sequence[str]) -> None:
     with home.exclusive():
         backend = context.backend(context.settled(_known_cluster(home)))
         nodes = [backend.topology.node(node_id) for node_id in dict.fromkeys(node_ids)]
-        hanging = wait_for_shutdown(backend, nodes)
+        hanging = wait_for_shutdown(backend, nodes, timeout_seconds=context.timeout_seconds)
         missing = []
         for node in nodes:
             process = backend.process_of(node)

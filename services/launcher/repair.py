@@ -34,7 +34,7 @@ def repair_node(context: LauncherContext, node_id: str) -> None:
     with context.home.exclusive():
         backend = context.backend(context.settled(context.home.require_cluster()))
         node = backend.topology.node(node_id)
-        wait_for_shutdown(backend, [node])
+        wait_for_shutdown(backend, [node], timeout_seconds=context.timeout_seconds)
         if not backend.process_of(node).is_running:
             backend.start(node)
         wait_live(backend, [node], timeout_seconds=context.timeout_seconds)

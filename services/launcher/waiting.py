@@ -50,14 +50,14 @@ def poll(seconds_max: float, *, pause_seconds: float = POLL_SECONDS) -> Iterator
         time.sleep(pause_seconds)
 
 
-def wait_for_shutdown(backend: Backend, nodes: Sequence[Node]) -> Sequence[Node]:
+def wait_for_shutdown(backend: Backend, nodes: Sequence[Node], *, timeout_seconds: float | None) -> Sequence[Node]:
     """Waits for nodes that are shutting down, for example after an interrupted `stop`.
 
     Such a node is running but does not respond. Returns the nodes that are still in this state after
-    `STOP_GRACE_SECONDS`. Either they hang, or they are starting and still reading a long Raft log.
+    `STOP_GRACE_SECONDS`, or a shorter `timeout_seconds`. Either they hang, or they are still reading a long Raft log.
     """
     silent = nodes
-    for _ in poll(STOP_GRACE_SECONDS):
+    for _ in poll(min(STOP_GRACE_SECONDS, timeout_seconds or inf)):
         processes = backend.processes()
         silent = [node for node in nodes if processes[node.id].is_running and not _answers(backend, node)]
         if not silent:

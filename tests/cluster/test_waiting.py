@@ -76,6 +76,15 @@ def test_wait_continues_and_shows_the_progress_while_a_node_loads(backend, reaso
     assert f"waiting for node1 (cache: {reason(600)})" in capsys.readouterr().out
 
 
+@pytest.mark.parametrize(("timeout_seconds", "seconds"), [(3, 3), (600, waiting.STOP_GRACE_SECONDS)])
+def test_timeout_shortens_the_wait_for_a_node_that_may_be_stopping(backend, monkeypatch, timeout_seconds, seconds):
+    backend.processes = lambda: {NODE.id: NodeProcess(1, "running")}
+    monkeypatch.setattr(waiting, "call", Mock(return_value=(waiting.NO_RESPONSE, None)))
+
+    assert [NODE] == waiting.wait_for_shutdown(backend, [NODE], timeout_seconds=timeout_seconds)
+    assert backend.now_s == pytest.approx(seconds, abs=0.2)
+
+
 def test_learner_may_need_a_second_snapshot(backend):
     backend.reason = lambda now_s: f"the leader's snapshot is being received: {now_s % 100}%"
     backend.snapshot_index = lambda now_s: now_s // 100
