@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 #: at least with 504. It covers the request timeout, the wait for a leader, the grace period of a wait, and slow
 #: clients.
 PATIENCE_S = 7.0
+#: Choices for the deadline of a request, in addition to its `wait`.
+DEADLINES_MS = (1, 2_000, 5_000, 5_000)
 #: Range of the pause before a retry.
 RETRY_S = (0.02, 0.3)
 
@@ -179,6 +181,10 @@ class Client:
     ) -> dict[str, Any]:  # fmt: skip
         """Sends one attempt of a POST. Disconnects after `leaves_s`, if given. Raises `NotDone` or `Unknown`."""
         headers = {} if key is None else {"Idempotency-Key": key}
+        options: dict[str, Any] = {"idempotency_key": key} if key else {}
+        if self.has("sets_deadline"):
+            options["timeout_ms"] = round(1000 * wait_s) + self.random.choice(DEADLINES_MS)
+            headers["Mufakat-Timeout-Ms"] = str(options["timeout_ms"])
         if leaves_s is None and (self.has("vanishes") or (key is not None and self.has("impatient"))):
             leaves_s = self.random.choice((0.0, 0.001, 0.01, 0.1, 0.5)) * self.random.random()
         patience_s = wait_s + PATIENCE_S if leaves_s is None else leaves_s
@@ -192,7 +198,7 @@ class Client:
         try:
             async with asyncio.timeout(patience_s):
                 if by_stream:
-                    answer = await self._ask_stream(await self.stream_to(node), node, path, body, key or "")
+                    answer = await self._ask_stream(await self.stream_to(node), node, path, body, options)
                 else:
                     answer = await self._exchange(node, head, data)
         except TimeoutError:
@@ -218,7 +224,7 @@ class Client:
             if wire is None:
                 await self._exchange(node, head, data)
             else:
-                await self._ask_stream(wire, node, path, body, key)
+                await self._ask_stream(wire, node, path, body, {"idempotency_key": key} if key else {})
 
     async def ask_get(self, path: str, node: str = "") -> dict[str, Any]:
         """Sends one GET. Raises `NotDone` or `Unknown` if the request has no result."""
@@ -283,14 +289,16 @@ class Client:
                 raise NotDone from None
         return wire
 
-    async def _ask_stream(self, wire: StreamWire, node: str, path: str, body: dict[str, Any], key: str) -> Answer:
+    async def _ask_stream(
+        self, wire: StreamWire, node: str, path: str, body: dict[str, Any], options: dict[str, Any]
+    ) -> Answer:
         """Like `_exchange`, but over a stream. On cancellation, cancels the request or aborts the whole stream."""
         operation = OPERATIONS.by_path[POST, path]
         if operation.group in NOTHING and self.has("asks_much"):
             # Queue some no-op commands for the same group ahead of the real request.
             for _ in range(self.random.randint(1, 10)):
                 wire.ask(*NOTHING[operation.group], {})[1].add_done_callback(lambda answer: answer.exception())
-        number, answer = wire.ask(operation.name, body, {"idempotency_key": key} if key else {})
+        number, answer = wire.ask(operation.name, body, options)
         self.tries.append(Attempt(node, self.now_us, wire.written_of(number)))
         try:
             return await answer

@@ -50,6 +50,10 @@ SPEED_FAULTS = {"thin_lines": 150, "worn_disk": 150}
 SLEEP_SHARE, SLEEPS_S = 0.2, (1.0, 3.0, 6.0)
 #: Share of the seeds with frequent clock jumps.
 JUMPS_SHARE = 0.15
+#: Share of the seeds in which requests have deadlines (`raft.deadlines`).
+DEADLINES_SHARE = 0.4
+#: The longest step of such a request. Two steps must fit into the time that a patient client waits.
+STEP_MS_MAX = 3_000
 #: With these settings, a follower needs a snapshot even after a short absence.
 SMALL_SNAPSHOTS = {"MUFAKAT_SNAPSHOT_ENTRIES": "10", "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0"}
 DEFAULT_TIMEOUTS = {
@@ -207,6 +211,11 @@ class Plan(SimpleNamespace):
         self.ending = rest.choice(("", "kills", "stop", "stop", "cut", "full_disk")) if "lock" in self.groups else ""
         if "lock" in self.groups and rest.random() < 0.4:
             self.settings |= SMALL_SNAPSHOTS
+
+        if Random(f"plan {seed}, deadlines").random() < DEADLINES_SHARE:
+            self.settings["MUFAKAT_REQUEST_TIMEOUT_LIMIT_MS"] = str(STEP_MS_MAX)
+            # Requests with and without a deadline then share batches and wait lists.
+            self.manners["sets_deadline"] = 700
 
         speeds = Random(f"plan {seed}, speeds")
         self.faults |= {kind: 20 for kind, permille in SPEED_FAULTS.items() if speeds.random() * 1000 < permille}
