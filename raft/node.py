@@ -353,7 +353,7 @@ class RaftNode(Driver):
         """Records whether the disk is full. A leader with a full disk steps down."""
         self.is_disk_full = full
         if full:
-            self.core.step_down(self.now_ms())
+            self.core.step_down(self.core.now_ms)
         self.wake()
 
     def fail(self, error: BaseException) -> None:

@@ -45,3 +45,13 @@ async def test_short_delay_is_not_a_stall(group, leader):
     await leader.propose(b"x")
 
     assert leader.stalls == before
+
+
+async def test_full_disk_after_a_stall_does_not_postpone_the_next_election(group, leader):
+    stalls = leader.stalls
+
+    group.ahead_ms[leader.id] += 60_000
+    leader.disk_full(True)
+    await eventually(lambda: leader.stalls > stalls)
+
+    assert leader.core.election.deadline_ms - leader.now_ms() <= leader.core.timeouts.max_ms
