@@ -4,7 +4,7 @@ and client behaviours, at random intensity."""
 from random import Random
 from types import SimpleNamespace
 
-from mufakat_server.common.config import Settings
+from mufakat_server.common.config import load_settings
 from mufakat_server.raft.driver import TURN_WORK_MAX
 from mufakat_server.raft.flow_control import CONTENDED_QUOTA, QUOTA
 from mufakat_server.services.redis.staging import SLICE_STEPS
@@ -57,7 +57,7 @@ STEP_MS_MAX = 3_000
 #: With these settings, a follower needs a snapshot even after a short absence.
 SMALL_SNAPSHOTS = {"MUFAKAT_SNAPSHOT_ENTRIES": "10", "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0"}
 DEFAULT_TIMEOUTS = {
-    f"MUFAKAT_{name.upper()}": str(getattr(Settings(), name))
+    f"MUFAKAT_{name.upper()}": str(getattr(load_settings({}), name))
     for name in ("heartbeat_ms", "election_timeout_min_ms", "election_timeout_max_ms")
 }
 #: Client behaviours, each with its probability per request in permille if it is enabled.

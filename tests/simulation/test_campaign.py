@@ -56,14 +56,16 @@ def test_seeds_pass_all_checks(arguments):
 @pytest.mark.parametrize("kind", ["pauses of the leader", "slow nodes"])
 @pytest.mark.parametrize("group", [CORE, pytest.param("lock", marks=long)])
 def test_a_growing_load_causes_an_election_only_if_timeouts_do_not_adapt(group, kind):
-    """The seed is selected by its plan, so a change of the product's timers does not invalidate it."""
+    """The seeds are selected by their plans. Delays are random, so fixed timeouts survive some of these seeds."""
     plans = map(CorePlan if group == CORE else Plan, range(1, 1_000))
     load = Load(kind, grows=True, is_alone=True)
-    seed = next(plan.seed for plan in plans if plan.node_count == 3 and plan.load == load)
+    seeds = (plan.seed for plan in plans if plan.node_count == 3 and plan.load == load)
     bug = replace(load_bugs()["timeouts_do_not_adapt"], group=group)
 
+    seed, failure = next((seed, found) for seed in seeds if (found := failure_of(bug, seed, is_planted=True)))
+
     assert failure_of(bug, seed, is_planted=False) == ""
-    assert failure_of(bug, seed, is_planted=True).startswith("NoElectionOnBusyHost")
+    assert failure.startswith("NoElectionOnBusyHost")
 
 
 @nightly
