@@ -334,6 +334,7 @@ class RaftNode(Driver):
 
     def admit(self, term: Term, vote: NodeId) -> None:
         """Lets this empty node participate, starting in `term` with its vote set to `vote`."""
+        self._alarm.due_ms = self.now_ms()  # An earlier pause must not postpone the new election timer.
         self.core.admit(term, vote, self.now_ms())
         # Omit `vote` from the election history. It only stops this node from voting in `term`.
         self.elections = ElectionRecords(self.core)

@@ -9,12 +9,32 @@ that index have replaced. A response is *withheld* until its index is released.
 from collections import OrderedDict
 from collections.abc import Mapping
 
+from msgspec import Struct
+
 from mufakat_server.raft.core.messages import AppendEntries
 from mufakat_server.raft.core.types import Index, NodeId
 
 #: A follower remembers the send times of its last replies, up to this number. It ignores a grant for an older
 #: reply, because it no longer knows when that lease started.
 REPLIES_MAX = 256
+#: A lease stays safe if the leader's clock jumps this many times before the lease expires.
+JUMPS_MAX = 3
+
+
+class _Expiry(Struct):
+    """The time at which the lease of another node has certainly expired."""
+
+    at_ms: int
+    pauses_ms: tuple[int, ...] = ()
+
+    def on_pause(self, pause_ms: int) -> None:
+        """Adds only the longest pauses. Otherwise a leader that is paused all the time would wait forever."""
+        longest_ms = tuple(sorted((*self.pauses_ms, pause_ms))[-JUMPS_MAX:])
+        self.at_ms += sum(longest_ms) - sum(self.pauses_ms)
+        self.pauses_ms = longest_ms
+
+
+_EXPIRED = _Expiry(0)
 
 
 class Leases:
@@ -41,11 +61,11 @@ class Leases:
         #: Leader: the nodes that may still serve an old value, each with the index that is released to it.
         self._pending: dict[NodeId, Index] = {}
         #: Leader: expiry time of the leases granted to each node, on the leader's clock.
-        self._may_serve_until_ms: dict[NodeId, int] = {}
+        self._granted: dict[NodeId, _Expiry] = {}
         #: Leader: time at which all leases that earlier leaders granted have expired.
-        self._earlier_until_ms = 0
+        self._earlier = _Expiry(0)
         #: Leader: if a new member reuses the id of a removed server, the expiry time of the removed server's lease.
-        self._earlier_member_until_ms: dict[NodeId, int] = {}
+        self._earlier_members: dict[NodeId, _Expiry] = {}
         #: Leader: `(commit index, time)` at the last two heartbeats, newest first.
         self._commit_marks: tuple[tuple[Index, int], tuple[Index, int]] = ((0, now_ms), (0, now_ms))
         #: Leader: the grant `(reply number, duration in ms)` for the next message to each node.
@@ -67,10 +87,8 @@ class Leases:
     def on_pause(self, pause_ms: int) -> None:
         """Assumes that the leases of other nodes have not aged, because the pause may be a jump of this clock."""
         self.members_changed_ms += pause_ms
-        self._earlier_until_ms += pause_ms
-        for until_ms in (self._may_serve_until_ms, self._earlier_member_until_ms):
-            for node in until_ms:
-                until_ms[node] += pause_ms
+        for expiry in (self._earlier, *self._granted.values(), *self._earlier_members.values()):
+            expiry.on_pause(pause_ms)
 
     # Follower
 
@@ -96,18 +114,18 @@ class Leases:
 
     def on_elected(self, now_ms: int, longest_ms: int) -> None:
         self.on_new_term()
-        self._may_serve_until_ms.clear()
+        self._granted.clear()
         self._grants.clear()
         self._barriers.clear()
         self._pending = {}
-        self._earlier_member_until_ms.clear()
+        self._earlier_members.clear()
         self._commit_marks = ((0, now_ms), (0, now_ms))
         self.leader_until_ms = 0
-        self._earlier_until_ms = now_ms + longest_ms
+        self._earlier = _Expiry(now_ms + longest_ms)
 
     def on_joined(self, node: NodeId) -> None:
         """Leader: records a new member. A removed server that had the same id may still hold a lease."""
-        self._earlier_member_until_ms[node] = self.may_serve_until_ms(node)
+        self._earlier_members[node] = _Expiry(self.may_serve_until_ms(node))
 
     def on_heartbeat(self, commit_index: Index, now_ms: int) -> None:
         """Leader: records the commit index at a periodic heartbeat. A node gets a lease only if it has applied the
@@ -127,11 +145,11 @@ class Leases:
         return self._commit_marks[1][1]
 
     def earlier_member_until_ms(self, node: NodeId) -> int:
-        return self._earlier_member_until_ms.get(node, 0)
+        return self._earlier_members.get(node, _EXPIRED).at_ms
 
     def may_serve_until_ms(self, node: NodeId) -> int:
         """Returns the time at which all leases that `node` may hold have expired."""
-        return max(self._earlier_until_ms, self._may_serve_until_ms.get(node, 0))
+        return max(self._earlier.at_ms, self._granted.get(node, _EXPIRED).at_ms)
 
     def publish(self, applied_index: Index, pending: Mapping[NodeId, Index], now_ms: int) -> None:
         """Leader: releases the entries up to `applied_index` that precede every index in `pending`.
@@ -158,7 +176,7 @@ class Leases:
 
     def note_grant(self, node: NodeId, reply: int, duration_ms: int, until_ms: int) -> None:
         self._grants[node] = (reply, duration_ms)
-        self._may_serve_until_ms[node] = max(self._may_serve_until_ms.get(node, 0), until_ms)
+        self._granted[node] = _Expiry(max(self._granted.get(node, _EXPIRED).at_ms, until_ms))
 
     def raise_barrier(self, node: NodeId, index: Index) -> None:
         self._barriers[node] = max(self._barriers.get(node, 0), index)

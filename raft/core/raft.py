@@ -222,8 +222,7 @@ class RaftCore(Server):
         self.timeouts.on_pause(self.now_ms - pause_ms, self.now_ms)
         self.election.deadline_ms += pause_ms
         self.transfer.deadline_ms += pause_ms
-        if pause_ms > self.timeouts.harmless_ms:
-            self.leases.on_pause(gap_ms)
+        self.leases.on_pause(gap_ms)
         cluster_time.on_pause(self, pause_ms, gap_ms)
 
     def step_down(self, now_ms: int) -> None:

@@ -132,6 +132,16 @@ def test_lease_neither_grows_with_the_timeout_nor_survives_a_pause():
         assert 0 < leases.remaining_ms(node.core, node.now_ms) <= 600
 
 
+def test_leader_that_is_paused_all_the_time_waits_for_a_lease_and_its_three_longest_pauses():
+    leader = settled_leader(lease_ms=600)
+    before_ms = leader.core.leases.may_serve_until_ms("c")
+
+    for pause_ms in (30, 300, 200, 100, 900, 300, 300, 300):
+        leader.stall(pause_ms)
+
+    assert leader.core.leases.may_serve_until_ms("c") == before_ms + 900 + 300 + 300 < leader.now_ms
+
+
 def test_simultaneous_pre_votes_do_not_split_the_vote():
     cluster = elected()
     cluster.crash("a")

@@ -33,8 +33,8 @@ BUGS = (
     Bug(
         "new_leader_waits_for_no_earlier_lease",
         "raft.core.lease_records:Leases.on_elected",
-        "self._earlier_until_ms = now_ms + longest_ms",
-        "self._earlier_until_ms = 0",
+        "_Expiry(now_ms + longest_ms)",
+        "_Expiry(0)",
         group="cache",
         symptom="a write is acknowledged while a node serves by the lease of the former leader",
     ),

@@ -32,8 +32,8 @@ BUGS = (
     Bug(
         "pause_extends_the_leaders_lease",
         "raft.core.lease_records:Leases.on_pause",
-        "self._earlier_until_ms += pause_ms",
-        "self._earlier_until_ms += pause_ms; self.leader_until_ms += pause_ms",
+        "self.members_changed_ms += pause_ms",
+        "self.members_changed_ms += pause_ms; self.leader_until_ms += pause_ms",
     ),
     Bug(
         "clock_jump_ends_granted_leases",
@@ -51,8 +51,8 @@ BUGS = (
     Bug(
         "new_leader_does_not_wait_for_earlier_leases",
         "raft.core.lease_records:Leases.on_elected",
-        "self._earlier_until_ms = now_ms + longest_ms",
-        "self._earlier_until_ms = 0",
+        "_Expiry(now_ms + longest_ms)",
+        "_Expiry(0)",
         known=(70,),
     ),
     Bug(
