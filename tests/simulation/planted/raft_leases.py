@@ -38,7 +38,7 @@ BUGS = (
     Bug(
         "clock_jump_ends_granted_leases",
         "raft.core.lease_records:Leases.on_pause",
-        "until_ms[node] += pause_ms",
+        "expiry.on_pause(pause_ms)",
         "pass",
     ),
     Bug(
