@@ -69,6 +69,7 @@ class Replica:
         self.config = SimpleNamespace(request_timeout_ms=60_000)
         self.deadlines = SimpleNamespace(extension=lambda deadline_ms, wait_ms=0: None, admission=lambda _: None)
         #: The first node is the leader.
+        self.core = SimpleNamespace(state=SimpleNamespace(leader=(log.nodes or [self])[0].id))
         self.queries = SimpleNamespace(ask_leader=self._ask_leader)
         self.pulse, self.wake = Pulse(), lambda: None
         #: If set, the node is closed and rejects proposals with this error.
