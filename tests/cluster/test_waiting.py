@@ -10,7 +10,6 @@ import pytest
 from click.testing import CliRunner
 
 from mufakat_server.raft.storage.files import RealFile
-from mufakat_server.services import reading_progress
 from mufakat_server.services.cli.main import main
 from mufakat_server.services.launcher import printing, waiting
 from mufakat_server.services.launcher.backend import NodeProcess
@@ -141,12 +140,11 @@ def test_invalid_timeout_is_a_usage_error(command, seconds, tmp_path):
     assert result.exit_code == 2 and "Invalid value for '--timeout'" in result.output
 
 
-async def test_node_logs_only_the_intervals_in_which_it_has_read_data(tmp_path, monkeypatch):
+async def test_node_logs_only_the_intervals_in_which_it_has_read_data(tmp_path):
     logged = []
-    monkeypatch.setattr(reading_progress, "logger", SimpleNamespace(warning=lambda _, **each: logged.append(each)))
     monkeypatch.setattr(RealFile, "read_bytes", 0)
     (tmp_path / "data").write_bytes(bytes(100))
-    task = asyncio.create_task(log_reading(0))
+    task = asyncio.create_task(log_reading(lambda _, **each: logged.append(each), 0))
 
     with closing(RealFile(tmp_path / "data", os.O_RDONLY)) as file:
         for size in (0, 0, 60, 0, 0, 40, 0):
