@@ -114,7 +114,7 @@ class Process:
         tasks = {"watch the data directory": partial(_watch_directory, lock), "watch the threads": _watch_threads}
         with contextlib.ExitStack() as start:
             start.enter_context(gc_paused())
-            start.callback(asyncio.create_task(log_reading(logger.warning), name="log the progress of reading").cancel)
+            start.callback(asyncio.create_task(log_reading(logger.warning), name="log reading progress").cancel)
 
             def on_serving() -> None:
                 start.close()

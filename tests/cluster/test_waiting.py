@@ -140,7 +140,7 @@ def test_invalid_timeout_is_a_usage_error(command, seconds, tmp_path):
     assert result.exit_code == 2 and "Invalid value for '--timeout'" in result.output
 
 
-async def test_node_logs_only_the_intervals_in_which_it_has_read_data(tmp_path):
+async def test_node_logs_only_the_intervals_in_which_it_has_read_data(tmp_path, monkeypatch):
     logged = []
     monkeypatch.setattr(RealFile, "read_bytes", 0)
     (tmp_path / "data").write_bytes(bytes(100))

@@ -152,7 +152,7 @@ async def test_resumed_hosts_keep_their_timer_interval(nodes):
         await asyncio.sleep(8)
 
     replicas = [replica for node in nodes.world.nodes.values() for replica in node.context.nodes.values()]
-    assert max(replica.now_ms() - replica._last_wake_ms for replica in replicas) < 200
+    assert max(replica.now_ms() - replica.core.now_ms for replica in replicas) < 200
 
 
 def test_python_clocks_follow_virtual_time_only_inside_the_simulation(nodes):
