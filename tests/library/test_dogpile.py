@@ -40,9 +40,26 @@ def compute(name):
 Path(f"{os.getpid()}.value").write_text(str(compute("value")))
 """
 
+_open_regions: list[CacheRegion] = []
+
 
 def region(node: str, **arguments: float) -> CacheRegion:
-    return make_region().configure("mufakat", arguments={"addresses": node, **arguments})
+    _open_regions.append(make_region().configure("mufakat", arguments={"addresses": node, **arguments}))
+    return _open_regions[-1]
+
+
+def close_regions() -> None:
+    while _open_regions:
+        close = _open_regions.pop().backend._close
+        atexit.unregister(close)
+        close()
+
+
+@pytest.fixture(autouse=True)
+def _closes_regions() -> Iterator[None]:
+    """An open region would keep probing an unavailable cluster during all later tests."""
+    yield
+    close_regions()
 
 
 @pytest.mark.cluster
@@ -264,5 +281,4 @@ async def test_value_is_stored_if_only_the_lock_service_is_unavailable():
 
         assert as_bytes(node.of("cache.put")[-1].body["val"]).endswith(pickle.dumps(7))
         # Otherwise the scripted node would wait for the open connection when it stops.
-        await asyncio.to_thread(cached.backend._close)
-        atexit.unregister(cached.backend._close)
+        await asyncio.to_thread(close_regions)

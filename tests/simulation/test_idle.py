@@ -1,6 +1,7 @@
 """Bounds the work of idle nodes, on the simulated clock."""
 
 from collections import Counter
+from threading import current_thread
 
 import pytest
 from aiohttp import ClientRequest
@@ -19,12 +20,15 @@ TURNS_MAX = 21
 @pytest.mark.parametrize("group", WAKE_UPS_MAX)
 def test_an_idle_node_sends_no_http_request_and_wakes_mostly_for_heartbeats(group, monkeypatch):
     wake_ups, turns, requests, ran_us = Counter(), Counter(), Counter(), Counter()
+    test_thread = current_thread()
 
     def count_calls(owner, name, counts):
         original = getattr(owner, name)
 
         def counted(*arguments, **options):
-            counts[world.loop.process.name] += 1
+            # A patched class also serves the real clients in other threads of this process.
+            if current_thread() is test_thread:
+                counts[world.loop.process.name] += 1
             return original(*arguments, **options)
 
         monkeypatch.setattr(owner, name, counted)
