@@ -85,7 +85,7 @@ dev: $(DEV)  ## run one node with all services on port 8001, and reload when a f
 		MUFAKAT_REDIS_PORT=6380 MUFAKAT_DATA_DIR=$${MUFAKAT_HOME:-.mufakat}/dev $(BIN)/adev runserver --root . --port 8001 \
 		--app-factory create_app services/app.py
 
-test: $(DEV)  ## run the main tests (under four minutes on two processors)
+test: $(DEV)  ## run the main tests (about six minutes on two processors)
 	@$(PYTEST) -m "not long and not nightly and not docker"
 
 test-long: $(DEV)  ## run the slower tests that .ci/run adds to the main tests
