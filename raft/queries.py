@@ -46,7 +46,7 @@ class Queries:
             return b""
 
     async def probe(self, peer: NodeId, question: bytes) -> bytes | None:
-        """Returns the peer's reply, or None if the connection failed or no reply arrived within a second."""
+        """Returns the peer's reply, or None if the connection failed or the request timed out."""
         try:
             return await self._transport.inquire(peer, question)
         except (ConnectionError, TimeoutError):

@@ -69,7 +69,7 @@ class _Peer:
     beacon: _Report = field(default_factory=_Report)
     #: Local time of the last beacon or reply.
     heard_ms: int = 0
-    #: Local time at which this node lost the peer, or None if it was heard since.
+    #: Local time at which the peer became unreachable. None while it is reachable.
     lost_ms: int | None = None
     is_probed: bool = False
 

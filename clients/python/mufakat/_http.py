@@ -76,7 +76,7 @@ class HttpLink:
         headers: Mapping[str, str],
         groups: frozenset[str],
         parse_float: ParseFloat | None,
-        node: str | None = None,
+        node: str | None,
     ) -> None:
         self._node = node
         self.address = address
