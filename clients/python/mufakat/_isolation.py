@@ -75,7 +75,7 @@ class Isolation:
 
     def __init__(self) -> None:
         self.members: WeakKeyDictionary[Member, None] = WeakKeyDictionary()
-        self.last_attempt = LastAttempt()
+        self.last_attempt: LastAttempt = LastAttempt()
         #: Tasks that are requeueing messages.
         self.returning: WeakSet[asyncio.Task[Any]] = WeakSet()
         #: One timeout for each consumer that is waiting for messages. A new suspect makes them expire at once.
