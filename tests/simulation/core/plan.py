@@ -146,14 +146,18 @@ class Plan(SimpleNamespace):
         self.pre_vote_mixed = random.random() < 0.2
         #: The number of entries that one turn applies at most.
         self.turn_work_max = random.choice((2, 1_000))
+        self._draw_speeds(seed)
+        self._draw_host(seed)
 
+    def _draw_speeds(self, seed: int) -> None:
         speeds = Random(f"speeds {seed}")
         if self.faults:
             self.faults |= {kind: weight for kind, weight in SPEED_FAULT_WEIGHTS.items() if speeds.random() < 0.3}
         #: Throughput of a slow link or disk.
-        self.slow_bytes_per_ms = max(1, speeds.choice((300, 1_000, 10_000)) // heartbeat_ms)
+        self.slow_bytes_per_ms = max(1, speeds.choice((300, 1_000, 10_000)) // self.heartbeat_ms)
         self.limits["catch_up_bytes_max"] = speeds.choice((128 << 20, 128 << 20, 2_000, 8_000))
 
+    def _draw_host(self, seed: int) -> None:
         times = Random(f"times {seed}")
         if self.faults:
             self.faults |= {kind: weight for kind, weight in TIME_FAULT_WEIGHTS.items() if times.random() < 0.25}
