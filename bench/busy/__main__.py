@@ -85,8 +85,8 @@ def _failover(sent: signal.Signals, runs: int, _: float) -> Iterator[Row]:
 
     title = f"ms from {sent.name} of the leader to the next write"
     queue, cache, theirs = _alternate(title, runs, measure, partial(mufakat, kind=QueueCluster), mufakat, etcd)
+    is_killed = sent is signal.SIGKILL
     for group, ours, lease_ms in (("queue", queue, 0), ("cache", cache, LEASE_WAIT_MS)):
-        is_killed = sent is signal.SIGKILL
         is_met = median(ours) < KILLED_MEDIAN_MS_MAX + lease_ms if is_killed else max(ours) <= FROZEN_MS_MAX
         yield Row(f"{title}, {group}", cell(ours), cell(theirs), is_met)
 

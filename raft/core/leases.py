@@ -30,8 +30,8 @@ docs/coherence.md has the safety argument. Leases are enabled only if the settin
    removed node, holds a lease until L(1 + drift) after the election.
 8. A new server may reuse the id of a removed server. The leader still waits until the removed server's lease
    expires, whatever the new server reports.
-9. A node cannot tell a pause from a forward jump of its clock. So a pause shortens the node's own lease, but the
-   longest pauses (`JUMPS_MAX`) do not shorten its wait for the lease of another node.
+9. A node cannot tell a pause from a forward jump of its clock. Its own lease keeps running during a pause. When it
+   waits for another node's lease to expire, it adds its `JUMPS_MAX` longest pauses to the wait.
 """
 
 from mufakat_server.raft.core import election
