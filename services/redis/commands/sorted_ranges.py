@@ -1,8 +1,6 @@
 """Implements the Redis commands on a range of a sorted set: by rank, by score, or by member (lexicographic)."""
 
 from collections.abc import Callable
-from contextlib import suppress
-from functools import partial
 from math import inf, nextafter
 from typing import Any
 
@@ -11,12 +9,8 @@ from mufakat_server.services.redis.containers import span
 from mufakat_server.services.redis.errors import syntax_error
 from mufakat_server.services.redis.numbers import double, integer
 from mufakat_server.services.redis.replies import Pairs, RedisError
-from mufakat_server.services.redis.session import Session
-from mufakat_server.services.redis.staging import StagedChanges, TooMuchWork
-from mufakat_server.services.redis.table import TWO_KEYS, Arguments, connection, data
-
-#: A removal that is too large for one Raft log entry is split into parts of this many members.
-REMOVED_PER_PART = 2000
+from mufakat_server.services.redis.staging import StagedChanges
+from mufakat_server.services.redis.table import TWO_KEYS, Arguments, data
 
 #: A parsed range is a function. It takes a sorted set and returns the ranks `(start, stop)` that the range covers.
 Range = Callable[[SortedSet], tuple[int, int]]
@@ -68,41 +62,8 @@ def zcount(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("zremrangebyscore", 4, writes=True)
 @data("zremrangebylex", 4, writes=True)
 def zremrange(staged: StagedChanges, arguments: Arguments) -> Any:
-    return _remove(arguments, None, staged)
-
-
-def _remove(arguments: Arguments, count_max: int | None, staged: StagedChanges) -> int:
     ranks, found = _parser_of(arguments[0].upper())(*arguments[2:]), SortedSet(staged, arguments[1])
-    start, stop = ranks(found)
-    return found.remove_range(start, stop if count_max is None else min(stop, start + count_max))
-
-
-@connection("zremrangebyrank", 4)
-@connection("zremrangebyscore", 4)
-@connection("zremrangebylex", 4)
-async def zremrange_in_parts(session: Session, arguments: Arguments) -> Any:
-    """Removes a range, in several parts if it is too large for one Raft log entry. Rejecting such a range would
-    make a periodic cleanup fail every time, because these commands have no `LIMIT` option to remove less."""
-
-    def remove(count_max: int | None, staged: StagedChanges) -> int:
-        staged.call, staged.database = session.call, session.database
-        return _remove(arguments, count_max, staged)
-
-    with suppress(TooMuchWork):
-        return await session.run_alone(partial(remove, None), is_read=False)
-    total = 0
-    while True:
-        removed = await session.run_alone(partial(remove, REMOVED_PER_PART), is_read=False)
-        total += removed
-        if removed < REMOVED_PER_PART:
-            return total
-        if arguments[0].upper() == b"ZREMRANGEBYRANK":
-            # Ranks have shifted. After 2000 removals, 0..4999 becomes 0..2999, and -5000..-1 becomes -3000..-1.
-            first, last = int(arguments[2]), int(arguments[3])
-            if -removed <= first < 0 or 0 <= last < removed:
-                return total
-            first, last = first + removed * (first < 0), last - removed * (last >= 0)
-            arguments = [*arguments[:2], b"%d" % first, b"%d" % last]
+    return found.remove_range(*ranks(found))
 
 
 @data("zrange", -4)

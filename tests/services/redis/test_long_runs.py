@@ -6,7 +6,6 @@ import pytest
 
 from mufakat_server.services.cache.replicated.commands import Commit
 from mufakat_server.services.redis import batch_builder, drafts, staging
-from mufakat_server.services.redis.commands import sorted_ranges
 from mufakat_server.services.redis.long_runs import LongRun
 from mufakat_server.services.redis.retry_priority import CLAIM_SECONDS_MAX
 from mufakat_server.services.redis.scripts import lua
@@ -148,24 +147,6 @@ async def test_a_command_whose_entry_would_be_too_slow_runs_in_parts_or_fails(re
     assert redis.cluster.log.index - before == 3
     assert "too many elements" in await client("ZPOPMIN", "z", 1500)
     assert await client("ZCARD", "z") == 7200
-
-
-@pytest.mark.parametrize(
-    ("words", "removed"),
-    [
-        (("ZREMRANGEBYSCORE", 100, 349), range(100, 350)), (("ZREMRANGEBYRANK", 100, 299), range(100, 300)),
-        (("ZREMRANGEBYRANK", -200, -1), range(400, 600)), (("ZREMRANGEBYRANK", -350, 479), range(250, 480)),
-        (("ZREMRANGEBYRANK", 0, -401), range(200)),
-    ],
-)  # fmt: skip
-async def test_a_range_that_is_too_large_for_one_entry_is_removed_in_parts(client, monkeypatch, words, removed):
-    await delay(client, 600)
-    monkeypatch.setattr(staging, "ELEMENTS_MAX", 1000)
-    monkeypatch.setattr(sorted_ranges, "REMOVED_PER_PART", 100)
-
-    assert await client(words[0], "due", *words[1:]) == len(removed)
-
-    assert [*map(int, await client("ZRANGE", "due", 0, -1))] == [n for n in range(600) if n not in removed]
 
 
 async def test_most_of_a_large_sorted_set_can_be_removed(client):
