@@ -44,6 +44,13 @@ NODE_PLACEHOLDER = "{node}"
 #: The settings in each tuple must be set together or not at all.
 _REQUIRED_TOGETHER = (("tls_cert", "tls_key"), ("peer_tls_cert", "peer_tls_key", "peer_tls_ca"))
 
+#: If a setting of the cache (left) is not given but the general one (right) is, the cache uses the general one.
+CACHE_FALLBACKS = {
+    "cache_key_bytes_max": "name_bytes_max",
+    "cache_value_bytes_max": "value_bytes_max",
+    "cache_command_bytes_max": "body_bytes_max",
+}
+
 CLUSTER_SECRET_LENGTH_MIN = 16
 
 #: The lower bound of the adaptive election timeout. It must cover the first pauses, before a node has adapted.
@@ -268,6 +275,30 @@ class Settings:
         "Maximum total size of locally cached lines (keys, values and responses). A larger line is not cached.",
         bounds=(1_024, 1 << 40),
     )
+    cache_key_bytes_max: int = _setting(
+        16 << 10,
+        "Maximum length of a cache key. If only MUFAKAT_NAME_BYTES_MAX is set, that applies.",
+        bounds=(16, 64 << 10),
+    )
+    cache_value_bytes_max: int = _setting(
+        32 << 20,
+        "Maximum size of a cache value, an element or a published message. If only MUFAKAT_VALUE_BYTES_MAX is set, "
+        "that applies.",
+        bounds=(1, 64 << 20),
+    )
+    cache_command_bytes_max: int = _setting(
+        256 << 20,
+        "Maximum size of a cache command, transaction or script. If only MUFAKAT_BODY_BYTES_MAX is set, that "
+        "applies.",
+        bounds=(1_024, 1 << 30),
+    )
+    cache_items_max: int = _setting(
+        1_000_000, "Maximum keys or elements of a Redis command, transaction or script.", bounds=(100, 100_000_000)
+    )
+    cache_script_ms_max: int = _setting(60_000, "Maximum running time of a Redis script.", bounds=(10, 3_600_000))
+    cache_patterns_max: int = _setting(
+        20_000, "Maximum patterns to which one Redis client subscribes.", bounds=(1, 1_000_000)
+    )
     snapshot_entries: int = _setting(
         100_000, "A snapshot is taken after this many log entries.", bounds=(10, 100_000_000)
     )
@@ -344,6 +375,9 @@ def load_settings(environ: Mapping[str, str], overrides: Mapping[str, Any] | Non
         values["election_timeout_min_ms"] = ADAPTIVE_TIMEOUT_MS_MIN
     if values.keys() & {"request_timeout_ms", "leader_wait_ms"}:
         values.setdefault("request_timeout_limit_ms", 0)
+    for name, fallback in CACHE_FALLBACKS.items():
+        if fallback in values:
+            values.setdefault(name, values[fallback])
     settings = _complete(Settings(**values))
     _check(settings)
     return settings

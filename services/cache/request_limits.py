@@ -1,0 +1,63 @@
+"""Defines the limits of one cache request in any protocol. A node checks them before it proposes a command.
+
+These limits are settings of a node. The limits of the stored data are replicated (`services.replicated.limits`).
+"""
+
+from msgspec import Struct
+
+from mufakat_server.common.config import CACHE_FALLBACKS, Settings
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.node.context import NodeContext
+
+#: From this log version on, a command may be larger than one log entry.
+LARGE_REQUESTS_SINCE = 9
+#: The limits in older log versions that have no setting.
+_OLD_LIMITS = {"script_ms": 1_000, "patterns": 100}
+
+
+class RequestLimits(Struct, frozen=True):
+    """Each number `x` comes from the setting `cache_x_max`."""
+
+    key_bytes: int
+    #: Applies to a value, an element of a collection, and a published message.
+    value_bytes: int
+    #: Keys or elements of one command, transaction or script.
+    items: int
+    #: Bytes of one command, transaction or script.
+    command_bytes: int
+    script_ms: int
+    #: Patterns to which one client subscribes.
+    patterns: int
+    #: For each of the fields above, how to raise it.
+    remedies: dict[str, str]
+
+    def exceeded(self, field: str, what: str) -> str:
+        """Returns the text of an error. `what` describes the request, as in "the key has 20000 bytes"."""
+        return f"{what}; the limit is {getattr(self, field)} ({self.remedies[field]})"
+
+
+def limits_of(context: NodeContext) -> RequestLimits:
+    """Returns the limits that apply now. They change when the cache reaches `LARGE_REQUESTS_SINCE`."""
+    both: tuple[RequestLimits, RequestLimits] | None = context.parts.get(RequestLimits)
+    if both is None:
+        settings = context.settings
+        both = context.parts[RequestLimits] = _build(settings, is_old=False), _build(settings, is_old=True)
+    node = context.nodes.get(GROUP)
+    return both[node is not None and node.machine.version < LARGE_REQUESTS_SINCE]
+
+
+def _build(settings: Settings, *, is_old: bool) -> RequestLimits:
+    values, remedies = {}, {}
+    for field in RequestLimits.__struct_fields__[:-1]:
+        name = f"cache_{field}_max"
+        value, remedy = getattr(settings, name), f"raise MUFAKAT_{name.upper()}"
+        fallback = CACHE_FALLBACKS.get(name)
+        old_value = getattr(settings, fallback) if fallback else _OLD_LIMITS.get(field, value)
+        if is_old and old_value < value:
+            value, remedy = old_value, "finish the upgrade of all cache nodes"
+            if fallback:
+                remedy += f", or raise MUFAKAT_{fallback.upper()}"
+        elif fallback and old_value == value:
+            remedy += f", or MUFAKAT_{fallback.upper()} if only that is set"
+        values[field], remedies[field] = value, remedy
+    return RequestLimits(**values, remedies=remedies)
