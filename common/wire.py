@@ -72,6 +72,17 @@ def unpack(data: bytes | bytearray | memoryview) -> Any:
         raise WireError(f"not a packed value: {str(error) or type(error).__name__}") from error
 
 
+def pack_large(value: Any) -> bytes:
+    """Like `pack`, without limits. The caller must split the result before it is stored or sent."""
+    data: bytes = msgpack.packb(value)
+    return data
+
+
+def unpack_large(data: bytes | bytearray) -> Any:
+    """Decodes a result of `pack_large`, whose checksum the caller has verified."""
+    return msgpack.unpackb(data, strict_map_key=False, max_ext_len=0, ext_hook=_refuse_extension)
+
+
 def _refuse_extension(code: int, data: bytes) -> NoReturn:
     raise WireError(f"extension type {code}")
 

@@ -7,10 +7,12 @@ all members support. With log version 0, the group behaves exactly like one old 
 """
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import chain
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, cast
 
-from mufakat_server.common.wire import pack, unpack
+from mufakat_server.common.wire import pack
 from mufakat_server.raft.state_machine import FIRST_VERSION, VERSION_0, ApplyContext
+from mufakat_server.services.replicated.chunks import chunks_of, records_in
 from mufakat_server.services.replicated.envelope import BATCH_OP, Command, unpack_command
 from mufakat_server.services.replicated.idempotency import LIMITS, NOT_DONE, IdempotencyTable, answer_of
 from mufakat_server.services.replicated.limits import Limits, SetLimits
@@ -19,10 +21,6 @@ from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion, Unk
 if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
 
-#: One record of a snapshot.
-Row = list[Any]
-#: A snapshot chunk ends when it reaches this size.
-CHUNK_BYTES = 32 << 10
 #: The first chunk of a backup if the group has log version 0. It records that version. Raft snapshots of such a
 #: group do not have this chunk, because release `fc3f489` must be able to read them.
 VERSION_0_CHUNK = pack([pack({"version": VERSION_0})])
@@ -218,8 +216,13 @@ class ReplicatedMachine:
         return archive.next_due_ms() if due_ms is None else min(due_ms, archive.next_due_ms())
 
     def snapshot(self) -> Iterator[bytes]:
-        tables = (self.idempotency.snapshot(), self.inner.snapshot())
-        return self._encode(self.version, self.limits.row(), tables)
+        """The records are: `{"version": version}` (only above `FIRST_VERSION`), the limits (only if any were set),
+        the number of stored responses, the stored responses, and the records of the service."""
+        count, stored = self.idempotency.snapshot()
+        head: list[Any] = [{"version": self.version}] if self.version > FIRST_VERSION else []
+        if limits := self.limits.row():
+            head.append(limits)
+        return chunks_of([*head, count], chain(stored, self.inner.snapshot()), self.version)
 
     def restore(self, chunks: Iterable[bytes]) -> None:
         """Builds a new state from a snapshot, and then replaces the current state with it. This may run on another
@@ -228,7 +231,7 @@ class ReplicatedMachine:
         Raises:
             UnknownVersion: the snapshot has a newer log version than this release supports.
         """
-        records = (unpack(record) for chunk in chunks for record in unpack(chunk))
+        records = records_in(chunks)
         count, version = next(records), self.begins
         if isinstance(count, dict):
             count, version = next(records), self._checked(count["version"], "the snapshot has")
@@ -298,31 +301,6 @@ class ReplicatedMachine:
         for waiter, answer in context.decided:
             self.idempotency.settle(waiter, answer)
         context.decided.clear()
-
-    @staticmethod
-    def _encode(
-        version: int, limits: Row, tables: tuple[tuple[int, Iterator[Row]], Iterator[Row]]
-    ) -> Iterator[bytes]:
-        """Yields chunks of about `CHUNK_BYTES`. Each chunk is a list of packed records. Packing one record at a time
-        gives the exact size of a chunk, and keeps the work per chunk small.
-
-        The order is: `{"version": version}` (only above `FIRST_VERSION`), the limits (only if any were set), the
-        number of stored responses, the stored responses, and the records of the service.
-        """
-        (count, saved), inner = tables
-        chunk = [pack({"version": version})] if version > FIRST_VERSION else []
-        chunk += [pack(limits), pack(count)] if limits else [pack(count)]
-        size = 0
-        for table in (saved, inner):
-            for record in table:
-                packed = pack(record)
-                chunk.append(packed)
-                size += len(packed)
-                if size >= CHUNK_BYTES:
-                    yield pack(chunk)
-                    chunk, size = [], 0
-        if chunk:
-            yield pack(chunk)
 
 
 def machine_of(node: "RaftNode") -> ReplicatedMachine:

@@ -13,13 +13,14 @@ from typing import Any
 
 import pytest
 
+from mufakat_server.common.wire import pack, unpack
 from mufakat_server.raft.state_machine import ApplyContext
 from mufakat_server.services.cache.replicated.commands import Fill, Incr, Put
 from mufakat_server.services.lock.replicated.commands import Acquire, Release
 from mufakat_server.services.operations.catalogue import SERVICES
 from mufakat_server.services.operations.maintenance import hash_of
 from mufakat_server.services.queue.replicated.commands import Dequeue, Enqueue, EnqueueBatch
-from mufakat_server.services.replicated import machine as replicated
+from mufakat_server.services.replicated import chunks as chunking
 from mufakat_server.services.replicated.envelope import encode_command, fingerprint
 from mufakat_server.services.replicated.machine import ReplicatedMachine
 
@@ -113,7 +114,7 @@ def test_a_restored_replica_equals_the_original_and_behaves_the_same(group):
 
 def test_chunks_are_split_by_size(monkeypatch):
     """Each queue record holds hundreds of messages, so a single chunk would be too large to pack."""
-    monkeypatch.setattr(replicated, "CHUNK_BYTES", 4_096)
+    monkeypatch.setattr(chunking, "CHUNK_BYTES", 4_096)
     machine = SERVICES["queue"].replicated()
     live(machine, [(1_000, Enqueue("q", b'"%s"' % (b"x" * 1_000)), None) for _ in range(2_000)], first_index=1)
 
@@ -153,3 +154,26 @@ def test_results_do_not_depend_on_the_hash_seed():
     )
 
     assert one == other
+
+
+@pytest.mark.parametrize("size", [*range(chunking.PART_BYTES - 7, chunking.PART_BYTES - 4), 9 << 20])
+def test_a_record_of_any_size_is_split_into_small_chunks(size):
+    records = [["before"], [os.urandom(size)], [os.urandom(size)], ["after"]]
+
+    chunks = list(chunking.chunks_of([0], records, version=9))
+
+    assert [0, *records] == list(chunking.records_in(chunks))
+    assert max(map(len, chunks)) < chunking.PART_BYTES + chunking.CHUNK_BYTES
+
+
+def test_a_record_stays_whole_while_older_releases_may_read_it():
+    record = [bytes(1 << 20)]
+
+    assert [[pack(record)]] == [unpack(each) for each in chunking.chunks_of([], [record], version=8)]
+
+
+def test_a_record_without_its_last_part_is_an_error():
+    *begun, _ = chunking.chunks_of([], [[bytes(1 << 20)]], version=9)
+
+    with pytest.raises(ValueError, match="middle of a record"):
+        list(chunking.records_in(begun))

@@ -1,0 +1,56 @@
+"""Groups the records of a snapshot into chunks of bounded size, and reads them back.
+
+A chunk is a msgpack list. Each item has one of these forms:
+
+    bytes      a packed record, or the last part of a split record
+    [bytes]    a part of a packed record, which the next item continues (from log version `SPLIT_RECORDS_SINCE` on)
+"""
+
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from mufakat_server.common.wire import pack, pack_large, unpack, unpack_large
+
+#: A chunk ends when it reaches this size.
+CHUNK_BYTES = 32 << 10
+#: From this log version on, a record may have any size. It is split into parts of `PART_BYTES`.
+SPLIT_RECORDS_SINCE, PART_BYTES = 9, 512 << 10
+
+
+def chunks_of(head: list[Any], records: Iterable[Any], version: int) -> Iterator[bytes]:
+    """Yields the chunks. The small records in `head` come first, and do not count towards the size of a chunk.
+
+    Packing one record at a time gives the exact size of a chunk, and keeps the work per chunk small.
+    """
+    may_split = version >= SPLIT_RECORDS_SINCE
+    chunk, size = [pack(each) for each in head], 0
+    for record in records:
+        packed = pack_large(record) if may_split else pack(record)
+        start = 0
+        while may_split and len(packed) - start > PART_BYTES:
+            yield pack([*chunk, [packed[start : start + PART_BYTES]]])
+            chunk, size, start = [], 0, start + PART_BYTES
+        chunk.append(packed[start:])
+        size += len(packed) - start
+        if size >= CHUNK_BYTES:
+            yield pack(chunk)
+            chunk, size = [], 0
+    if chunk:
+        yield pack(chunk)
+
+
+def records_in(chunks: Iterable[bytes]) -> Iterator[Any]:
+    """Yields the records, including those of the head. Raises ValueError if the chunks are malformed."""
+    begun = bytearray()
+    for chunk in chunks:
+        for item in unpack(chunk):
+            if type(item) is list:
+                begun += item[0]
+            elif begun:
+                begun += item
+                yield unpack_large(begun)
+                begun.clear()
+            else:
+                yield unpack(item)
+    if begun:
+        raise ValueError("the snapshot ends in the middle of a record")
