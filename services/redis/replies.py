@@ -8,9 +8,10 @@
     None         null
     list, dict   array, map (RESP2: flat array of keys and values)
     bytearray    replies that are already encoded
+    Encoded      the same, in pieces
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any
 
@@ -29,6 +30,10 @@ class Replies(list[Any]):
 
 class Unavailable(Replies):
     """Wraps one ordinary reply which tells the client that no node can serve it. The metrics count a failure."""
+
+
+class Encoded(list[bytes]):
+    """One reply that is already encoded, in pieces of any size."""
 
 
 class Members(list[bytes]):
@@ -50,6 +55,9 @@ OK = "OK"
 #: The null array, which `EXEC` returns if a watched key has changed.
 NO_ARRAY = object()
 
+#: A larger reply is encoded and written in pieces, so that other tasks can run in between.
+PIECE_BYTES = 256 << 10
+
 _RESP3_TYPES: dict[type, bytes] = {Push: b">", Members: b"~"}
 
 
@@ -64,53 +72,71 @@ def encode(reply: Any, protocol: int) -> bytes:
         return b"+OK\r\n"
     if type(reply) is int:
         return b":%d\r\n" % reply
-    parts: list[bytes] = []
-    _write(parts, reply, protocol)
-    return b"".join(parts)
+    return b"".join(encode_in_pieces(reply, protocol))
 
 
-def _write(parts: list[bytes], reply: Any, protocol: int) -> None:
-    if isinstance(reply, bytes):
-        parts.append(b"$%d\r\n%b\r\n" % (len(reply), reply))
-    elif reply is NO_ARRAY and protocol == 2:
-        parts.append(b"*-1\r\n")
-    elif reply is None or reply is NO_ARRAY:
-        parts.append(b"_\r\n" if protocol == 3 else b"$-1\r\n")
-    elif isinstance(reply, bool):
-        parts.append((b"#t\r\n" if reply else b"#f\r\n") if protocol == 3 else b":%d\r\n" % reply)
-    elif isinstance(reply, int):
-        parts.append(b":%d\r\n" % reply)
-    elif isinstance(reply, str):
-        parts.append(b"+%b\r\n" % reply.encode())
-    elif isinstance(reply, float):
-        text = double_text(reply)
-        parts.append(b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text))
-    elif isinstance(reply, Replies):
-        for each in reply:
-            _write(parts, each, protocol)
-    elif isinstance(reply, RedisError):
-        # An error reply must not contain line breaks.
-        parts.append(b"-%b\r\n" % " ".join(str(reply).split()).encode("utf-8", "replace"))
-    elif isinstance(reply, bytearray):
-        parts.append(bytes(reply))
-    else:
-        _write_aggregate(parts, reply, protocol)
-
-
-def _write_aggregate(parts: list[bytes], reply: Any, protocol: int) -> None:
-    assert isinstance(reply, list | tuple | dict), f"cannot encode a {type(reply)}"
-    kind = type(reply)
-    items: Sequence[Any]
-    if isinstance(reply, dict):
-        items = [*chain.from_iterable(reply.items())]
-    else:
-        items = [*chain.from_iterable(reply)] if kind is (Pairs if protocol == 2 else ByStream) else reply
-    if protocol == 3 and (isinstance(reply, dict) or kind is ByStream):
-        parts.append(b"%%%d\r\n" % len(reply))
-    else:
-        parts.append(b"%b%d\r\n" % (_RESP3_TYPES.get(kind, b"*") if protocol == 3 else b"*", len(items)))
-    for each in items:
-        if type(each) is bytes:
-            parts.append(b"$%d\r\n%b\r\n" % (len(each), each))
+def encode_in_pieces(reply: Any, protocol: int) -> Iterator[bytes]:
+    """Yields the encoded reply lazily. Each piece except the last has one to about two times `PIECE_BYTES`."""
+    piece = bytearray()
+    # The remaining items of each aggregate that has begun. A memoryview is a short slice of encoded output.
+    unfinished: list[Iterator[Any]] = [iter((reply,))]
+    while unfinished:
+        for item in unfinished[-1]:
+            if len(piece) >= PIECE_BYTES:
+                yield bytes(piece)
+                piece.clear()
+            if type(item) is bytes and (size := len(item)) < PIECE_BYTES:
+                piece += b"$%d\r\n%b\r\n" % (size, item)
+            elif type(item) is memoryview:
+                piece += item
+            elif isinstance(item, (list, tuple, dict, bytes, bytearray)):
+                header, items = _header_and_items(item, protocol)
+                piece += header
+                unfinished.append(iter(items))
+                break
+            else:
+                piece += _scalar(item, protocol)
         else:
-            _write(parts, each, protocol)
+            del unfinished[-1]
+    yield bytes(piece)
+
+
+def _scalar(reply: Any, protocol: int) -> bytes:
+    if reply is NO_ARRAY and protocol == 2:
+        return b"*-1\r\n"
+    if reply is None or reply is NO_ARRAY:
+        return b"_\r\n" if protocol == 3 else b"$-1\r\n"
+    if type(reply) is bool and protocol == 3:
+        return b"#t\r\n" if reply else b"#f\r\n"
+    if isinstance(reply, int):
+        return b":%d\r\n" % reply
+    if isinstance(reply, str):
+        return b"+%b\r\n" % reply.encode()
+    if isinstance(reply, float):
+        text = double_text(reply)
+        return b",%b\r\n" % text if protocol == 3 else b"$%d\r\n%b\r\n" % (len(text), text)
+    assert isinstance(reply, RedisError), f"cannot encode a {type(reply)}"
+    # An error reply must not contain line breaks.
+    return b"-%b\r\n" % " ".join(str(reply).split()).encode("utf-8", "replace")
+
+
+def _header_and_items(reply: Any, protocol: int) -> tuple[bytes, Iterable[Any]]:
+    kind, count = type(reply), len(reply)
+    if kind is list:
+        return b"*%d\r\n" % count, reply
+    if kind is Encoded or kind is bytearray:
+        return b"", _slices(reply if kind is Encoded else [reply])
+    if isinstance(reply, bytes):
+        return b"$%d\r\n" % count, _slices([reply, b"\r\n"])
+    if isinstance(reply, Replies):
+        return b"", reply
+    if isinstance(reply, dict) or kind is (Pairs if protocol == 2 else ByStream):
+        header = b"%%%d\r\n" % count if protocol == 3 else b"*%d\r\n" % (2 * count)
+        return header, chain.from_iterable(reply.items() if isinstance(reply, dict) else reply)
+    return b"%b%d\r\n" % (_RESP3_TYPES.get(kind, b"*") if protocol == 3 else b"*", count), reply
+
+
+def _slices(parts: Iterable[bytes]) -> Iterator[memoryview]:
+    for part in parts:
+        for at in range(0, len(part), PIECE_BYTES):
+            yield memoryview(part)[at : at + PIECE_BYTES]
