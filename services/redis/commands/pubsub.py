@@ -12,10 +12,10 @@ from mufakat_server.services.redis.channels import (
 )
 from mufakat_server.services.redis.containers import matches
 from mufakat_server.services.redis.errors import misused_subcommand
-from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import Push, RedisError, Replies
 from mufakat_server.services.redis.session import Session
-from mufakat_server.services.redis.staging import ELEMENT_STEPS, StagedChanges
+from mufakat_server.services.redis.staging import StagedChanges
+from mufakat_server.services.redis.subscribers import subscribers_of
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, connection, data
 
 _KINDS = {
@@ -68,10 +68,6 @@ def unsubscribe(session: Session, arguments: Arguments) -> Any:
     return replies
 
 
-def _rows(staged: StagedChanges, kind: int) -> list[dict[bytes, int]]:
-    return [rows for _, rows in staged.context.parts[Registry].rows(kind)]
-
-
 @data("publish", 3, NO_KEYS, writes=True)
 @data("spublish", 3, NO_KEYS, writes=True)
 def publish(staged: StagedChanges, arguments: Arguments) -> Any:
@@ -83,10 +79,7 @@ def publish(staged: StagedChanges, arguments: Arguments) -> Any:
     if staged.call is not None and staged.call.is_limited:
         staged.call.check_key(channel)
     staged.publish((kind, channel, payload))
-    count = sum(rows.get(channel, 0) for rows in _rows(staged, kind))
-    for rows in _rows(staged, PATTERN) if kind == CHANNEL else ():
-        count += sum(number for pattern, number in rows.items() if matches(staged, pattern, channel))
-    return count
+    return subscribers_of(staged.context).count(kind, channel, staged.spend)
 
 
 @data("pubsub", -2, NO_KEYS, subcommands=_PUBSUB)
@@ -95,14 +88,17 @@ def pubsub(staged: StagedChanges, arguments: Arguments) -> Any:
     if subcommand == b"HELP":
         return [name.decode() for name in _PUBSUB]
     staged.replica()
-    tables = _rows(staged, PATTERN if subcommand == b"NUMPAT" else SHARD if b"SHARD" in subcommand else CHANNEL)
-    prefixes = staged.key_prefixes
+    kind = PATTERN if subcommand == b"NUMPAT" else SHARD if b"SHARD" in subcommand else CHANNEL
+    tables, prefixes = subscribers_of(staged.context).tables(kind), staged.key_prefixes
     if subcommand.endswith(b"NUMSUB"):
-        counts = (sum(rows.get(name, 0) for rows in tables if name.startswith(prefixes)) for name in names)
-        return [each for pair in zip(names, counts, strict=True) for each in pair]
+        counts: list[bytes | int] = []
+        for name in names:
+            staged.spend_elements(1)
+            counts += name, sum(rows.get(name, 0) for rows in tables if name.startswith(prefixes))
+        return counts
     if len(names) > 1:
         raise misused_subcommand(arguments)
-    staged.spend(ELEMENT_STEPS * sum(map(len, tables)))
-    visible = (name for rows in tables for name in rows if name.startswith(prefixes))
-    found = {name: None for name in visible if not names or matches(staged, names[0], name)}
+    # Copy the names, because the tables can change while `matches` pauses.
+    visible = (name for rows in tables for name in tuple(rows) if name.startswith(prefixes))
+    found = {name: None for name in visible if matches(staged, names[0] if names else b"*", name)}
     return len(found) if subcommand == b"NUMPAT" else [*found]

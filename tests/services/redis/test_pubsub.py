@@ -47,10 +47,11 @@ async def test_channels_patterns_and_shard_channels_are_counted_across_nodes(red
     assert await client.together(("PUBSUB", "NUMSUB", "news"), ("PUBSUB", "NUMPAT")) == [[b"news", 0], 1]
 
 
-async def test_publish_counts_a_subscriber_that_its_node_had_not_applied(redis, client):
-    subscription = SetSubscriptions("node2", ((CHANNEL, b"news", 1),))
-    redis.cluster.replica("node2").subscribers.clear()
-    redis.cluster.replica("node1").before_append = lambda: redis.cluster.log.apply(subscription)
+async def test_patterns_are_counted_after_a_snapshot(redis, client):
+    assert await client("PUBLISH", "news", "a") == 0
+
+    with redis.cluster.replica("node1").behind_a_snapshot():
+        await subscribed(redis, "node2", "PSUBSCRIBE", "n*")
 
     assert await client("PUBLISH", "news", "a") == 1
 
