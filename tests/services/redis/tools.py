@@ -41,6 +41,7 @@ class RedisClient:
         self.writer = writer
         #: The result for the null array of RESP2. A test may set it to tell this reply from the null string.
         self.null_array: Any = None
+        self.timeout_seconds = 20
 
     @classmethod
     async def connect(cls, port: int) -> "RedisClient":
@@ -58,7 +59,7 @@ class RedisClient:
 
     async def heard(self) -> Any:
         """Reads the next reply or push message."""
-        async with asyncio.timeout(20):
+        async with asyncio.timeout(self.timeout_seconds):
             return await self._read()
 
     async def _read(self) -> Any:
