@@ -48,7 +48,9 @@ Find = Callable[[RawRequestMessage, int], Answer | None]
 class DirectHandler(RequestHandler):
     """Serves one connection, on the fast path when possible."""
 
-    __slots__ = ("_answering", "_find", "_head", "_parked_waiter", "_parsed_bytes", "last_headers", "usage")
+    __slots__ = (
+        "_answering", "_find", "_head", "_parked_waiter", "_parsed_bytes", "last_headers", "sent_bytes", "usage",
+    )  # fmt: skip
 
     def __init__(self, *arguments: Any, find: Find | None = None, **options: Any) -> None:
         super().__init__(*arguments, **options)
@@ -59,6 +61,8 @@ class DirectHandler(RequestHandler):
         self._find = find
         self.usage = Usage("http", self._loop.time())
         self.last_headers: CIMultiDictProxy[str] | None = None
+        #: Total size of the data passed to `send`.
+        self.sent_bytes = 0
         #: The future that aiohttp's request loop waits on. Set only while the fast path controls the connection.
         self._parked_waiter: asyncio.Future[None] | None = None
         #: The task of the current fast-path request.
@@ -200,6 +204,7 @@ class DirectHandler(RequestHandler):
         if transport is None or transport.is_closing():
             raise ConnectionResetError("the client disconnected")
         transport.write(data)
+        self.sent_bytes += len(data)
         if self._paused:
             await self._drain_helper()
 

@@ -18,16 +18,28 @@ _NO_BRACKETS = bytes(set(range(256)) - set(b'[]{}"'))
 
 def check_levels(text: bytes) -> None:
     """Raises RecursionError if the JSON text is nested more than `LEVELS_MAX` levels deep."""
-    if text.count(b"[") + text.count(b"{") > LEVELS_MAX and _levels_of(text) > LEVELS_MAX:
-        raise RecursionError
+    if text.count(b"[") + text.count(b"{") > LEVELS_MAX:
+        NestingCheck().feed(text)
 
 
-def _levels_of(text: bytes) -> int:
-    """Returns the nesting depth. Avoids a Python loop over the bytes, because there may be a million brackets."""
-    without_escapes = text.replace(b"\\\\", b"").replace(b'\\"', b"")
-    # Keep only brackets and quotes, and split at the quotes. The parts 0, 2, 4 ... are then outside strings.
-    parts = without_escapes.translate(_AS_LISTS, _NO_BRACKETS).replace(b'""', b"").split(b'"')
-    begun = b"".join(parts[::2]).split(b"]")
-    # The depth before a "]" is the number of earlier "[" minus the number of earlier "]". Take the maximum.
-    deepest: int = max(map(sub, accumulate(map(len, begun)), count()))
-    return deepest
+class NestingCheck:
+    """Like `check_levels`, for a text that is cut into parts at any bytes."""
+
+    def __init__(self) -> None:
+        self._depth = 0
+        #: The quote of an unfinished string, and the backslash of an unfinished escape.
+        self._open = b""
+
+    def feed(self, text: bytes) -> None:
+        """Avoids a Python loop over the bytes, because there may be a million brackets."""
+        text = self._open + text
+        if b"\\" in text:
+            text = text.replace(b"\\\\", b"").replace(b'\\"', b"")
+        # Keep only brackets and quotes, and split at the quotes. The parts 0, 2, 4 ... are then outside strings.
+        parts = text.translate(_AS_LISTS, _NO_BRACKETS).replace(b'""', b"").split(b'"')
+        brackets = b"".join(parts[::2])
+        # The depth before a "]" is the number of earlier "[" minus the number of earlier "]". Take the maximum.
+        if self._depth + max(map(sub, accumulate(map(len, brackets.split(b"]"))), count())) > LEVELS_MAX:
+            raise RecursionError
+        self._depth += len(brackets) - 2 * brackets.count(b"]")
+        self._open = b"" if len(parts) % 2 else b'"\\' if text.endswith(b"\\") else b'"'

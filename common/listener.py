@@ -323,7 +323,7 @@ class HttpConnection(DirectHandler):
             return "the last response", -transport.get_write_buffer_size()
         if request is None and self.writing_paused:
             # The client is still reading a response. The numbers of received and of queued requests identify it.
-            return (self._request_count, len(self._messages)), -transport.get_write_buffer_size()
+            return (self._request_count, len(self._messages)), self.sent_bytes - transport.get_write_buffer_size()
         if request is None or self._reading_paused or request.content.is_eof() or request.content.exception():
             return None
         if self._messages:

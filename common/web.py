@@ -71,13 +71,17 @@ async def read_body(request: web.Request, kind: type[Body], budget: LoopBudget) 
     Raises:
         ApiError: 400 if a field is invalid or the URL has a query; 413 if too large; 415 if the type is not JSON.
     """
-    query = request.rel_url.raw_query_string
-    if query and (pairs := _query_pairs(query)):
-        raise bad_request(f"The parameter `{pairs[0][0][:60]}` is in the URL; send it in the JSON body instead.")
+    check_no_query(request)
     body = await request.read()
     if len(body) > SHORT_BODY_BYTES_MAX:
         await budget.wait(len(body))
     return body_as(kind, body, request.headers)
+
+
+def check_no_query(request: web.Request) -> None:
+    query = request.rel_url.raw_query_string
+    if query and (pairs := _query_pairs(query)):
+        raise bad_request(f"The parameter `{pairs[0][0][:60]}` is in the URL; send it in the JSON body instead.")
 
 
 def body_as(kind: type[Body], body: bytes, headers: Mapping[str, str]) -> Body:
@@ -86,7 +90,7 @@ def body_as(kind: type[Body], body: bytes, headers: Mapping[str, str]) -> Body:
         return _empty(kind)
     content_type = headers.get(_CONTENT_TYPE)
     if content_type not in _json_spellings:
-        _check_content_type(content_type)
+        check_content_type(content_type)
     if body.startswith(BYTE_ORDER_MARK):
         body = body.removeprefix(BYTE_ORDER_MARK)
         if not body.strip():
@@ -190,7 +194,7 @@ def _empty(kind: type[Body]) -> Body:
         raise bad_request(f"The body is empty; send a JSON object. {describe_decode_error(error, kind)}") from error
 
 
-def _check_content_type(content_type: str | None) -> None:
+def check_content_type(content_type: str | None) -> None:
     if content_type is None or content_type.partition(";")[0].strip().lower() != "application/json":
         named = f"not {content_type[:60]}" if content_type else "but the request has no content type"
         raise ApiError(

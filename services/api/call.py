@@ -38,7 +38,7 @@ _KEY = re.compile(r"[\x20-\x7e]{1,128}")
 class Call(ABC):
     """One request: its client, its idempotency key, and access to the Raft groups of this node."""
 
-    __slots__ = ("context", "deadline_ms", "group", "on_undelivered", "token", "undo")
+    __slots__ = ("context", "deadline_ms", "group", "has_large_answer", "on_undelivered", "token", "undo")
 
     #: The protocol's name in the audit log.
     protocol: ClassVar[str] = "http"
@@ -53,6 +53,8 @@ class Call(ABC):
         self.group = group
         #: The time until which the client waits, or 0 if the request does not say (`raft.deadlines`).
         self.deadline_ms = 0
+        #: A read sets this if its response should be sent in slices. The response may then be rejected with 429.
+        self.has_large_answer = False
         #: An operation sets this callback to undo its effect if the response cannot be delivered.
         self.undo: Callable[[], None] | None = None
         #: Called if a command's result arrives after the call was cancelled, unless the call has an idempotency key.

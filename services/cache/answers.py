@@ -5,19 +5,25 @@ Exclusive, Shared or Invalid. A fill lease is one client's right to compute the 
 """
 
 from collections.abc import Callable
-from typing import Any, Literal
+from typing import Any, Literal, TypeVar
 
 import msgspec
 from msgspec import UNSET, Raw, Struct, UnsetType
 
 from mufakat_server.common.json import encode
 from mufakat_server.services.api.answers import Answer, NotDone
+from mufakat_server.services.api.call import Call
 from mufakat_server.services.cache.layouts import json_of
 from mufakat_server.services.cache.local.changes import GapReason
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.local.lines import LocalLine
 from mufakat_server.services.cache.replicated.directory import State
 from mufakat_server.services.cache.replicated.line import Line
+
+#: A response with more bytes of keys and values is sent in slices.
+LARGE_ANSWER_BYTES = 1 << 20
+
+Built = TypeVar("Built")
 
 #: Source of a value: `local` (cached here), `fill` (read through the Raft log) or `replica` (a `stale_ok` read).
 Source = Literal["local", "fill", "replica"]
@@ -247,12 +253,19 @@ def read_answer_of(found: Found) -> Read | NotFound:
     return Read(value=value, stale=found.get("stale", UNSET))
 
 
-def encoded_hit(
-    coherence: Coherence, held: LocalLine, slot: Literal["get_answer", "read_answer"], build: Callable[[Found], Any]
-) -> bytes:
-    """Returns the encoded response to a local hit. Caches the response in the attribute of `held` named by `slot`."""
+def noting_size(call: Call, found: Found) -> Found:
+    """Returns `found`, and tells the call whether its value is large."""
+    call.has_large_answer = found["hit"] and len(found["val"]) > LARGE_ANSWER_BYTES
+    return found
+
+
+def answer_to_hit(
+    call: Call, held: LocalLine, slot: Literal["get_answer", "read_answer"], build: Callable[[Found], Built]
+) -> Built | Raw:
+    """Returns the response to a local hit. Caches its JSON in the attribute of `held` named by `slot`."""
     cached: bytes = getattr(held, slot)
     if cached:
-        return cached
+        return Raw(cached)
     assert held.line is not None, "a hit has its line"
-    return held.keep(slot, encode(build(hit_of(coherence, held.line))))
+    answer = build(noting_size(call, hit_of(call.context.parts[Coherence], held.line)))
+    return answer if call.has_large_answer else Raw(held.keep(slot, encode(answer)))

@@ -3,6 +3,7 @@
 Each validation error names the invalid field.
 """
 
+import re
 from typing import Annotated, ClassVar
 
 from msgspec import Meta, Raw, Struct, field
@@ -21,12 +22,17 @@ from mufakat_server.services.cache.replicated.commands import (
 )
 from mufakat_server.services.cache.replicated.machine import INTEGER_MAX, INTEGER_MIN
 from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
+from mufakat_server.services.cache.request_limits import limits_of
 from mufakat_server.services.node.context import NodeContext
 
 #: Maximum number of rows in one response of `/cache/lines` or `/cache/elements`.
 LINES_LIMIT_MAX = 1000
 #: Maximum time that a read waits for another client to compute a missing value, in seconds.
 WAIT_S_MAX = 300
+#: The operations whose bodies may exceed the setting `body_bytes_max`.
+LARGE_OPERATIONS = ("cache.put", "cache.mput", "cache.commit", "cache.mget")
+
+_BYTES_BEGIN = re.compile(rb'\{ ?"\$bytes": ?"')
 
 Ttl = Annotated[float, Meta(gt=0, le=TTL_MS_MAX / 1000)]
 Version = Annotated[int, Meta(ge=0, le=INTEGER_MAX)]
@@ -150,11 +156,23 @@ def item_of(context: NodeContext, body: ItemBody) -> tuple[str, bytes, int | Non
     if bool(val) == bool(value):
         raise bad_request("Provide exactly one of `val` and `value`.")
     value = val or value
-    value_bytes_max = context.settings.value_bytes_max
-    if len(value) > value_bytes_max:
-        detail = f"The value has {len(value)} bytes; at most {value_bytes_max} are allowed."
-        raise ApiError(413, "too_large", detail)
+    settings = context.settings
+    if len(value) > settings.value_bytes_max or len(value) > settings.cache_value_bytes_max:
+        _check_size(context, value)
     return key, value, ttl_ms_of(body.ttl), body.if_version, tags_of(context, body.tags) if body.tags else ()
+
+
+def _check_size(context: NodeContext, value: bytes) -> None:
+    """The general limit counts JSON. A higher limit of the cache omits the quotes of a string and counts `$bytes`
+    decoded, so that the largest Redis value can be written here too."""
+    limits, size = limits_of(context), len(value)
+    if limits.value_bytes > context.settings.value_bytes_max:
+        if value.startswith(b'"'):
+            size -= 2
+        elif begin := _BYTES_BEGIN.match(value):
+            size = (size - begin.end() - len(b'"}') - value[-4:].count(b"=")) * 3 // 4
+    if size > limits.value_bytes:
+        raise ApiError(413, "too_large", limits.exceeded("value_bytes", f"The value has {size} bytes") + ".")
 
 
 def commit_of(context: NodeContext, body: CommitBody) -> Commit:
@@ -179,9 +197,15 @@ def commit_of(context: NodeContext, body: CommitBody) -> Commit:
 
 def key_of(context: NodeContext, key: str, field: str = "key", *, is_new: bool = False) -> str:
     """Validates a key or tag and returns it. Pass `is_new` if the request may create the key or tag."""
-    if key[:1] == ESCAPE and field not in ("tag", "tags") and is_escaped(key, context.settings.name_bytes_max):
+    if field in ("tag", "tags"):
+        return check_name(key, field, context.settings.name_bytes_max, is_new=is_new)
+    limits = limits_of(context)
+    if key[:1] == ESCAPE and is_escaped(key, limits.key_bytes):
         return key
-    return check_name(key, field, context.settings.name_bytes_max, is_new=is_new)
+    size = len(key) if key.isascii() else len(key.encode())
+    if size > limits.key_bytes:
+        raise bad_request(limits.exceeded("key_bytes", f"The field `{field}` has {size} bytes as UTF-8") + ".")
+    return check_name(key, field, limits.key_bytes, is_new=is_new)
 
 
 def tags_of(context: NodeContext, tags: list[str]) -> tuple[str, ...]:

@@ -50,7 +50,7 @@ def stored_prefixes(prefixes: tuple[str, ...]) -> tuple[str, ...]:
 
 def is_escaped(name: str, bytes_max: int) -> bool:
     """Returns whether `name` is the escaped name of a Redis key that has at most `bytes_max` bytes."""
-    if not _ESCAPED.fullmatch(name):
+    if len(name) > len(f"{ESCAPE}15:") + 3 * bytes_max or not _ESCAPED.fullmatch(name):
         return False
     database, key = key_in(name)
     return len(key) <= bytes_max and name_in(database, key) == name

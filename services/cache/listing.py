@@ -7,7 +7,9 @@ show a write that is not acknowledged yet. The row's `pending` lists the nodes t
 Only the leader knows these nodes, so each listing sends it one query. Without a reply, `pending` is null.
 """
 
+from bisect import bisect_right
 from collections.abc import Iterable
+from itertools import accumulate
 
 from mufakat_server.common.tokens import narrowed
 from mufakat_server.services.api.call import Call
@@ -22,6 +24,9 @@ from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.node.context import NodeContext
 
+#: Maximum total length of the keys of a page. They must fit into one query to the leader.
+PAGE_CHARACTERS_MAX = 1 << 20
+
 
 async def row_of(call: Call, key: str) -> Row | None:
     machine = await call.linearizable()
@@ -34,6 +39,9 @@ async def page_of(call: Call, query: LinesQuery) -> tuple[list[Row], str | None]
     machine = await call.linearizable()
     prefixes = narrowed(stored_prefixes(call.prefixes), query.prefix)
     keys, more = await search(machine.page, prefixes, query.after, query.limit, query.contains, _shown)
+    fitting = bisect_right(list(accumulate(map(len, keys))), PAGE_CHARACTERS_MAX)
+    if fitting < len(keys):
+        keys, more = keys[:fitting], keys[fitting - 1]
     return await _with_pending(call.context, _rows(call.context, machine, keys)), more
 
 

@@ -109,8 +109,8 @@ async def get_value(call: Call, body: bodies.ReadBody) -> answers.Hit | answers.
     """
     held = find(call, body)
     if held is not None:
-        return Raw(answers.encoded_hit(call.context.parts[Coherence], held, "get_answer", answers.get_answer_of))
-    return answers.get_answer_of(await read_one(call, body))
+        return answers.answer_to_hit(call, held, "get_answer", answers.get_answer_of)
+    return answers.get_answer_of(answers.noting_size(call, await read_one(call, body)))
 
 
 @cache.answers("cache.read", get("/cache/read"), refuses=WRITE, has_head=False, example=_KEY)
@@ -118,8 +118,8 @@ async def read(call: Call, body: bodies.ReadBody) -> answers.Read | answers.NotF
     """Read a value with `GET`."""
     held = find(call, body)
     if held is not None:
-        return Raw(answers.encoded_hit(call.context.parts[Coherence], held, "read_answer", answers.read_answer_of))
-    return answers.read_answer_of(await read_one(call, body))
+        return answers.answer_to_hit(call, held, "read_answer", answers.read_answer_of)
+    return answers.read_answer_of(answers.noting_size(call, await read_one(call, body)))
 
 
 @cache.answers(
@@ -153,7 +153,10 @@ async def mget(call: Call, body: bodies.KeysBody) -> answers.Items:
     The read is atomic. Unlike a single read, this request never grants a lease to compute a missing value. A node
     records all keys that it starts to cache in one log entry.
     """
-    return answers.Items(items=await read_many(call, body))
+    items = await read_many(call, body)
+    size = sum([len(item.key) + memoryview(item.val).nbytes for item in items])
+    call.has_large_answer = size > answers.LARGE_ANSWER_BYTES
+    return answers.Items(items=items)
 
 
 @cache.answers(
@@ -165,7 +168,7 @@ async def mget(call: Call, body: bodies.KeysBody) -> answers.Items:
 async def mput(call: Call, body: bodies.PutManyBody) -> answers.Written | NotKept:
     """Write several values atomically.
 
-    The request takes one log entry.
+    The request takes one log entry, unless it is large.
     """
     context = call.context
     # Omit empty tags, so that nodes of older releases can decode the item.
@@ -184,7 +187,7 @@ async def mput(call: Call, body: bodies.PutManyBody) -> answers.Written | NotKep
 async def commit(call: Call, body: bodies.CommitBody) -> answers.Committed | NotKept:
     """Write and remove several values atomically.
 
-    The request takes one log entry.
+    The request takes one log entry, unless it is large.
     """
     command = bodies.commit_of(call.context, body)
     result = await write(call, command)
@@ -239,7 +242,7 @@ async def lines(call: Call, body: bodies.LinesQuery) -> answers.Listed:
     """List cache lines.
 
     Expired and invalidated lines are skipped, so a page may have fewer than `limit` rows even if more pages follow.
-    A search with `contains` reads at most 100,000 keys per page.
+    Long keys also shorten a page. A search with `contains` reads at most 100,000 keys per page.
     """
     rows, following = await page_of(call, body)
     return answers.Listed(lines=rows, next=following)

@@ -5,6 +5,7 @@ These limits are settings of a node. The limits of the stored data are replicate
 
 from msgspec import Struct
 
+from mufakat_server.common.api_error import ApiError
 from mufakat_server.common.config import CACHE_FALLBACKS, Settings
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.node.context import NodeContext
@@ -13,6 +14,9 @@ from mufakat_server.services.node.context import NodeContext
 LARGE_REQUESTS_SINCE = 9
 #: The limits in older log versions that have no setting.
 _OLD_LIMITS = {"script_ms": 1_000, "patterns": 100}
+#: JSON is parsed without a pause, so a body is smaller than a Redis command. This fits 32 MiB as base64. The limit
+#: grows in proportion if values may be larger.
+JSON_BODY_BYTES_MAX = 48 << 20
 
 
 class RequestLimits(Struct, frozen=True):
@@ -44,6 +48,20 @@ def limits_of(context: NodeContext) -> RequestLimits:
         both = context.parts[RequestLimits] = _build(settings, is_old=False), _build(settings, is_old=True)
     node = context.nodes.get(GROUP)
     return both[node is not None and node.machine.version < LARGE_REQUESTS_SINCE]
+
+
+def body_bytes_of(settings: Settings) -> int:
+    """Returns the size of the largest JSON body that a node reads for the cache."""
+    for_values = max(JSON_BODY_BYTES_MAX, settings.cache_value_bytes_max * 3 // 2)
+    return max(settings.body_bytes_max, min(settings.cache_command_bytes_max, for_values))
+
+
+def body_too_large(settings: Settings) -> ApiError:
+    bytes_max = body_bytes_of(settings)
+    field = "value_bytes" if bytes_max < settings.cache_command_bytes_max else "command_bytes"
+    remedy = _build(settings, is_old=False).remedies[field]
+    detail = f"The body is over the limit of {bytes_max} bytes; send less at a time, or {remedy}."
+    return ApiError(413, "too_large", detail)
 
 
 def _build(settings: Settings, *, is_old: bool) -> RequestLimits:

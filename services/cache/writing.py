@@ -19,7 +19,7 @@ from mufakat_server.services.cache.replicated.directory import M
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import propose
 
-#: Maximum total size of the values in a batched entry. A larger value gets its own entry.
+#: Maximum total size of the keys and values in a batched entry. A larger value gets its own entry.
 BATCH_BYTES_MAX = 32 << 10
 #: A batch has the deadline of its first write. The deadlines of its other writes differ by at most this much.
 DEADLINES_APART_MS_MAX = 100
@@ -66,7 +66,7 @@ class WriteBatcher:
             self.close()
             entry = self._open = _Batch(deadline_ms)
             asyncio.get_running_loop().call_soon(self._propose, entry)
-        entry.bytes += len(item[1])
+        entry.bytes += len(item[0]) + len(item[1])
         entry.items[item[0]] = item
         return entry.answer
 
@@ -109,7 +109,7 @@ class _Batch:
 
     def fits(self, item: PutItem, deadline_ms: int) -> bool:
         return (
-            self.bytes + len(item[1]) <= BATCH_BYTES_MAX
+            self.bytes + len(item[0]) + len(item[1]) <= BATCH_BYTES_MAX
             and len(self.items) < KEYS_MAX
             and item[0] not in self.items
             and abs(deadline_ms - self.deadline_ms) <= DEADLINES_APART_MS_MAX

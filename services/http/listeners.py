@@ -19,6 +19,10 @@ from mufakat_server.common.tls_site import PortListener, TlsPort, TlsSite
 from mufakat_server.services.http.routes import CONTEXT, FAST_PATH
 from mufakat_server.services.node.exit_reasons import CannotListen
 
+#: Maximum length of a request line, plus room for two cache keys (`prefix` and `after`). A byte of a binary Redis key
+#: takes five bytes in a URL, as in `%25FF`.
+LINE_BYTES_MAX, URL_BYTES_PER_KEY_BYTE = 8_190, 2 * 5
+
 logger = get_logger("services.http.listeners")
 
 
@@ -66,6 +70,7 @@ def client_runner(
         body_timeout_s=settings.body_timeout_ms / 1000,
         bytes_per_second_min=settings.body_bytes_per_second_min,
     )
+    options["max_line_size"] = LINE_BYTES_MAX + URL_BYTES_PER_KEY_BYTE * settings.cache_key_bytes_max
     runner = _runner(app, app, "clients", limits, handler_cancellation=True, find=app[FAST_PATH], **options)
     app.on_shutdown.insert(0, partial(_close_idle_connections, runner))
     app[CONTEXT].connections.append(runner.open_connections)

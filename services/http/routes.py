@@ -12,7 +12,7 @@ A request takes one of two paths, and both send the same bytes:
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, closing, suppress
 from functools import partial
 from http import HTTPStatus
 from time import perf_counter
@@ -45,8 +45,11 @@ from mufakat_server.services.api.call import TIMEOUT_DIGITS_MAX, Call
 from mufakat_server.services.api.errors import from_raft
 from mufakat_server.services.api.operation import GET, File, Kind, Operation, Text
 from mufakat_server.services.api.table import Table
+from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
 from mufakat_server.services.http.events import LAST_EVENT_ID, stream_events
 from mufakat_server.services.http.guard import Guard, check_own_page, token_of
+from mufakat_server.services.http.large_requests import large_body
+from mufakat_server.services.http.large_responses import LargeResponse
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import Command
 
@@ -134,10 +137,17 @@ def _route(operation: Operation, path: str, handler: Handler) -> web.RouteDef:
 def _handler(operation: Operation, context: NodeContext) -> Handler:
     answer = {Kind.ANSWER: _answer, Kind.EVENTS: _send_events, Kind.FILE: _send_file}[operation.kind]
 
-    async def handle(request: web.Request) -> web.StreamResponse:
-        body = await _read(request, operation, context)
+    async def respond(request: web.Request, body: Any) -> web.StreamResponse:
         call = HttpCall(context, operation.group, request.method, request.headers, request.protocol)
         return await answer(request, operation, call, body)
+
+    async def handle(request: web.Request) -> web.StreamResponse:
+        if operation.name in LARGE_OPERATIONS:
+            length = request.content_length
+            if length is None or length > context.settings.body_bytes_max:
+                async with large_body(request, operation.body, context) as body:
+                    return await respond(request, body)
+        return await respond(request, await _read(request, operation, context))
 
     return handle
 
@@ -154,6 +164,8 @@ async def _read(request: web.Request, operation: Operation, context: NodeContext
 
 async def _answer(request: web.Request, operation: Operation, call: HttpCall, body: Any) -> web.StreamResponse:
     answer, content = await execute(operation, call, body)
+    if call.has_large_answer:
+        return await _send_large(request, LargeResponse(call.context, answer))
     if type(answer) is Text:
         return web.Response(body=content, headers={hdrs.CONTENT_TYPE: answer.content_type})
     response = encoded_response(content)
@@ -165,12 +177,25 @@ async def _answer(request: web.Request, operation: Operation, call: HttpCall, bo
     return response
 
 
+async def _send_large(request: web.Request, large: LargeResponse) -> web.StreamResponse:
+    response = web.StreamResponse(headers={hdrs.CONTENT_TYPE: JSON_CONTENT_TYPE, hdrs.CACHE_CONTROL: "no-store"})
+    response.content_length = len(large) + len(JSON_END)
+    with closing(large), suppress(ConnectionError):
+        await response.prepare(request)
+        await large.send(response.write, request.transport)
+        await response.write_eof(JSON_END)
+    return response
+
+
 async def execute(operation: Operation, call: HttpCall, body: Any) -> tuple[Any, bytes]:
-    """Runs the operation and returns its result and the encoded body. On any failure, runs the undo hook."""
+    """Runs the operation and returns its result and the encoded body, which is empty for a large answer. On any
+    failure, runs the undo hook."""
     try:
         if call.context.starting:
             await call.context.wait_started(operation.group, call.deadline_ms)
         answer = await operation.carry_out(call, body)
+        if call.has_large_answer:
+            return answer, b""
         return answer, answer.body if type(answer) is Text else encode(answer)
     except BaseException as error:
         if call.undo is not None:
@@ -286,7 +311,10 @@ class _Operation:
             if call.token is not None:
                 connection.usage.user = call.token.name
             done, content = await execute(operation, call, asked)
-            answer = _response_bytes(200, content)
+            if call.has_large_answer:
+                await self._send_large(connection, LargeResponse(context, done))
+            else:
+                answer = _response_bytes(200, content)
             if call.undo is not None:
                 await deliver(call, partial(connection.send, answer))
                 answer = b""
@@ -300,6 +328,12 @@ class _Operation:
             self._count(status, perf_counter() - started)
         if answer:
             await connection.send(answer)
+
+    async def _send_large(self, connection: DirectHandler, large: LargeResponse) -> None:
+        with closing(large), suppress(ConnectionError):
+            await connection.send(_response_bytes(200, large))
+            await large.send(connection.send, connection.transport)
+            await connection.send(JSON_END)
 
     def _read(self, message: RawRequestMessage, body: bytes) -> Any:
         if self._empty_request is not None:
@@ -316,12 +350,14 @@ class _Operation:
         observe(seconds)
 
 
-def _response_bytes(status: int, content: bytes, headers: Mapping[str, str] = MappingProxyType({})) -> bytes:
-    """Returns the bytes of a JSON response, exactly as aiohttp would write them."""
+def _response_bytes(
+    status: int, content: bytes | LargeResponse, headers: Mapping[str, str] = MappingProxyType({})
+) -> bytes:
+    """Returns the bytes of a JSON response, exactly as aiohttp would write them. Omits a large body."""
     further = "".join([f"{name}: {value}\r\n" for name, value in headers.items()]) if headers else ""
     length = len(content) + len(JSON_END)
     head = (
         f"HTTP/1.1 {_STATUS[status]}\r\nContent-Type: {JSON_CONTENT_TYPE}\r\nCache-Control: no-store\r\n{further}"
         f"Content-Length: {length}\r\nDate: {rfc822_formatted_time()}\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
     )
-    return b"".join((head.encode(), content, JSON_END))
+    return b"".join((head.encode(), content, JSON_END)) if isinstance(content, bytes) else head.encode()

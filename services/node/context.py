@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import TYPE_CHECKING, Any
 
+from mufakat_server.common.byte_budget import ByteBudget
 from mufakat_server.common.config import Settings
 from mufakat_server.common.disk_space import DiskSpace
 from mufakat_server.common.history import History
@@ -24,6 +25,10 @@ if TYPE_CHECKING:
     from mufakat_server.raft.node import RaftNode
     from mufakat_server.services.node.damaged import DamagedGroup
     from mufakat_server.services.node.start_gate import StartGate
+
+#: Total size of the large cache requests, and of the large responses, in progress over HTTP and streams. A request
+#: needs about three times its size in memory. A response usually needs none, because it refers to stored values.
+LARGE_REQUESTS_BYTES_MAX, LARGE_RESPONSES_BYTES_MAX = 128 << 20, 512 << 20
 
 
 @dataclass(slots=True)
@@ -64,6 +69,8 @@ class NodeContext:
     background: Background = field(default_factory=Background)
     #: Spreads the decoding of large request bodies over iterations of the event loop.
     body_budget: LoopBudget = field(default_factory=lambda: LoopBudget(BODY_BUDGET_BYTES))
+    large_requests: ByteBudget = field(default_factory=lambda: ByteBudget(LARGE_REQUESTS_BYTES_MAX))
+    large_responses: ByteBudget = field(default_factory=lambda: ByteBudget(LARGE_RESPONSES_BYTES_MAX))
     _waiter_numbers: "count[int]" = field(default_factory=count)
 
     def __post_init__(self) -> None:

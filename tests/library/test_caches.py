@@ -176,7 +176,7 @@ async def test_oversized_value_is_rejected_immediately(mk, key):
     """Regression: the client did not recognize a proxy's own error page, and retried for 10 s."""
     with pytest.raises(mufakat.Refused) as refused:
         async with asyncio.timeout(5):
-            await mk.cache().put(key, "x" * 1_200_000)
+            await mk.cache().put(key, "x" * (49 << 20))
 
     assert "too_large" == refused.value.reason
 

@@ -187,7 +187,7 @@ async def test_failed_put_releases_the_lease(monkeypatch):
 
 
 def too_long(_: str) -> Any:
-    return asyncio.sleep(0, "x" * 1_200_000)
+    return asyncio.sleep(0, "x" * (49 << 20))
 
 
 def no_json(_: str) -> Any:
@@ -208,7 +208,15 @@ async def test_value_that_the_cache_rejects_is_still_returned(load, mk, key, cap
         await mk.cache().get_or_set(key, load, required=True)
 
 
-@pytest.mark.parametrize("name", ["x" * 300, "a\nb", "\ud800"])
+async def test_large_value_is_stored_only_if_the_cache_is_required(mk, key, monkeypatch):
+    monkeypatch.setattr("mufakat._filling.OPTIONAL_BYTES_MAX", 0)
+
+    assert 7 == await mk.cache().get_or_set(key, seven)
+    assert await mk.cache().get(key) is None
+    assert 7 == await mk.cache().get_or_set(key, seven, required=True) == await mk.cache().get(key)
+
+
+@pytest.mark.parametrize("name", [pytest.param("x" * 20_000, id="long"), "a\nb", "\ud800"])
 async def test_invalid_cache_key_still_returns_the_computed_value(name, mk):
     assert 7 == await mk.cache().get_or_set(name, seven)
 

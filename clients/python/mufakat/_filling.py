@@ -38,6 +38,9 @@ from mufakat.locks import DRIFT_SHARE
 WAIT_SECONDS = 10.0
 #: If the key is invalidated during the computation, the value is computed again, up to this many times in total.
 COMPUTED_MAX = 3
+#: A larger value is stored only with `required=True`. Reading it could take so long that it would look like an
+#: outage, and then all keys would bypass the cache.
+OPTIONAL_BYTES_MAX = 4 << 20
 
 Value = TypeVar("Value")
 Result = TypeVar("Result")
@@ -194,10 +197,12 @@ class Filling(Generic[Value]):
         return value, True
 
     def _in_json(self, loaded: Value) -> tuple[bytes | None, Value]:
-        """Returns the JSON to store (None if the value cannot be encoded) and the value for the caller."""
+        """Returns the JSON to store (None if the value cannot be stored) and the value for the caller."""
         value, encoded = computed(loaded, self._kind)
         if isinstance(encoded, bytes):
-            return encoded, value
+            if self._is_required or len(encoded) <= OPTIONAL_BYTES_MAX:
+                return encoded, value
+            encoded = ValueError(f"it has {len(encoded)} bytes; more than {OPTIONAL_BYTES_MAX} need `required=True`")
         if self._is_required:
             raise encoded
         self._client.refused_values.on_error(self._name, encoded)

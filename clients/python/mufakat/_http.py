@@ -11,6 +11,7 @@ import asyncio
 from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
+from io import BytesIO
 from typing import Any
 
 import msgspec
@@ -55,6 +56,8 @@ SILENT_SECONDS = 20.0
 UNDO_WAIT_SECONDS = 0.5
 #: Maximum number of messages per long poll.
 TAKEN_MAX = 100
+#: A larger body is written in parts. aiohttp would warn that it blocks the event loop.
+WHOLE_BODY_BYTES_MAX = 1 << 20
 
 #: The operations that use GET. All other operations use POST.
 GET_OPERATIONS = frozenset({
@@ -174,7 +177,9 @@ class HttpLink:
             query = {name: str(value) for name, value in body.items()}
             return self._session.get(url, params=query, headers={**self._headers, **headers}, timeout=timeout)
         sent = {**self._headers, **headers, "Content-Type": "application/json"}
-        return self._session.post(url, data=encode(body), headers=sent, timeout=timeout)
+        data = encode(body)
+        content = BytesIO(data) if len(data) > WHOLE_BODY_BYTES_MAX else data
+        return self._session.post(url, data=content, headers=sent, timeout=timeout)
 
     def subscribe(self, operation: str, body: Mapping[str, Any], credit: int, on_late: OnLate) -> HttpEvents:
         """See `WebSocketLink.subscribe`."""

@@ -65,6 +65,8 @@ CLOSE_SECONDS = 0.5
 TEMPORARY_STATUSES = (429, 502, 503, 504)
 #: Status of a subscription event. Every other status is a final response.
 EVENT = 100
+#: A request of these operations may have a large frame of its own.
+LARGE_OPERATIONS = ("cache.put", "cache.mput", "cache.commit", "cache.mget")
 
 _decode = msgspec.json.Decoder(Frame).decode
 
@@ -92,6 +94,7 @@ class WebSocketLink:
         #: Ids of all nodes that this node knows.
         self.nodes: tuple[str, ...] = tuple(greeting.get("nodes", (self.node,)))
         self._frame_bytes_max = int(greeting["limits"]["frame_bytes"])
+        self._cache_frame_bytes_max = int(greeting["limits"].get("cache_frame_bytes", self._frame_bytes_max))
         #: False for an older node, which would close the connection if a request had the option `timeout_ms`.
         self._sends_timeouts = "timeout_ms" in greeting["limits"]
         self._loop = asyncio.get_running_loop()
@@ -105,6 +108,8 @@ class WebSocketLink:
         self._events: dict[int, WebSocketEvents] = {}
         self._on_lost = on_lost
         self._outgoing: list[bytes] = []
+        #: Unsent large requests by id. Other requests pass them, so that a lock is renewed in time.
+        self._large: dict[int, bytes] = {}
         self._writing: asyncio.Task[None] | None = None
         self._received_s = 0.0
         #: Number of pauses of this process during the current silence.
@@ -155,7 +160,7 @@ class WebSocketLink:
         # After a timeout, undo only a request without an idempotency key. With a key, the caller retries and is given
         # the result of this attempt, so the attempt must not be undone.
         self._pending[number] = answer, self._loop.time() + seconds, undo if key is None else None, False
-        self._send(number, data)
+        self._send(number, data, may_be_large=operation in LARGE_OPERATIONS)
         try:
             return await answer
         except asyncio.CancelledError:
@@ -189,6 +194,9 @@ class WebSocketLink:
 
     def _cancel(self, number: int, undo: Undo | None, crossed: Answer | None = None) -> None:
         """Cancels a request and passes its response to `undo`. `crossed` is that response, if it is already here."""
+        if self._large.pop(number, None) is not None:
+            self._pending.pop(number, None)
+            return
         answer: asyncio.Future[Answer] = self._loop.create_future()
         answer.add_done_callback(partial(call_undo, undo))
         if crossed is not None:
@@ -201,13 +209,18 @@ class WebSocketLink:
 
     # Socket I/O
 
-    def _send(self, number: int, data: bytes) -> None:
-        if len(data) + 2 > self._frame_bytes_max:
-            self._answer(number, 413, {"ok": False, "reason": "too_large", "detail": (
-                f"The request has {len(data)} bytes, but the limit is {self._frame_bytes_max}; send less data."
-            )})  # fmt: skip
+    def _send(self, number: int, data: bytes, *, may_be_large: bool = False) -> None:
+        bytes_max = self._cache_frame_bytes_max if may_be_large else self._frame_bytes_max
+        if len(data) + 2 > bytes_max:
+            detail = f"The request has {len(data)} bytes, but the limit is {bytes_max}; send less data."
+            if may_be_large:
+                detail += " The limit follows MUFAKAT_CACHE_VALUE_BYTES_MAX and MUFAKAT_CACHE_COMMAND_BYTES_MAX."
+            self._answer(number, 413, {"ok": False, "reason": "too_large", "detail": detail})
             return
-        self._outgoing.append(data)
+        if len(data) + 2 > self._frame_bytes_max:
+            self._large[number] = data
+        else:
+            self._outgoing.append(data)
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name=f"mufakat writes to {self.address}")
         if self._watch is None:
@@ -216,8 +229,11 @@ class WebSocketLink:
 
     async def _write(self) -> None:
         try:
-            while self._outgoing:
-                await self._socket.send_frame(self._take_frame(), WSMsgType.TEXT)
+            while self._outgoing or self._large:
+                if self._outgoing:
+                    await self._socket.send_frame(self._take_frame(), WSMsgType.TEXT)
+                if self._large:
+                    await self._socket.send_frame(b"[%b]" % self._large.pop(next(iter(self._large))), WSMsgType.TEXT)
         except (ConnectionError, ClientError, RuntimeError) as error:
             self._end(f"the connection broke: {error}")
         finally:
@@ -329,7 +345,7 @@ class WebSocketLink:
             self._end(f"the connection broke: {error}")
         finally:
             self._writing = None
-        if self._outgoing:
+        if self._outgoing or self._large:
             self._writing = asyncio.create_task(self._write())
 
 

@@ -32,7 +32,7 @@ from mufakat.locks import Held
 
 #: Prefix of cache keys and lock keys.
 PREFIX = "dogpile:"
-#: Longer keys are hashed, because the cluster accepts keys of at most 256 bytes.
+#: Longer keys are hashed, because each key also names a lock, whose name has at most 256 bytes.
 KEY_BYTES_MAX = 200
 #: Placeholder that is stored while a missing value is computed. If the key is deleted meanwhile, the stale result
 #: must not be stored. The key's version reveals a deletion, but only if the key existed, hence the placeholder.

@@ -16,8 +16,8 @@ import click
 if TYPE_CHECKING:
     from msgspec import Raw
 
-#: Maximum input size. The cluster accepts 1 MiB, but formatted JSON can be much larger because of whitespace.
-BYTES_MAX = 8 << 20
+#: Maximum input size. The cluster accepts less, but formatted JSON can be much larger because of whitespace.
+BYTES_MAX = 128 << 20
 #: Maximum size of an input with one value per line. It is read and validated completely before any value is used.
 LINES_BYTES_MAX = 256 << 20
 #: File name endings of JSON Lines.
@@ -190,7 +190,7 @@ def _json_mistake(text: str, error: str, *, is_json_file: bool) -> str:
     return wrong if is_meant else ""
 
 
-def _read(given: str, bytes_max: int = BYTES_MAX, advice: str = "the limit for a value is 1 MiB") -> str:
+def _read(given: str, bytes_max: int = BYTES_MAX, advice: str = "no value can be that large") -> str:
     if given == "-":
         try:
             return _text_of(sys.stdin.buffer, "standard input", bytes_max, advice)

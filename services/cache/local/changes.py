@@ -39,6 +39,8 @@ UNDELIVERED_MAX = 100_000
 DELIVERED_PER_SLICE_MAX = 5_000
 #: Maximum number of events that are encoded for clients before yielding to the event loop. This takes 1 to 2 ms.
 EVENTS_PER_SLICE_MAX = 200
+#: A batch of events ends when its keys have this total length, so that it fits into the buffer of a stream.
+TAKEN_CHARACTERS_MAX = 64 << 10
 #: Maximum number of watchers per node.
 WATCHERS_MAX = 500
 
@@ -122,7 +124,9 @@ class Watcher:
         if self._gap is not None:
             items.append(self._gap)
             self._gap = None
-        while self._waiting and len(items) < limit:
+        characters = 0
+        while self._waiting and len(items) < limit and characters < TAKEN_CHARACTERS_MAX:
+            characters += len(self._waiting[0].transition.key)
             items.append(self._waiting.popleft())
         return items
 

@@ -66,6 +66,14 @@ def requests_in(frame: bytes) -> list[StreamRequest]:
         raise bad_request(f"{problem} A frame is a list of requests `[id, operation, body, options]`.") from error
 
 
+def only_request_in(frame: bytes) -> StreamRequest | None:
+    """Returns the request of a large frame, or None if the frame is not a list of exactly one request."""
+    try:
+        return msgspec.json.decode(frame, type=tuple[StreamRequest])[0]
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return None
+
+
 def encode_response(id: int, status: int, body: Any) -> bytes:
     return encode((id, status, body))
 
@@ -78,3 +86,13 @@ def encode_error(id: int, error: ApiError) -> bytes:
 
 def frame_of(answers: list[bytes]) -> bytes:
     return b"[%b]" % b",".join(answers)
+
+
+def fragment_of(data: bytes, *, is_first: bool, is_last: bool) -> bytes:
+    """Returns one fragment of a text message (RFC 6455, section 5.4). aiohttp can send only whole messages."""
+    size = len(data)
+    if size < 126:
+        length = size.to_bytes(1)
+    else:
+        length = b"\x7e" + size.to_bytes(2) if size < 1 << 16 else b"\x7f" + size.to_bytes(8)
+    return (is_last << 7 | is_first).to_bytes(1) + length + data

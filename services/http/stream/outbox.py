@@ -7,11 +7,14 @@ for it. If a response cannot be delivered, its optional undo hook runs, for exam
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import closing
 
 from aiohttp import WSMsgType, web
 
 from mufakat_server.services.api.call import CREDIT_MAX
-from mufakat_server.services.http.stream.frames import frame_of
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.http.large_responses import LargeResponse
+from mufakat_server.services.http.stream.frames import fragment_of, frame_of
 
 #: Maximum size of the buffered responses. The last response may exceed the limit.
 UNREAD_BYTES_MAX = 8 * 1024 * 1024
@@ -19,6 +22,8 @@ UNREAD_BYTES_MAX = 8 * 1024 * 1024
 HIGH_WATER_BYTES = 64 * 1024
 #: Maximum total size of the responses in one frame. A larger response gets its own frame.
 FRAME_BYTES_MAX = 256 * 1024
+#: Large responses do not count as buffered. While this many bytes of them are unsent, further ones are rejected.
+LARGE_BYTES_MAX = 256 << 20
 
 Undo = Callable[[], None]
 
@@ -32,11 +37,15 @@ class Outbox:
         on_overflow: called when the buffer exceeds its limit.
     """
 
-    __slots__ = ("_answers", "_bytes", "_drained", "_has_gone", "_on_overflow", "_socket", "_writing")
+    __slots__ = (
+        "_answers", "_bytes", "_drained", "_has_gone", "_large", "_on_overflow", "_request", "_socket", "_writing",
+    )  # fmt: skip
 
     def __init__(
-        self, socket: web.WebSocketResponse, is_disconnected: Callable[[], bool], on_overflow: Callable[[], None]
-    ) -> None:
+        self, request: web.Request, socket: web.WebSocketResponse, is_disconnected: Callable[[], bool],
+        on_overflow: Callable[[], None],
+    ) -> None:  # fmt: skip
+        self._request = request
         self._socket = socket
         self._has_gone = is_disconnected
         self._on_overflow = on_overflow
@@ -44,6 +53,8 @@ class Outbox:
         #: ten times as much memory, and most connections are idle.
         self._answers: list[tuple[bytes, Undo | None]] = []
         self._bytes = 0
+        #: Large responses that the writer has not started, oldest first. Each is a whole frame.
+        self._large: list[LargeResponse] = []
         #: The writer task. It exists only while there is data to write.
         self._writing: asyncio.Task[None] | None = None
         #: Completes when the buffer has drained enough for `wait_capacity` to return.
@@ -55,6 +66,15 @@ class Outbox:
             self._on_overflow()
         self._answers.append((answer, undo))
         self._bytes += len(answer)
+        if self._writing is None:
+            self._writing = asyncio.create_task(self._write(), name="write to a stream")
+
+    def send_large(self, frame: LargeResponse) -> None:
+        """Queues a large response, and closes it later. Raises `ApiError` (429) if too many are unsent."""
+        if sum(map(len, self._large)) >= LARGE_BYTES_MAX:
+            frame.close()
+            raise refused("overloaded", f"This stream has {LARGE_BYTES_MAX} bytes of unsent responses; try again.")
+        self._large.append(frame)
         if self._writing is None:
             self._writing = asyncio.create_task(self._write(), name="write to a stream")
 
@@ -79,6 +99,8 @@ class Outbox:
         """Discards the unsent responses and runs their undo hooks. Called after the client has disconnected."""
         dropped, self._answers = self._answers, []
         self._bytes = 0
+        while self._large:
+            self._large.pop().close()
         for _, undo in dropped:
             if undo is not None:
                 undo()
@@ -87,14 +109,35 @@ class Outbox:
         try:
             if first is not None:
                 await first()
-            while self._answers:
-                await self._write_one()
+            while self._answers or self._large:
+                # Take turns, so that neither kind of response waits forever.
+                waiting = len(self._answers)
+                while waiting > 0 and self._answers:
+                    waiting -= await self._write_one()
+                if self._large:
+                    await self._write_large(self._large.pop(0))
         except ConnectionError:
             self.drop()
         finally:
             self._writing = None
 
-    async def _write_one(self) -> None:
+    async def _write_large(self, frame: LargeResponse) -> None:
+        sent = 0
+
+        async def write(data: bytes) -> None:
+            nonlocal sent
+            transport = self._request.transport
+            if transport is None or transport.is_closing() or self._socket.closed:
+                raise ConnectionResetError("the client disconnected")
+            transport.write(fragment_of(data, is_first=not sent, is_last=sent + len(data) == len(frame)))
+            sent += len(data)
+            await self._request.writer.drain()
+
+        with closing(frame):
+            await frame.send(write, self._request.transport)
+
+    async def _write_one(self) -> int:
+        """Sends one frame, and returns the number of its responses."""
         answers: list[bytes] = []
         size = 0
         for answer, _ in self._answers:
@@ -117,6 +160,7 @@ class Outbox:
             if not is_delivered:
                 for undo in undos:
                     undo()
+        return len(answers)
 
 
 class Credit:

@@ -15,6 +15,7 @@ The relay accepts the client's WebSocket before it connects to the target, and r
 
 import asyncio
 import hmac
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
 from urllib.parse import urlencode
@@ -23,11 +24,15 @@ import aiohttp
 from aiohttp import WSCloseCode, WSMsgType, hdrs, web
 
 from mufakat_server.common.api_error import ApiError
+from mufakat_server.common.byte_budget import ByteBudget
+from mufakat_server.common.config import Settings
 from mufakat_server.common.keepalive import break_on_silence
 from mufakat_server.common.tls import Tls
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.http.stream.frames import SOCKET_ID, encode_error
+from mufakat_server.services.http.stream.intake import Intake
 from mufakat_server.services.http.stream.stream import CLOSE_SECONDS_MAX, SILENCE_MS
+from mufakat_server.services.node.context import LARGE_REQUESTS_BYTES_MAX
 
 #: Timeout for connecting to the target node.
 CONNECT_SECONDS_MAX = 2.0
@@ -61,13 +66,16 @@ class Hop:
 class Relays:
     """Manages the streams that one node relays, up to `count_max` at a time."""
 
-    def __init__(self, count_max: int, secret: str, tls: Tls | None = None, *, is_tls_optional: bool = False) -> None:
-        """`tls` is the TLS configuration of the client ports. `is_tls_optional` allows a fallback to plaintext."""
+    def __init__(self, count_max: int, settings: Settings, tls: Tls | None) -> None:
+        """`tls` is the TLS configuration of the client ports."""
+        self._settings = settings
+        #: Relays have their own budget. Otherwise two nodes that relay to each other could wait for each other.
+        self._large_frames = ByteBudget(LARGE_REQUESTS_BYTES_MAX)
         self._tls = tls
         #: The URL schemes to try, in order.
-        self._schemes = ("ws",) if tls is None else ("wss", "ws") if is_tls_optional else ("wss",)
+        self._schemes = ("ws",) if tls is None else ("wss", "ws") if settings.tls_optional else ("wss",)
         self._count_max = count_max
-        self._secret = secret
+        self._secret = settings.cluster_secret
         self._count = 0
         self._leaving = asyncio.Event()
 
@@ -92,7 +100,8 @@ class Relays:
                     await socket.close(code=WSCloseCode.TRY_AGAIN_LATER)
                     return
                 break_on_silence(other.get_extra_info("socket"), SILENCE_MS)
-                await self._join(socket, other)
+                with closing(Intake(request, self._settings, self._large_frames)) as intake:
+                    await self._join(socket, other, intake)
         finally:
             self._count -= 1
 
@@ -140,10 +149,10 @@ class Relays:
             ssl=True if self._tls is None else self._tls.client,
         )
 
-    async def _join(self, socket: Any, other: Any) -> None:
+    async def _join(self, socket: Any, other: Any, intake: Intake) -> None:
         """Forwards frames in both directions until one socket closes or this node stops."""
         tasks = (
-            asyncio.create_task(_forward(socket, other), name="relay a client's frames"),
+            asyncio.create_task(self._forward_requests(socket, other, intake), name="relay a client's frames"),
             asyncio.create_task(_forward(other, socket), name="relay a node's frames"),
             asyncio.create_task(self._leaving.wait(), name="wait for the end of relays"),
         )
@@ -156,6 +165,18 @@ class Relays:
             await other.close()
         await socket.close(code=WSCloseCode.GOING_AWAY, message=b"the other node has ended this stream")
 
+    async def _forward_requests(self, socket: Any, other: Any, intake: Intake) -> None:
+        while (message := await socket.receive()).type in _FORWARDED:
+            size = len(message.data) if intake.is_large(message) else 0
+            if size:
+                await intake.claim(size)
+            try:
+                await other.send_frame(message.data, message.type)
+            finally:
+                self._large_frames.release(size)
+            # Otherwise an idle relay would keep its last frame in memory.
+            del message
+
     def leave(self) -> None:
         """Ends all relayed streams. Called at shutdown."""
         self._leaving.set()
@@ -165,6 +186,7 @@ async def _forward(source: Any, target: Any) -> None:
     """Forwards frames until the source closes or a write to the target fails."""
     while (message := await source.receive()).type in _FORWARDED:
         await target.send_frame(message.data, message.type)
+        del message
 
 
 def signed(address: str, secret: str) -> str:

@@ -20,7 +20,9 @@ from mufakat_server.services.api.errors import refused
 from mufakat_server.services.api.operation import Kind, Operation
 from mufakat_server.services.api.other_nodes import elsewhere, nodes_of, site_of
 from mufakat_server.services.api.table import Table
+from mufakat_server.services.cache.request_limits import body_bytes_of
 from mufakat_server.services.http.guard import token_of
+from mufakat_server.services.http.stream.intake import ENVELOPE_BYTES_MAX
 from mufakat_server.services.http.stream.outbox import UNREAD_BYTES_MAX
 from mufakat_server.services.http.stream.relay import Hop, Relays, verified
 from mufakat_server.services.http.stream.stream import CLOSE_SECONDS_MAX, REQUESTS_MAX, Stream
@@ -31,8 +33,6 @@ PATH = "/stream"
 #: A browser may pass its token by offering it as a WebSocket subprotocol. The browser then requires the server to
 #: select one of the offered subprotocols. So it also offers this name, which the node selects.
 SUBPROTOCOL = "mufakat"
-#: A frame may exceed the largest body by this many bytes, for the id, the operation and the options.
-ENVELOPE_BYTES_MAX = 4_096
 
 
 class StreamLimits(Struct):
@@ -46,6 +46,8 @@ class StreamLimits(Struct):
     unread_bytes: int
     #: The longest wait that the option `timeout_ms` can get. A node without this field rejects that option.
     timeout_ms: int
+    #: Maximum size of a frame whose only request is one of the `LARGE_OPERATIONS` of the cache.
+    cache_frame_bytes: int
 
 
 class Greeting(Struct):
@@ -73,12 +75,13 @@ class Streams:
         #: The open streams. A dict is used as an ordered set, which makes the shutdown deterministic.
         self._streams: dict[Stream, None] = {}
         settings = context.settings
-        self._relays = Relays(
-            relays_max, settings.cluster_secret, context.encryption.clients, is_tls_optional=settings.tls_optional
-        )
-        frame_bytes_max = settings.body_bytes_max + ENVELOPE_BYTES_MAX
+        self._relays = Relays(relays_max, settings, context.encryption.clients)
         self._limits = StreamLimits(
-            REQUESTS_MAX, frame_bytes_max, UNREAD_BYTES_MAX, settings.request_timeout_limit_ms
+            requests=REQUESTS_MAX,
+            frame_bytes=settings.body_bytes_max + ENVELOPE_BYTES_MAX,
+            unread_bytes=UNREAD_BYTES_MAX,
+            timeout_ms=settings.request_timeout_limit_ms,
+            cache_frame_bytes=body_bytes_of(settings) + ENVELOPE_BYTES_MAX,
         )
         context.metrics.mufakat_streams.watch(lambda: [((), len(self._streams))])
 
@@ -93,7 +96,7 @@ class Streams:
             if address is None:
                 raise refused("no_such_route", f"The node `{next_id[:60]}` is unknown here; list other nodes in "
                               "MUFAKAT_SITE_NODES.")
-            socket = self._socket(request, autoping=False)
+            socket = self._socket(request)
             await self._relays.serve(request, socket, Hop(next_id, address, node_id))
             return socket
         socket = self._socket(request)
@@ -116,7 +119,7 @@ class Streams:
         site = site_of(settings)
         return Greeting(settings.node_id, settings.groups, VERSION, site, nodes, role, prefixes, self._limits)
 
-    def _socket(self, request: web.Request, *, autoping: bool = True) -> web.WebSocketResponse:
+    def _socket(self, request: web.Request) -> web.WebSocketResponse:
         """Returns an unprepared WebSocket. Raises `ApiError` if the request is not a valid handshake."""
         # Read only the first header with this name, as aiohttp does.
         offered = request.headers.get(hdrs.SEC_WEBSOCKET_PROTOCOL)
@@ -126,11 +129,11 @@ class Streams:
         socket = web.WebSocketResponse(
             timeout=CLOSE_SECONDS_MAX,
             protocols=(SUBPROTOCOL,),
-            autoping=autoping,
+            autoping=False,
             compress=False,
             decode_text=False,
             # Add 1, because aiohttp rejects a message of exactly `max_msg_size` bytes.
-            max_msg_size=self._limits.frame_bytes + 1,
+            max_msg_size=self._limits.cache_frame_bytes + 1,
         )
         if not socket.can_prepare(request):
             scheme = "wss" if request.secure else "ws"

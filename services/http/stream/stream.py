@@ -13,7 +13,7 @@ Flow control: each event uses one unit of *credit*. The client grants credit in 
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Coroutine
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from time import perf_counter
 from typing import Annotated, Any, ClassVar
@@ -36,6 +36,9 @@ from mufakat_server.raft.yielding import in_batches
 from mufakat_server.services.api.call import CREDIT_MAX, Call
 from mufakat_server.services.api.errors import from_raft, refused
 from mufakat_server.services.api.operation import GET, Kind, Operation, Text
+from mufakat_server.services.cache.bodies import LARGE_OPERATIONS
+from mufakat_server.services.http.large_requests import decode_large
+from mufakat_server.services.http.large_responses import LargeResponse
 from mufakat_server.services.http.stream.frames import (
     EVENT_STATUS,
     ID_MAX,
@@ -43,8 +46,10 @@ from mufakat_server.services.http.stream.frames import (
     StreamRequest,
     encode_error,
     encode_response,
+    only_request_in,
     requests_in,
 )
+from mufakat_server.services.http.stream.intake import Intake
 from mufakat_server.services.http.stream.outbox import Credit, Outbox
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import Command
@@ -191,7 +196,7 @@ class Stream:
         self._is_page = PAGE_SUBPROTOCOL in map(str.strip, offered.split(","))
         self._socket = socket
         self._find = find
-        self._outbox = Outbox(socket, self.is_disconnected, self._on_overflow)
+        self._outbox = Outbox(request, socket, self.is_disconnected, self._on_overflow)
         self._asker = ClientActivity()
         #: This stream's flow control quota for each Raft group.
         self._quotas: dict[str, ClientQuota] = {}
@@ -246,15 +251,25 @@ class Stream:
 
     async def _listen(self) -> None:
         """Reads frames. Raises `ApiError` for an invalid frame, and TimeoutError after `leave` is called."""
+        intake = Intake(self._request, self.context.settings, self.context.large_requests)
         async with asyncio.timeout(None) as self._listening:
             try:
                 async for message in self._socket:
-                    if message.type is WSMsgType.TEXT:
-                        await self._begin_all(requests_in(message.data))
-                    elif message.type is WSMsgType.BINARY:
+                    if message.type is WSMsgType.BINARY:
                         raise bad_request("This frame is binary; send text.")
+                    if intake.is_large(message):
+                        await intake.claim(len(message.data))
+                        await self._begin_large(message.data)
+                    elif message.type is WSMsgType.TEXT:
+                        await self._begin_all(requests_in(message.data))
+                    elif message.type is WSMsgType.PING:
+                        with suppress(ConnectionError):
+                            await self._socket.pong(message.data)
+                    # Otherwise an idle stream would keep its last frame in memory.
+                    del message
             finally:
                 self._listening = None
+                intake.close()
 
     async def leave(self) -> None:
         """Makes `run` send the last responses and close the stream. Called at shutdown, after Raft has stopped."""
@@ -310,6 +325,23 @@ class Stream:
         async for asked in in_batches(requests):
             self._begin(asked)
 
+    async def _begin_large(self, frame: bytes) -> None:
+        """Starts the request of a large frame. Releases the frame's share of the budget when the request ends."""
+        budget, size, task = self.context.large_requests, len(frame), None
+        try:
+            await self.context.body_budget.wait(size)
+            asked = only_request_in(frame)
+            if asked is None or asked.operation not in LARGE_OPERATIONS:
+                await self._close(WSCloseCode.MESSAGE_TOO_BIG)
+                return
+            await self._begin_all([asked])
+            task = self._tasks.get(asked.id)
+        finally:
+            if task is None:
+                budget.release(size)
+            else:
+                task.add_done_callback(lambda _: budget.release(size))
+
     def _begin(self, asked: StreamRequest) -> None:
         self._usage.requests += 1
         try:
@@ -354,10 +386,13 @@ class Stream:
         """Runs a request and queues its response or its error."""
         began = perf_counter()
         call = StreamCall(self, operation.group, asked)
-        status, is_declined = 200, False
+        status, encoded, is_declined = 200, b"", False
         try:
             answer = await work(call, operation, asked)
-            encoded = encode_response(asked.id, status, answer)
+            if call.has_large_answer:
+                self._outbox.send_large(LargeResponse(self.context, [[asked.id, status, answer]]))
+            else:
+                encoded = encode_response(asked.id, status, answer)
             is_declined = not getattr(answer, "ok", True)
         except (Exception, asyncio.CancelledError) as error:
             call.is_over = True
@@ -369,7 +404,8 @@ class Stream:
             status, encoded = refusal.status, encode_error(asked.id, refusal)
         finally:
             del self._tasks[asked.id]
-        self._outbox.send(encoded, call.undo)
+        if encoded:
+            self._outbox.send(encoded, call.undo)
         self._count(operation, status, perf_counter() - began, is_declined=is_declined)
 
     def _count(self, operation: Operation, status: int, seconds: float, *, is_declined: bool) -> None:
@@ -384,7 +420,10 @@ class Stream:
             self.context.note_client_left(operation.name, operation.group)
 
     async def _execute(self, call: StreamCall, operation: Operation, asked: StreamRequest) -> Any:
-        body = decode_body(bytes(asked.body), operation.body)
+        if operation.name in LARGE_OPERATIONS and len(memoryview(asked.body)) > self.context.settings.body_bytes_max:
+            body = await decode_large(memoryview(asked.body), operation.body, self.context)
+        else:
+            body = decode_body(bytes(asked.body), operation.body)
         if self.context.starting:
             await self.context.wait_started(operation.group, call.deadline_ms)
         answer = await operation.carry_out(call, body)

@@ -5,6 +5,7 @@ Keep both lists short.
 
 _REMEMBERED = "`up` after `down` began with no data where it was not told the same again. It goes on as it was."
 _SUPPORTED = "The command was refused, because the cache had only strings in one database. It now works as in Redis."
+_LARGER = "A value of 1.2 MB was rejected, and is now stored. MUFAKAT_VALUE_BYTES_MAX still sets a lower limit."
 _BASE = "Any base image of before still does, and what it needs besides is the same; see the changelog."
 _BASE_IMAGE = '.variables.MUFAKAT_BASE_IMAGE was "python:3.11-slim", and is "python:3.13-slim"'
 
@@ -13,6 +14,11 @@ CORRECTED: dict[str, str] = {
     "fc3f489.requests: GET /queue/peek queue state: .answer.messages[0].expires_in_s was null": (
         "Dead letters lay there for ever and filled the disk. They go after `dead_ttl`, and say when."
     ),
+    **{
+        f"{program}: POST /cache/put key val: {difference}": _LARGER
+        for program in ("fc3f489.requests", "a6f0564.nodes")
+        for difference in (".status was 413", ".answer.ok was false", ".answer.reason is", ".answer.detail is")
+    },
     "fc3f489: .up.--topology": _REMEMBERED,
     "fc3f489: .up.--port-offset": _REMEMBERED,
     "fc3f489: .restore.--topology": _REMEMBERED,

@@ -1,0 +1,214 @@
+"""Tests long keys and large values over HTTP and the stream, and the bounds on the memory that they use."""
+
+import asyncio
+import json
+from base64 import b64encode
+from dataclasses import replace
+from io import BytesIO
+
+import pytest
+from aiohttp import WSCloseCode, WSMsgType
+
+from mufakat_server.common.json import LEVELS_MAX, NestingCheck
+from mufakat_server.services.cache.replicated.commands import Put
+from mufakat_server.services.cache.request_limits import LARGE_REQUESTS_SINCE, RequestLimits
+from mufakat_server.services.http.stream import intake
+from mufakat_server.services.replicated.versions import RaiseVersion
+from tests.helpers import eventually
+from tests.services.cluster import serving_cluster
+
+pytestmark = pytest.mark.filterwarnings("ignore:Sending a large body")
+
+KEY, VALUE = "k" * (16 << 10), "0123456789" * 170_000
+JSON = {"Content-Type": "application/json"}
+
+
+@pytest.fixture
+def large(cluster):
+    cluster.log.apply(RaiseVersion(LARGE_REQUESTS_SINCE))
+    return cluster
+
+
+@pytest.fixture
+async def single():
+    async with serving_cluster("cache", ("node1",)) as cluster:
+        cluster.log.apply(RaiseVersion(LARGE_REQUESTS_SINCE))
+        yield cluster
+
+
+def configure(cluster, **settings):
+    context = cluster.hosts["node1"]
+    context.settings = replace(context.settings, **settings)
+    context.parts.pop(RequestLimits, None)
+
+
+async def stream_of(cluster, **options):
+    socket = await cluster.clients["node1"].ws_connect("/stream", **options)
+    await socket.receive()
+    return socket
+
+
+async def test_every_read_returns_a_large_value(large):
+    await large.post("/cache/put", {"key": KEY, "val": VALUE})
+    await large.post("/cache/mput", {"items": [{"key": "a", "val": [VALUE]}, {"key": "b", "val": 1}]})
+
+    for node in ("node1", "node2"):
+        assert (await large.post("/cache/get", {"key": KEY}, node))["val"] == VALUE
+        assert (await large.get("/cache/read?key=a", node))["value"]["value"] == [VALUE]
+    read = await large.post("/cache/mget", {"keys": ["b", KEY, "none", "a"]}, "node3")
+    assert [1, VALUE, None, [VALUE]] == [item["val"] for item in read["items"]]
+    contexts = large.hosts.values()
+    await eventually(lambda: not any(each.large_requests.used or each.large_responses.used for each in contexts))
+
+
+async def test_an_older_log_version_keeps_its_limits(cluster):
+    key = await cluster.post("/cache/put", {"key": KEY, "val": 1}, status=400)
+    value = await cluster.post("/cache/put", {"key": "k", "val": VALUE}, status=413)
+
+    assert "256 (finish the upgrade" in key["detail"]
+    assert "1048576 (finish the upgrade" in value["detail"]
+
+
+@pytest.mark.parametrize("make", [lambda size: "x" * size, lambda size: {"$bytes": b64encode(bytes(size)).decode()}])
+async def test_a_value_is_measured_as_a_redis_client_sees_it(single, make):
+    configure(single, value_bytes_max=10, cache_value_bytes_max=100)
+
+    await single.post("/cache/put", {"key": "k", "val": make(100)})
+    refusal = await single.post("/cache/put", {"key": "k", "val": make(101)}, status=413)
+
+    assert refusal["detail"] == "The value has 101 bytes; the limit is 100 (raise MUFAKAT_CACHE_VALUE_BYTES_MAX)."
+
+
+@pytest.mark.parametrize(
+    ("fields", "problem"),
+    [
+        (b'"items": [%b]' % b",".join([b"{}"] * 1001), "more than 1000 items"),
+        (b'"if_versions": {%b}' % b",".join([b'"a": 1'] * 1001), "must have at most 1000 fields"),
+        (b'"items": [{"key": "k", "val": %b}]' % (b"[" * LEVELS_MAX + b"]" * LEVELS_MAX), "nested too deeply"),
+        (b'"items": [{"key": "k", "val": "\xff"}]', "not valid UTF-8"),
+        (b'"item": 1', "did you mean `items`"),
+    ],
+    ids=["items", "versions", "levels", "encoding", "field"],
+)
+async def test_a_large_body_is_validated(single, fields, problem):
+    body = BytesIO(b"{%b}" % fields.rjust(len(VALUE)))
+
+    refusal = await single.post("/cache/commit", None, status=400, data=body, headers=JSON)
+
+    assert problem in refusal["detail"]
+    assert single.hosts["node1"].large_requests.used == 0
+
+
+def test_nesting_is_counted_wherever_the_text_is_cut():
+    text = rb'["]\\", "\"]", {"": "\\\"[["}, "\n",'
+    for cut in range(len(text)):
+        check = NestingCheck()
+        for part in (text[:cut], text[cut : cut + 1], text[cut + 1 :], b"[" * (LEVELS_MAX - 1)):
+            check.feed(part)
+
+        with pytest.raises(RecursionError):
+            check.feed(b"[")
+
+
+@pytest.mark.parametrize("chunked", [None, True])
+async def test_the_limit_of_a_body_applies_with_and_without_a_declared_length(single, chunked):
+    configure(single, cache_command_bytes_max=2_000_000)
+
+    for value in (1, VALUE):
+        await single.post("/cache/put", {"key": "k", "val": value}, chunked=chunked)
+    refusal = await single.post("/cache/put", {"key": "k", "val": 2 * VALUE}, status=413, chunked=chunked)
+
+    assert "2000000 bytes; send less at a time, or raise MUFAKAT_CACHE_COMMAND_BYTES_MAX" in refusal["detail"]
+
+
+async def test_only_large_requests_are_rejected_while_the_memory_is_in_use(single):
+    context = single.hosts["node1"]
+    configure(single, body_timeout_ms=10)
+    await single.post("/cache/put", {"key": "k", "val": VALUE})
+    for budget in (context.large_requests, context.large_responses):
+        await budget.take(budget.bytes_max)
+
+    await single.post("/cache/put", {"key": "k", "val": VALUE}, status=429)
+    await single.post("/cache/get", {"key": "k"}, status=429)
+    await single.post("/cache/put", {"key": "k", "val": 1})
+    assert (await single.post("/cache/get", {"key": "k"}))["val"] == 1
+
+
+async def test_a_large_frame_waits_for_memory_and_its_client_gets_pongs(single, monkeypatch):
+    monkeypatch.setattr(intake, "PONG_SECONDS", 0.01)
+    budget, socket = single.hosts["node1"].large_requests, await stream_of(single, autoping=False)
+    await budget.take(budget.bytes_max)
+
+    sending = asyncio.create_task(socket.send_json([[1, "cache.put", {"key": "k", "val": VALUE}]]))
+    assert [WSMsgType.PONG] * 5 == [(await socket.receive()).type for _ in range(5)]
+    assert not single.machine.has("k")
+    budget.release(budget.bytes_max)
+
+    await sending
+    await eventually(lambda: single.machine.has("k") and not budget.used)
+
+
+async def test_a_client_that_stops_within_a_large_frame_is_disconnected(single, monkeypatch):
+    monkeypatch.setattr(intake, "PONG_SECONDS", 0.01)
+    configure(single, body_timeout_ms=20)
+    socket = await stream_of(single)
+
+    socket._writer.transport.write(b"\x81\xff" + (2 * len(VALUE)).to_bytes(8) + bytes(4) + VALUE.encode())
+
+    assert (await socket.receive()).type in (WSMsgType.CLOSED, WSMsgType.ERROR)
+    await eventually(lambda: not single.hosts["node1"].large_requests.used)
+
+
+@pytest.mark.parametrize("operations", [["cache.get"], ["cache.put", "cache.put"]])
+async def test_a_large_frame_has_one_request_that_may_be_large(single, operations):
+    socket = await stream_of(single)
+
+    await socket.send_str(json.dumps(list(enumerate(operations, 1))).ljust(len(VALUE)))
+
+    assert (await socket.receive()).data == WSCloseCode.MESSAGE_TOO_BIG
+    await eventually(lambda: not single.hosts["node1"].large_requests.used)
+
+
+async def test_a_stream_delivers_more_large_responses_than_its_buffer_holds(single):
+    await single.post("/cache/put", {"key": "k", "val": VALUE})
+    socket = await stream_of(single)
+
+    await socket.send_json([[number, "cache.get", {"key": "k"}] for number in range(1, 9)])
+
+    assert [VALUE] * 8 == [(await socket.receive_json())[0][2]["val"] for _ in range(8)]
+
+
+@pytest.mark.parametrize("way", ["fast path", "normal path", "stream"])
+async def test_a_client_that_does_not_read_a_large_response_loses_it(single, way):
+    configure(single, body_timeout_ms=100, body_bytes_per_second_min=1 << 30)
+    await single.post("/cache/put", {"key": "k", "val": VALUE})
+    budget, body = single.hosts["node1"].large_responses, {"keys": ["k"] * 9}
+
+    if way == "stream":
+        unread = await stream_of(single)
+        unread._writer.transport.pause_reading()
+        await unread.send_json([[1, "cache.mget", body], [2, "cache.mget", body]])
+    else:
+        unread = await single.clients["node1"].post("/cache/mget", json=body, chunked=way == "normal path" or None)
+
+    await eventually(lambda: budget.used)
+    await eventually(lambda: not budget.used)
+    if way == "stream":
+        unread._writer.transport.abort()
+
+
+async def test_many_long_keys_are_listed_and_watched(single):
+    keys, listed, seen = [f"{number:03}{KEY[3:]}" for number in range(600)], [], []
+    for key in keys:
+        single.log.apply(Put(key, b"1", "node1"))
+    socket, after = await stream_of(single), ""
+
+    while after is not None:
+        await socket.send_json([[1, "cache.lines", {"limit": 1000, "after": after}]])
+        ((_, _, page),) = await socket.receive_json()
+        listed, after = listed + [line["key"] for line in page["lines"]], page["next"]
+    await socket.send_json([[2, "cache.watch", {"prefix": "", "since": "1"}, {"credit": 1000}]])
+    while len(seen) < len(keys):
+        seen += [event["data"]["key"] for _, _, event in await socket.receive_json() if event["event"] == "write"]
+
+    assert keys == listed == seen
