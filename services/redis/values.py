@@ -11,7 +11,8 @@ A Redis client reads a JSON string as its text, `{"$bytes": ...}` as its bytes, 
 """
 
 import re
-from base64 import b64decode, b64encode
+from codecs import iterdecode
+from io import BytesIO
 
 import msgspec
 
@@ -19,14 +20,19 @@ from mufakat_server.common.json import encode
 
 _NUMBER = re.compile(rb"-?[1-9][0-9]{0,18}|0")
 NUMBER_MIN, NUMBER_MAX = -(2**63), 2**63 - 1
-_QUOTE = ord('"')
-_BYTES_BEGIN, _BYTES_END = b'{"$bytes":"', b'"}'
+_QUOTE, _BRACE = ord('"'), ord("{")
+#: Longer text is converted in slices, because it can take four times its size as `str` and six times as JSON.
+SLICE_BYTES = 256 << 10
+#: A position in a JSON string that is not inside a character, an escape or a surrogate pair. Any `_CUT_BYTES` bytes
+#: contain one, except in a run of backslashes.
+_CUT, _CUT_BYTES = re.compile(rb"(?<=[^\\]{5})[^\x80-\xbf\\]|(?<!\\)\\(?!u[dD][c-fC-F])..."), 32
 
 _decode_text = msgspec.json.Decoder(str).decode
 
 
 class _Bytes(msgspec.Struct, forbid_unknown_fields=True):
-    bytes: str = msgspec.field(name="$bytes")
+    #: msgspec converts this field to and from base64.
+    value: bytes = msgspec.field(name="$bytes")
 
 
 _decode_bytes = msgspec.json.Decoder(_Bytes).decode
@@ -37,13 +43,26 @@ def to_json(value: bytes, bytes_max: int = 1 << 20) -> bytes:
     bytes. If the JSON string would exceed `bytes_max` and base64 is shorter, the text is stored as `$bytes`."""
     if whole_number(value) is not None:
         return value
+    size = len(value)
+    text_bytes_max = bytes_max if 3 * bytes_max > 4 * size else 4 * size // 3
     try:
-        text = encode(value.decode())
+        text = encode(value.decode()) if size <= SLICE_BYTES else _long_text(value, text_bytes_max)
     except UnicodeDecodeError:
         text = b""
-    if text and (len(text) <= bytes_max or 3 * len(text) <= 4 * len(value)):
-        return text
-    return b"%b%b%b" % (_BYTES_BEGIN, b64encode(value), _BYTES_END)
+    return text if 0 < len(text) <= text_bytes_max else encode(_Bytes(value))
+
+
+def _long_text(value: bytes, bytes_max: int) -> bytes:
+    """Returns the JSON string, or b"" if it would exceed `bytes_max`. May raise `UnicodeDecodeError`."""
+    text = BytesIO()
+    text.write(b'"')
+    slices = (value[at : at + SLICE_BYTES] for at in range(0, len(value), SLICE_BYTES))
+    for count, part in enumerate(iterdecode(slices, "utf-8"), 1):
+        text.write(memoryview(encode(part))[1:-1])
+        if text.tell() + len(value) - count * SLICE_BYTES > bytes_max:
+            return b""
+    text.write(b'"')
+    return text.getvalue()
 
 
 def from_json(stored: bytes) -> bytes:
@@ -52,16 +71,26 @@ def from_json(stored: bytes) -> bytes:
         if b"\\" not in stored:
             return stored[1:-1]
         try:
-            return _decode_text(stored).encode()
+            return _decode_text(stored).encode() if len(stored) <= SLICE_BYTES else _from_long_text(stored)
         except (msgspec.DecodeError, UnicodeEncodeError):
             # A lone surrogate is valid in JSON but cannot be encoded as UTF-8.
             return stored
-    if b'"$bytes"' in stored and stored.startswith(b"{"):
+    if stored[0] == _BRACE and b'"$bytes"' in stored:
         try:
-            return b64decode(_decode_bytes(stored).bytes, validate=True)
+            return _decode_bytes(stored).value
         except (msgspec.DecodeError, ValueError):
             return stored
     return stored
+
+
+def _from_long_text(stored: bytes) -> bytes:
+    value, begin, end = BytesIO(), 1, stored.rindex(b'"')
+    for at in range(SLICE_BYTES, end - _CUT_BYTES, SLICE_BYTES):
+        if cut := _CUT.search(stored, at, at + _CUT_BYTES):
+            value.write(_decode_text(b'"%b"' % stored[begin : cut.start()]).encode())
+            begin = cut.start()
+    value.write(_decode_text(b'"' + stored[begin:]).encode())
+    return value.getvalue()
 
 
 def whole_number(value: bytes) -> int | None:

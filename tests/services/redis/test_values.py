@@ -52,3 +52,23 @@ def test_http_clients_see_redis_text_as_a_json_string(value, seen):
 )
 def test_redis_clients_see_a_json_value_as_text(stored, seen):
     assert from_json(stored.encode()) == seen
+
+
+@pytest.mark.parametrize(
+    ("unit", "end", "is_text"), [("€a\n", b"", True), ("€a\n", b"\xe2", False), ("\0", b"", False)], ids=repr
+)
+def test_a_long_value_round_trips_and_grows_by_at_most_a_third(unit, end, is_text):
+    value = unit.encode() * 300_000 + end
+
+    stored = to_json(value)
+
+    assert (from_json(stored), isinstance(json.loads(stored), str)) == (value, is_text)
+    assert len(stored) < 1.34 * len(value)
+
+
+@pytest.mark.parametrize("is_ascii", [True, False])
+def test_slices_of_a_long_string_split_no_character_or_escape(monkeypatch, is_ascii):
+    monkeypatch.setattr("mufakat_server.services.redis.values.SLICE_BYTES", 40)
+    text = "".join(Random(1).choices([*'\\"\0\n€😀', "udc00", "\\" * 15], k=30_000))
+
+    assert from_json(json.dumps(text, ensure_ascii=is_ascii).encode()) == text.encode()
