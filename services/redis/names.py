@@ -5,13 +5,18 @@ from functools import lru_cache
 from mufakat_server.services.cache.databases import name_in
 from mufakat_server.services.redis.replies import RedisError
 
-#: Cache size of `name_of`. Most keys are used repeatedly.
-NAMES_MAX = 16_384
+#: The names of this many keys of at most this length are memoized. Most keys are used repeatedly.
+NAMES_MAX, MEMOIZED_BYTES_MAX = 16_384, 256
+
+_memoized_name = lru_cache(NAMES_MAX)(name_in)
 
 
-@lru_cache(NAMES_MAX)
 def name_of(key: bytes, bytes_max: int, database: int) -> str:
     """Returns the cache key for a Redis key. Raises `RedisError` if the key is too long."""
-    if len(key) > bytes_max:
-        raise RedisError(f"ERR the key has {len(key)} bytes; MUFAKAT_NAME_BYTES_MAX allows {bytes_max}")
-    return name_in(database, key)
+    size = len(key)
+    if size > bytes_max:
+        raise RedisError(
+            f"ERR the key has {size} bytes; the limit is {bytes_max} (raise MUFAKAT_CACHE_KEY_BYTES_MAX, or "
+            "MUFAKAT_NAME_BYTES_MAX until all cache nodes are upgraded)"
+        )
+    return _memoized_name(database, key) if size <= MEMOIZED_BYTES_MAX else name_in(database, key)

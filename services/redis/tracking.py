@@ -9,6 +9,7 @@ node invalidates the oldest keys and then forgets them. Such extra invalidations
 """
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping, Set
 from typing import Any
 
@@ -29,6 +30,8 @@ CHANGED_BYTES_MAX = 64 * 1024
 CHANGED_OVERHEAD_BYTES = 100
 #: Maximum number of `BCAST` clients per node. Every change is checked against each of them.
 BROADCASTS_MAX = 500
+#: A command that reads more keys invalidates the client's whole cache, because tracking them would block the node.
+NOTED_KEYS_MAX = 20_000
 #: After a client stops tracking, this many of its keys are removed per iteration of the event loop.
 DROPPED_PER_SLICE_MAX = 1_000
 
@@ -106,7 +109,7 @@ class Tracking:
         self._clients: set[TrackedClient] = set()
         self._broadcasts: set[TrackedClient] = set()
         #: Key -> the clients that have read it, oldest key first.
-        self._readers: dict[str, set[TrackedClient]] = {}
+        self._readers: OrderedDict[str, set[TrackedClient]] = OrderedDict()
         self._bytes = 0
         #: Timers that invalidate keys when they expire. The state machine removes expired keys only later.
         self._expiry_timers: dict[str, asyncio.TimerHandle] = {}
@@ -143,6 +146,9 @@ class Tracking:
     def note(self, client: TrackedClient, versions: Mapping[str, int]) -> None:
         """Tracks the keys that the client has read. `versions` maps each key to the version that was read, or to 0
         for a missing key. The caller must send the reply next, with no `await` in between."""
+        if len(versions) > NOTED_KEYS_MAX:
+            client.on_lost()
+            return
         machine = self._node.machine.inner
         for key, version in versions.items():
             line = machine.line(key)

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from itertools import permutations
 from typing import Any
 
+from mufakat_server.services.cache.request_limits import limits_of
 from mufakat_server.services.redis.errors import syntax_error, text_of
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.session import Session
@@ -15,7 +16,7 @@ PREFIXES_MAX = 100
 
 
 def track(session: Session, arguments: Arguments) -> Any:
-    flags, prefixes = _options(arguments[1:], session.call.context.settings.name_bytes_max)
+    flags, prefixes = _options(arguments[1:])
     switch = arguments[0].upper()
     if switch == b"OFF":
         forget(session)
@@ -25,13 +26,17 @@ def track(session: Session, arguments: Arguments) -> Any:
     if session.protocol != 3:
         raise RedisError("ERR CLIENT TRACKING requires RESP3; send HELLO 3 first")
     tracked = session.tracked or TrackedClient(session.connection.push_soon)
+    context = session.call.context
+    bytes_max = max(limits_of(context).key_bytes, PREFIXES_MAX * context.settings.name_bytes_max)
+    if sum(map(len, (*tracked.prefixes, *prefixes))) > bytes_max:
+        raise RedisError(f"ERR together the prefixes exceed {bytes_max} bytes (raise MUFAKAT_NAME_BYTES_MAX)")
     choice = _choice(flags)
     _check(tracked if session.tracked else None, flags, choice, prefixes)
     if b"BCAST" in flags:
         prefixes = prefixes or [*session.call.key_prefixes]
     for prefix in prefixes:
         session.call.check_key(prefix)
-    session.call.context.parts[Tracking].begin(tracked, tuple(dict.fromkeys((*tracked.prefixes, *prefixes))))
+    context.parts[Tracking].begin(tracked, tuple(dict.fromkeys((*tracked.prefixes, *prefixes))))
     tracked.choice, tracked.skips_own = choice, b"NOLOOP" in flags
     session.tracked = tracked
     return OK
@@ -43,7 +48,7 @@ def forget(session: Session) -> None:
         session.tracked = None
 
 
-def _options(words: Arguments, name_bytes_max: int) -> tuple[set[bytes], list[bytes]]:
+def _options(words: Arguments) -> tuple[set[bytes], list[bytes]]:
     """Parses the options of `CLIENT TRACKING`. Returns the flags in upper case, and the prefixes."""
     flags: set[bytes] = set()
     prefixes: list[bytes] = []
@@ -57,8 +62,8 @@ def _options(words: Arguments, name_bytes_max: int) -> tuple[set[bytes], list[by
             raise RedisError("ERR REDIRECT is not supported; use RESP3 (HELLO 3) to get invalidations directly")
         if name != b"PREFIX":
             flags.add(name)
-        elif len(value) > name_bytes_max or len(prefixes) == PREFIXES_MAX:
-            raise RedisError(f"ERR at most {PREFIXES_MAX} prefixes are allowed, of at most {name_bytes_max} bytes")
+        elif len(prefixes) == PREFIXES_MAX:
+            raise RedisError(f"ERR at most {PREFIXES_MAX} prefixes are allowed")
         else:
             prefixes.append(value)
     return flags, prefixes

@@ -203,3 +203,10 @@ async def test_tracking_starts_only_with_resp3_and_valid_options(client):
     await client("CLIENT", "TRACKING", "ON")
     assert {b"flags": [b"on"], b"redirect": 0, b"prefixes": []} == await client("CLIENT", "TRACKINGINFO")
     assert 0 == await client("CLIENT", "GETREDIR")
+
+
+async def test_a_read_of_too_many_keys_invalidates_the_whole_cache(client, monkeypatch):
+    monkeypatch.setattr("mufakat_server.services.redis.tracking.NOTED_KEYS_MAX", 2)
+    await client.together(("HELLO", 3), ("CLIENT", "TRACKING", "ON"))
+
+    assert [await client("MGET", *"abc"), await client.heard()] == [[None] * 3, [b"invalidate", None]]
