@@ -6,13 +6,13 @@ A command takes one of three paths:
     commands that write keys        run in a batch that is replicated as one log entry, usually without a task
     all other commands              run in an asyncio task, which ends when no command is left
 
-Two rules limit memory use. While a command runs, the connection stops reading. While the client does not read its
-replies, the connection stops running commands.
+While the client does not read its replies, the connection runs no commands. `services.redis.flow` limits the input.
 """
 
 import asyncio
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from time import perf_counter
 from typing import Any, cast
 
@@ -23,13 +23,15 @@ from mufakat_server.common.usage import Usage
 from mufakat_server.services.api.errors import from_raft, refused
 from mufakat_server.services.cache.databases import name_in, stored_prefixes
 from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.replicated.commands import KEYS_MAX
+from mufakat_server.services.redis.budget import FREE_BYTES, MemoryBudget
+from mufakat_server.services.redis.channels import Channels
 from mufakat_server.services.redis.counting import CommandCounts
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.finishing import Finisher
-from mufakat_server.services.redis.output import HELD_BYTES_MAX, Output
+from mufakat_server.services.redis.flow import Flow, command_limits
+from mufakat_server.services.redis.output import HELD_BYTES_MAX
 from mufakat_server.services.redis.pauses import Pauses
-from mufakat_server.services.redis.replies import RedisError, encode
+from mufakat_server.services.redis.replies import PIECE_BYTES, RedisError, encode
 from mufakat_server.services.redis.requests import GET_PREFIX, READ_BYTES_MAX, ProtocolError, Requests, key_of_read
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, metric_name_of
@@ -39,6 +41,8 @@ from mufakat_server.services.redis.values import from_json
 WRITTEN_BYTES_MAX = 64 * 1024
 #: A connection yields to the event loop after this many commands or this many reply bytes.
 COMMANDS_PER_TURN, BYTES_PER_TURN = 200, 32 * 1024
+#: A command with more words runs by itself.
+WORDS_MAX = 1_000
 #: During a blocking command such as `BLPOP`, up to this many further bytes are read, to notice a disconnect.
 BLOCKED_BYTES_MAX = 1 << 20
 
@@ -52,7 +56,7 @@ log = SparseLog(get_logger("services.redis"))
 ClientCommand = tuple[Command, Arguments]
 
 
-class RedisConnection(Output, asyncio.Protocol):
+class RedisConnection(Flow):
     """The asyncio protocol of one Redis client connection.
 
     Args:
@@ -68,13 +72,11 @@ class RedisConnection(Output, asyncio.Protocol):
         super().__init__()
         self._on_open = on_open
         self._on_close = on_close
-        self.session: Session | None = None
         #: True if `data_received` may reply to a locally cached `GET` at once, without the parser (the fast path).
         self._is_fast_path_open = False
         #: The client's database, for the fast path.
         self._database = 0
-        #: True while a command runs. `task` is set if it runs in a task.
-        self._is_serving = False
+        #: Set while commands run in a task.
         self.task: asyncio.Task[None] | None = None
         #: `_is_eof`: the client has stopped sending. `_is_lost`: the connection was lost while a command ran.
         self._is_eof = self._is_lost = False
@@ -84,8 +86,6 @@ class RedisConnection(Output, asyncio.Protocol):
         self._turn_commands = self._turn_bytes = 0
         #: The protocol error after which no more input is parsed.
         self._broken: RedisError | None = None
-        #: Set while writing is paused. Completes when the client has read enough of its replies.
-        self._drained: asyncio.Future[None] | None = None
         #: A callback that builds the next push message. None if no push message is scheduled.
         self._next_push: Callable[[], Any] | None = None
         #: Sends the last replies before a graceful close. None until `finish` is called.
@@ -104,7 +104,9 @@ class RedisConnection(Output, asyncio.Protocol):
         self._call = session.call
         self._send = self.transport.write
         context = session.call.context
-        self._requests = Requests(context.settings.body_bytes_max)
+        self._requests = Requests(partial(command_limits, session))
+        self._budget = context.parts[MemoryBudget]
+        self._channels: Channels = context.parts[Channels]
         coherence: Coherence = context.parts[Coherence]
         self._hit = coherence.hit
         self._hits = context.metrics.cache_hit_total.labels()
@@ -118,8 +120,8 @@ class RedisConnection(Output, asyncio.Protocol):
         self._is_fast_path_open = False
         if self.session is not None:
             self.session.call.is_gone = True
-        if self._drained is not None and not self._drained.done():
-            self._drained.set_result(None)
+        self._drop_backlog()
+        super()._on_drained()
         if self._is_serving:
             # As in Redis, the commands that were already received still run. `on_close` is called after them.
             self._is_lost = True
@@ -136,14 +138,12 @@ class RedisConnection(Output, asyncio.Protocol):
             self._finisher.flush()
         return self._is_eof
 
-    def pause_writing(self) -> None:
+    def _on_congested(self) -> None:
+        super()._on_congested()
         self._is_fast_path_open = False
-        self._drained = asyncio.get_running_loop().create_future()
 
-    def resume_writing(self) -> None:
-        if self._drained is not None and not self._drained.done():
-            self._drained.set_result(None)
-        self._drained = None
+    def _on_drained(self) -> None:
+        super()._on_drained()
         self._push_if_idle()
         if self.session is not None:
             self._update_fast_path(self.session)
@@ -170,7 +170,9 @@ class RedisConnection(Output, asyncio.Protocol):
             self._begin(session, transport)
             return
         self._held.wake()
-        if self._requests.total_bytes > self._reads_until:
+        if self._is_paused:
+            self._continue_reading()
+        elif self._requests.total_bytes > self._reads_until:
             transport.pause_reading()
 
     def on_blocked(self) -> None:
@@ -215,42 +217,23 @@ class RedisConnection(Output, asyncio.Protocol):
         session, transport = self.session, self.transport
         assert session is not None and transport is not None
         if self._finisher is None:
-            opened_s = self.usage.opened_s
-            self._finisher = Finisher(session, transport, self._requests, lambda: self._is_serving, opened_s)
+            self._finisher = Finisher(session, transport, self._requests, self._is_busy, self.usage.opened_s)
             self._send, self._is_fast_path_open = self._finisher.write, False
         self._end_wait()
         session.is_ending |= not may_continue
         # Do not wait for a client that is not reading its replies.
-        if not self._is_serving or (session.is_ending and self._drained is not None):
+        if not self._is_serving or (session.is_ending and self._is_paused):
             self._finisher.on_idle()
         return self._finisher.done
 
     def leave(self, *, may_continue: bool = False) -> None:
         """Closes the connection after its last reply. See `finish`."""
-        transport = self.transport
-        if transport is not None and self.session is not None:
-            self.finish(may_continue=may_continue).add_done_callback(lambda _: transport.close())
-
-    def abort(self) -> None:
-        if self.transport is not None:
-            self.transport.abort()
+        if self.session is not None:
+            self.finish(may_continue=may_continue).add_done_callback(lambda _: self._close_after_output())
 
     def client_name(self) -> str:
         session = self.session
         return "" if session is None else (session.name or session.library.get("LIB-NAME", b"")).decode()
-
-    def progress(self) -> tuple[object, int] | None:
-        """Returns what the server expects from the client, or None. Used to detect slow clients.
-
-        The result is `("command", counter)` while the client must send the rest of a command, and
-        `("replies", counter)` while it must read replies. The counter rises when the client makes progress."""
-        if self.transport is None or self.session is None:
-            return None
-        if self._drained is not None or self.transport.is_closing():
-            return "replies", -self.transport.get_write_buffer_size()
-        if not self._is_serving and self._requests.has_input:
-            return "command", self._requests.total_bytes
-        return None
 
     def _next(self, session: Session) -> Arguments | None:
         """Returns the next complete command. Returns None if no command is buffered, or after a protocol error."""
@@ -259,6 +242,7 @@ class RedisConnection(Output, asyncio.Protocol):
                 return self._requests.next()
             except ProtocolError as error:
                 self._broken = RedisError(f"ERR Protocol error: {error}")
+                self._requests.clear()
         return None
 
     def _update_fast_path(self, session: Session) -> None:
@@ -279,6 +263,9 @@ class RedisConnection(Output, asyncio.Protocol):
             return None
         held = self._hit(key)
         if held is None or held.line is None or not isinstance(value := held.line.value, bytes):
+            return None
+        if not held.redis_answer and len(value) > PIECE_BYTES:
+            self._expected_bytes = len(value)
             return None
         self._served.cache_reads += 1
         self._hits.value += 1
@@ -318,12 +305,13 @@ class RedisConnection(Output, asyncio.Protocol):
         self._turn_commands = self._turn_bytes = 0
         arguments = self._reply_local_hits(session, self._next(session))
         self._write()
-        if arguments is None:
+        # A task parses the remaining chunks of a long command, with a pause after each.
+        if arguments is None and not self._requests.chunks:
             self._end(session, transport)
             return
         self._is_serving = True
         batch, following = self._collect_batch(session, arguments)
-        if batch and following is None and self._drained is None and self._broken is None:
+        if batch and following is None and not (self._drained or self._broken or self._channels.counted):
             self._run_batch(session, transport, batch)
         else:
             self.task = asyncio.create_task(self._serve(session, transport, batch, following), name=TASK_NAME)
@@ -339,17 +327,21 @@ class RedisConnection(Output, asyncio.Protocol):
             session.is_ending |= self._is_eof
             self._finisher.on_idle()
         if self._is_eof or (session.is_ending and self._finisher is None):
-            transport.close()
+            self._close_after_output()
         else:
             self._update_fast_path(session)
-            transport.resume_reading()
+            self._release_commands(session)
+            self._continue_reading()
 
     def _close(self) -> None:
         if self._finisher is not None:
             settle(self._finisher.done, None)
+        self._release_all()
         self._on_close(self)
 
-    def _collect_batch(self, session: Session, first: Arguments) -> tuple[list[ClientCommand], Arguments | None]:
+    def _collect_batch(
+        self, session: Session, first: Arguments | None
+    ) -> tuple[list[ClientCommand], Arguments | None]:
         """Collects a batch that starts with `first`. Returns `(batch, the command after the batch or None)`.
         The batch is empty if `first` must run by itself, for example because it only reads."""
         batch: list[ClientCommand] = []
@@ -359,7 +351,7 @@ class RedisConnection(Output, asyncio.Protocol):
         following: Arguments | None = first
         while following and len(batch) < COMMANDS_PER_TURN:
             command, count = COMMANDS.get(following[0].upper()), len(following)
-            if command is None or command.on_session is not None or not command.takes(count) or count > KEYS_MAX:
+            if command is None or command.on_session is not None or not command.takes(count) or count > WORDS_MAX:
                 break
             if command.subcommands is not None:
                 # A batch does not validate subcommands, so this command must run by itself.
@@ -376,7 +368,7 @@ class RedisConnection(Output, asyncio.Protocol):
 
         def on_answered(answered: asyncio.Future[list[Any]]) -> None:
             rest = self._reply_all(session, batch, answered.result(), began)
-            if rest:
+            if rest or self._backlog or self._requests.returned_bytes > FREE_BYTES:
                 self.task = asyncio.create_task(self._serve(session, transport, rest, None), name=TASK_NAME)
             else:
                 self._begin(session, transport)
@@ -393,6 +385,8 @@ class RedisConnection(Output, asyncio.Protocol):
                 if self._replies:
                     # Send the finished replies as soon as the next command has to wait.
                     asyncio.get_running_loop().call_soon(self._write)
+                if self._channels.counted is not None:
+                    await self._channels.wait_counted([words for _, words in batch] or [following or []])
                 if batch:
                     began = perf_counter()
                     batch = self._reply_all(session, batch, await session.run(batch), began)
@@ -406,19 +400,25 @@ class RedisConnection(Output, asyncio.Protocol):
                 if self._held.parts:
                     await self._held.drain(HELD_BYTES_MAX)
                 if self._drained is not None:
-                    await self._drained
+                    await self._wait_drained()
                 if self._turn_commands >= COMMANDS_PER_TURN or self._turn_bytes >= BYTES_PER_TURN:
                     self._turn_commands = self._turn_bytes = 0
                     await asyncio.sleep(0)
                 if batch:
                     continue
-                further = self._reply_local_hits(session, self._next(session) if following is None else following)
-                if further is not None:
-                    batch, following = self._collect_batch(session, further)
+                self._release_commands(session, keeps_last=following is not None)
+                if self._record_memory() and session.queue is not None:
+                    await self._reserve(0)
+                following = self._reply_local_hits(session, self._next(session) if following is None else following)
+                if following is not None:
+                    batch, following = self._collect_batch(session, following)
+                elif self._requests.chunks:
+                    await asyncio.sleep(0)
+                    if self._record_memory():
+                        await self._reserve(0)
                 elif self._held.parts and not (self._is_eof or transport.is_closing()):
                     # Keep reading, so that a further `SUBSCRIBE` does not wait for the confirmation of this one.
-                    following = None
-                    transport.resume_reading()
+                    self._continue_reading()
                     await self._held.wait()
                 else:
                     break
@@ -435,7 +435,7 @@ class RedisConnection(Output, asyncio.Protocol):
     async def _answer(self, session: Session, arguments: Arguments) -> None:
         began = perf_counter()
         try:
-            reply = await session.answer(arguments)
+            reply = await self._answer_within_budget(session, arguments)
         except Exception as error:
             self._reply_error(session, metric_name_of(arguments), error, perf_counter() - began)
         else:
@@ -479,9 +479,10 @@ class RedisConnection(Output, asyncio.Protocol):
             self._reply(session, from_api(rejection))
 
     def _reply(self, session: Session, reply: Any) -> None:
-        encoded = encode(reply, session.protocol)
-        self._replies.append(encoded)
-        self._reply_bytes += len(encoded)
+        size = self._buffer(reply, session.protocol)
+        self._reserved_bytes = 0
+        if self._backlog:
+            self._check_overdraft(session)
         self._turn_commands += 1
-        self._turn_bytes += len(encoded)
+        self._turn_bytes += size
         self.usage.requests += 1

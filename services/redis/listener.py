@@ -6,6 +6,7 @@ because Redis clients keep their connections for hours. Each node can act as bot
 
 import asyncio
 from collections import Counter
+from dataclasses import replace
 from itertools import count
 
 from mufakat_server.common.listener import CHECK_SECONDS, Limits, Progress, check_rate, counted_address
@@ -16,6 +17,7 @@ from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.batches import Batches
+from mufakat_server.services.redis.budget import HOLDER_BYTES_PER_SECOND_MIN, MemoryBudget
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.channels import SWITCHED, Channels
 from mufakat_server.services.redis.commands.client_tracking import forget
@@ -27,6 +29,7 @@ from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.sentinel import AGREED_NAME, Sentinel
 from mufakat_server.services.redis.session import QueuedBytes, Session, Sessions
+from mufakat_server.services.redis.subscribers import subscribers_of
 from mufakat_server.services.redis.tracking import Tracking
 from mufakat_server.services.redis.waiters import Waiters
 from mufakat_server.services.redis.watches import Watches
@@ -64,7 +67,12 @@ class RedisListener:
             body_timeout_s=settings.body_timeout_ms / 1000,
             bytes_per_second_min=settings.body_bytes_per_second_min,
         )
+        holder_rate = max(HOLDER_BYTES_PER_SECOND_MIN, settings.body_bytes_per_second_min)
+        self._holder_limits = replace(self.limits, bytes_per_second_min=holder_rate)
         self.context = context
+        context.parts[MemoryBudget] = MemoryBudget(settings.cache_command_bytes_max)
+        # Maintain the index of patterns from the start, so that the first `PUBLISH` does not have to build it.
+        subscribers_of(context)
         self._registry = context.parts[Registry] = Registry(context)
         self._channels = context.parts[Channels] = Channels(context, self._registry)
         context.parts[Waiters] = Waiters(context.nodes[GROUP], self._registry)
@@ -183,7 +191,7 @@ class RedisListener:
     def _on_close(self, connection: RedisConnection) -> None:
         if connection.session is not None:
             del self._sessions[connection.session]
-            self._channels.leave(connection.session)
+            self._channels.on_closed(connection.session)
             forget(connection.session)
             connection.session.end_transaction()
         address = self._open.pop(connection)
@@ -194,7 +202,8 @@ class RedisListener:
 
     def _look_at(self, connection: RedisConnection, now: float) -> None:
         connection.usage.measure(now)
-        seen, is_too_slow = check_rate(self._progress.pop(connection, None), connection.progress(), now, self.limits)
+        limits = self._holder_limits if connection.delays_others else self.limits
+        seen, is_too_slow = check_rate(self._progress.pop(connection, None), connection.progress(), now, limits)
         if seen is not None:
             self._progress[connection] = seen
         if is_too_slow:

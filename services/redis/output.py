@@ -1,11 +1,27 @@
-"""Buffers and writes the replies and push messages of one Redis client connection."""
+"""Buffers and writes the replies and push messages of one Redis client connection.
+
+A large reply or message waits in the connection's *backlog*, and is encoded only as fast as the client reads it. All
+later output queues behind it, so a push message never lands inside a reply.
+"""
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import chain
+from typing import Any, Literal, NamedTuple
+
+from mufakat_server.common.runtime import settle
+from mufakat_server.services.redis.replies import OK, PIECE_BYTES, encode, encode_in_pieces, estimated_bytes
 
 #: A connection runs no further commands while it holds this many bytes.
 HELD_BYTES_MAX = 256 << 10
+
+
+class Unsent(NamedTuple):
+    pieces: Iterator[bytes]
+    size: int
+    #: "reply" is not encoded yet. "shared" is a large message whose memory other subscribers use too.
+    kind: Literal["encoded", "reply", "shared"]
 
 
 class HeldReplies:
@@ -13,17 +29,17 @@ class HeldReplies:
     *part*, which has its confirmation and the replies that follow it."""
 
     def __init__(self) -> None:
-        self.parts: deque[bytearray] = deque()
+        self.parts: deque[list[bytes | Unsent]] = deque()
         self._bytes = 0
         self._woken = asyncio.Event()
 
-    def add(self, replies: bytes) -> None:
-        self.parts[-1] += replies
-        self._bytes += len(replies)
+    def add(self, output: bytes | Unsent) -> None:
+        self.parts[-1].append(output)
+        self._bytes += _size_of(output)
 
-    def take_part(self) -> bytes:
-        part = bytes(self.parts.popleft())
-        self._bytes -= len(part)
+    def take_part(self) -> list[bytes | Unsent]:
+        part = self.parts.popleft()
+        self._bytes -= sum(map(_size_of, part))
         self.wake()
         return part
 
@@ -41,7 +57,7 @@ class HeldReplies:
             await self.wait()
 
 
-class Output:
+class Output(asyncio.Protocol):
     """The writing half of `services.redis.connection.RedisConnection`."""
 
     _send: Callable[[bytes], None]
@@ -51,6 +67,28 @@ class Output:
         self._replies: list[bytes] = []
         self._reply_bytes = 0
         self._held = HeldReplies()
+        self._backlog: deque[Unsent] = deque()
+        self._backlog_bytes = {"encoded": 0, "reply": 0, "shared": 0}
+        self._next_turn: asyncio.Handle | None = None
+        #: Total bytes given to the transport, except by the fast path of `GET`.
+        self._written_bytes = 0
+        #: True while the transport's buffer is full.
+        self._is_paused = False
+        #: Set while writing is paused or there is a backlog. Completes when both have ended.
+        self._drained: asyncio.Future[None] | None = None
+
+    def pause_writing(self) -> None:
+        self._is_paused = True
+        self._on_congested()
+
+    def resume_writing(self) -> None:
+        self._is_paused = False
+        self._write_backlog_soon()
+
+    def abort(self) -> None:
+        if self.transport is not None:
+            self.transport.abort()
+            self._drop_backlog()
 
     @property
     def is_holding(self) -> bool:
@@ -61,30 +99,118 @@ class Output:
         self._replies.append(encoded)
         self._write()
 
-    def send_ahead(self, encoded: bytes) -> None:
+    def send_ahead(self, output: bytes | Unsent) -> None:
         """Works like `send`, but overtakes the output that `hold` has held back."""
         self._write()
-        if self.transport is not None and not self.transport.is_closing():
-            self._send(encoded)
+        self._emit(output)
 
     def hold(self) -> None:
         """Holds back all further output, until the matching call of `release`."""
         self._write()
-        self._held.parts.append(bytearray())
+        self._held.parts.append([])
 
     def release(self) -> None:
         """Ends the oldest `hold`."""
         self._write()
-        self.send_ahead(self._held.take_part())
+        for output in self._held.take_part():
+            self._emit(output)
 
     def unsent_bytes(self) -> int:
-        return 0 if self.transport is None or self.transport.is_closing() else self.transport.get_write_buffer_size()
+        """Returns the size of the encoded output that the client has not read."""
+        if self.transport is None or self.transport.is_closing():
+            return 0
+        return self.transport.get_write_buffer_size() + self._backlog_bytes["encoded"]
+
+    def unsent_shared_bytes(self) -> int:
+        return self._backlog_bytes["shared"]
+
+    def _buffer(self, reply: Any, protocol: int) -> int:
+        """Adds a reply to the output. Returns its size, which is an estimate for a large reply."""
+        has_room = self._reply_bytes < PIECE_BYTES and not self._backlog
+        if reply is OK or type(reply) is int or (has_room and type(reply) is bytes and len(reply) < PIECE_BYTES):
+            encoded = encode(reply, protocol)
+        else:
+            pieces = encode_in_pieces(reply, protocol)
+            encoded = next(pieces) if has_room else b""
+            if not has_room or len(encoded) >= PIECE_BYTES:
+                unsent = Unsent(chain([encoded], pieces), estimated_bytes(reply), "reply")
+                self._write()
+                (self._held.add if self._held.parts else self._emit)(unsent)
+                return unsent.size
+        size = len(encoded)
+        self._replies.append(encoded)
+        self._reply_bytes += size
+        return size
 
     def _write(self) -> None:
-        if self._replies and self.transport is not None:
-            if self._held.parts:
-                self._held.add(b"".join(self._replies))
-            elif not self.transport.is_closing():
-                self._send(b"".join(self._replies))
-            self._replies.clear()
-            self._reply_bytes = 0
+        if self._replies:
+            encoded, self._replies, self._reply_bytes = b"".join(self._replies), [], 0
+            (self._held.add if self._held.parts else self._emit)(encoded)
+
+    def _emit(self, output: bytes | Unsent) -> None:
+        if self.transport is None or self.transport.is_closing():
+            return
+        if isinstance(output, bytes):
+            if not self._backlog:
+                self._written_bytes += len(output)
+                self._send(output)
+                return
+            output = Unsent(iter([output]), len(output), "encoded")
+        self._backlog.append(output)
+        self._backlog_bytes[output.kind] += output.size
+        self._on_congested()
+        self._write_backlog_soon()
+
+    def _write_backlog_soon(self) -> None:
+        if self._next_turn is None:
+            self._next_turn = asyncio.get_running_loop().call_soon(self._write_backlog)
+
+    def _write_backlog(self) -> None:
+        """Encodes and writes about one piece. Output that is already encoded costs little, so it does not count."""
+        assert self.transport is not None
+        self._next_turn, left = None, PIECE_BYTES
+        while self._backlog and left > 0 and not self._is_paused and not self.transport.is_closing():
+            pieces, size, kind = self._backlog[0]
+            try:
+                piece = next(pieces, None)
+            except Exception:
+                # The client has a part of the reply, and would wait for the rest for ever.
+                self.abort()
+                raise
+            if piece is None:
+                self._backlog.popleft()
+                self._backlog_bytes[kind] -= size
+            else:
+                left -= 0 if kind == "encoded" else len(piece)
+                self._written_bytes += len(piece)
+                self._send(piece)
+        if self._is_paused or self.transport.is_closing():
+            return
+        if self._backlog:
+            self._write_backlog_soon()
+        else:
+            self._on_drained()
+
+    def _drop_backlog(self) -> None:
+        self._backlog.clear()
+        self._backlog_bytes = dict.fromkeys(self._backlog_bytes, 0)
+
+    def _close_after_output(self) -> None:
+        assert self.transport is not None
+        if self._backlog and self._drained is not None:
+            self._drained.add_done_callback(lambda _: self._close_after_output())
+        else:
+            self.transport.close()
+
+    def _on_congested(self) -> None:
+        if self._drained is None:
+            self._drained = asyncio.get_running_loop().create_future()
+
+    def _on_drained(self) -> None:
+        if self._drained is not None:
+            settle(self._drained, None)
+            self._drained = None
+
+
+def _size_of(output: bytes | Unsent) -> int:
+    return len(output) if isinstance(output, bytes) else output.size

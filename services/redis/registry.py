@@ -23,16 +23,17 @@ from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.replicated.envelope import propose
 
 #: The memory limit for a node's subscriptions and blocked commands, and the overhead counted per channel or key.
-WAITING_BYTES_MAX, NAME_OVERHEAD_BYTES = 64 << 20, 500
-ROWS_PER_ENTRY_MAX = 500
+WAITING_BYTES_MAX, NAME_OVERHEAD_BYTES = 128 << 20, 500
+#: A log entry takes no further row once it has this many rows, or its names have this many bytes.
+ROWS_PER_ENTRY_MAX, ENTRY_BYTES = 500, 256 << 10
 
 
 class Registry:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         self._node = context.nodes[GROUP]
-        #: Set once the latest local subscription has its log position (`services.redis.channels`). New rows and
-        #: messages wait for this event. Otherwise `PUBLISH` could count a subscriber that does not get the message.
+        #: Set once the latest local subscription has its log position (`services.redis.channels`). New rows
+        #: wait for this event. Otherwise `PUBLISH` could count a subscriber that does not get the message.
         self.positioned = asyncio.Event()
         self.positioned.set()
         #: This node's current numbers by kind and name. A row is *dirty* if the table's copy may be outdated.
@@ -97,7 +98,7 @@ class Registry:
         try:
             while self._dirty:
                 flushes, rows, self._dirty = len(self._flushes), iter(self._dirty), {}
-                while some := list(islice(rows, ROWS_PER_ENTRY_MAX)):
+                while some := _take_entry(rows):
                     try:
                         await self._replicate(some)
                     except RaftError:
@@ -134,6 +135,16 @@ class Registry:
             if node == self._node.id:
                 self._dirty.update(dict.fromkeys((kind, name) for name in table))
         self.send()
+
+
+def _take_entry(rows: Iterator[tuple[int, bytes]]) -> list[tuple[int, bytes]]:
+    taken, size = [], 0
+    for row in islice(rows, ROWS_PER_ENTRY_MAX):
+        taken.append(row)
+        size += len(row[1])
+        if size >= ENTRY_BYTES:
+            break
+    return taken
 
 
 def _bytes_of(names: Iterable[bytes]) -> int:

@@ -12,7 +12,7 @@
 """
 
 from collections.abc import Iterable, Iterator
-from itertools import chain
+from itertools import chain, islice
 from typing import Any
 
 
@@ -57,6 +57,8 @@ NO_ARRAY = object()
 
 #: A larger reply is encoded and written in pieces, so that other tasks can run in between.
 PIECE_BYTES = 256 << 10
+#: `estimated_bytes` examines about this many elements, and adds this overhead for each.
+SAMPLES, ELEMENT_OVERHEAD_BYTES = 2_000, 16
 
 _RESP3_TYPES: dict[type, bytes] = {Push: b">", Members: b"~"}
 
@@ -99,6 +101,18 @@ def encode_in_pieces(reply: Any, protocol: int) -> Iterator[bytes]:
         else:
             del unfinished[-1]
     yield bytes(piece)
+
+
+def estimated_bytes(reply: Any, samples: int = SAMPLES) -> int:
+    """Estimates the memory of a reply from a sample of its elements."""
+    if isinstance(reply, bytes | bytearray):
+        return ELEMENT_OVERHEAD_BYTES + len(reply)
+    if not isinstance(reply, list | tuple | dict) or not reply:
+        return ELEMENT_OVERHEAD_BYTES
+    # An odd step sees both the names and the values of a flat list of pairs.
+    step = len(reply) // (samples + 2) | 1
+    items = list(islice(reply.items(), 0, None, step)) if isinstance(reply, dict) else reply[::step]
+    return sum(estimated_bytes(item, samples // len(items) or 1) for item in items) * len(reply) // len(items)
 
 
 def _scalar(reply: Any, protocol: int) -> bytes:

@@ -7,18 +7,27 @@ arrives. An oversized command is read and discarded. The client gets an error an
 """
 
 import shlex
+from collections import deque
+from collections.abc import Callable
 from functools import lru_cache
+from io import BytesIO
 
 from mufakat_server.services.cache.databases import name_in
 
 #: Memory overhead per argument: a Python object and its list slot.
 ARGUMENT_OVERHEAD_BYTES = 48
+#: The overhead of this many arguments per allowed key or element does not count towards the size limit.
+ARGUMENTS_PER_ITEM = 3
+#: One call parses at most one chunk of input. A chunk below the minimum is extended, to limit the overhead.
+CHUNK_BYTES_MIN, CHUNK_BYTES_MAX = 4 << 10, 128 << 10
+#: Inside one long argument, a call may continue through this many further chunks, because it only copies them.
+COPIED_CHUNKS_MAX = 16
 #: Maximum length of an inline command.
 LINE_BYTES_MAX = 64 * 1024
 #: Maximum length of a header line, such as `$3`.
 HEAD_BYTES_MAX = 32
 #: Redis's limits. A larger announced count or length is a protocol error.
-ANNOUNCED_ARGUMENTS_MAX = 1024 * 1024
+ANNOUNCED_ARGUMENTS_MAX = 2**31 - 1
 ANNOUNCED_BYTES_MAX = 512 << 20
 
 #: Placeholder for a command that was discarded because it was too large.
@@ -45,67 +54,88 @@ class ProtocolError(Exception):
 
 
 class Requests:
-    """An incremental parser for the commands of one client. `bytes_max` limits a command, including its overhead."""
+    """An incremental parser for the commands of one client.
 
-    def __init__(self, bytes_max: int) -> None:
-        self.bytes_max = bytes_max
+    Args:
+        limits: returns the maximum bytes of the next command, and the number of its arguments that count without
+            their overhead.
+    """
+
+    def __init__(self, limits: Callable[[], tuple[int, int]]) -> None:
+        self._limits = limits
+        self._bytes_max, _ = limits()
         #: Commands that the fast path has parsed, in reverse order.
         self._parsed: list[list[bytes]] = []
-        #: The unparsed input starts at `_at`.
+        #: The unparsed input starts at `_at`, and continues in `chunks`.
         self._data = b""
         self._at = 0
-        #: The received pieces of an incomplete argument. They have `_waiting` bytes in total. Parsing continues when
-        #: `_needed` bytes have arrived.
-        self._pieces: list[bytes] = []
-        self._waiting = 0
+        self.chunks: deque[bytes] = deque()
+        self._chunks_bytes = 0
+        #: An argument that spans chunks. It still lacks `_needed` bytes, including its CRLF.
+        self._argument = BytesIO()
         self._needed = 0
-        #: Number of bytes of an oversized argument that have not arrived yet. They are discarded when they arrive.
-        self._skipped = 0
-        #: The partly parsed command. It has `_counted` bytes so far, and still lacks `_missing` arguments.
+        #: The partly parsed command. It lacks `_missing` arguments, and is too large if they exceed `_room` bytes.
         self._command: list[bytes] | None = None
-        self._counted = 0
-        self._missing = 0
+        self._missing = self._room = 0
+        #: The memory of that command.
+        self._command_bytes = 0
+        #: The memory of the commands that the normal parser has returned. The caller resets it.
+        self.returned_bytes = 0
+        #: The memory of the last of them.
+        self.last_bytes = 0
         #: Total bytes received. Slow-client detection uses it to check that a partial command makes progress.
         self.total_bytes = 0
 
     @property
     def has_input(self) -> bool:
         """True if the parser holds a partial command, or a command that `next` has not returned yet."""
-        return self._command is not None or bool(self._waiting or self._parsed) or self._at < len(self._data)
+        return self._command is not None or bool(self.chunks or self._parsed) or self._at < len(self._data)
 
     @property
     def unparsed_bytes(self) -> int:
-        return self._waiting + len(self._data) - self._at
+        return self._chunks_bytes + len(self._data) - self._at
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory of the input and the commands, except for the current chunk."""
+        return self._chunks_bytes + self._command_bytes + self.returned_bytes
 
     def feed(self, data: bytes) -> None:
-        self.total_bytes += len(data)
-        if not self.has_input and (parsed := self._split_commands(data)):
-            self._parsed = parsed
+        size = len(data)
+        self.total_bytes += size
+        if size <= CHUNK_BYTES_MAX and not self.has_input and (parsed := self._split_commands(data)):
+            self._parsed, self.last_bytes = parsed, 0
             return
-        if self._skipped:
-            skipped = min(self._skipped, len(data))
-            self._skipped -= skipped
-            data = data[skipped:]
-        if not self._waiting:
-            if self._at == len(self._data):
-                self._data, self._at = data, 0
-                return
-            self._pieces = [self._data[self._at :]]
-            self._waiting = len(self._pieces[0])
-            self._data, self._at = b"", 0
-        self._pieces.append(data)
-        self._waiting += len(data)
-        if self._waiting >= self._needed:
-            self._data = b"".join(self._pieces)
-            self._pieces, self._waiting, self._needed = [], 0, 0
+        self._chunks_bytes += size
+        if self.chunks and len(self.chunks[-1]) < CHUNK_BYTES_MIN:
+            data = self.chunks.pop() + data
+        self.chunks += [data[at : at + CHUNK_BYTES_MAX] for at in range(0, len(data), CHUNK_BYTES_MAX)]
 
     def next(self) -> list[bytes] | None:
-        """Returns the next command, or None until more input arrives. Returns `TOO_LARGE` (an empty list) for a
-        discarded command. Raises `ProtocolError` for invalid input."""
+        """Returns the next command, or `TOO_LARGE` (an empty list) for a discarded command. Returns None if no
+        command is complete; call it again later if `chunks` remain. Raises `ProtocolError` for invalid input."""
         if self._parsed:
             return self._parsed.pop()
+        command = self._parse() if self._data else None
+        while command is None and self.chunks:
+            chunk = self.chunks.popleft()
+            self._chunks_bytes -= len(chunk)
+            self._data, self._at = self._data[self._at :] + chunk, 0
+            is_only_copied = self._needed > len(chunk) and len(self.chunks) < COPIED_CHUNKS_MAX
+            command = self._parse()
+            if not is_only_copied:
+                break
+        return command
+
+    def clear(self) -> None:
+        """Frees the input. The parser cannot be used afterwards."""
+        self.chunks.clear()
+        self._command, self._argument = None, BytesIO()
+
+    def _parse(self) -> list[bytes] | None:
         while self._command is None:
             if self._at == len(self._data):
+                self._data, self._at = b"", 0
                 return None
             if self._data[self._at] != _ARRAY:
                 inline = self._parse_inline()
@@ -116,7 +146,9 @@ class Requests:
             if count is None:
                 return None
             if count > 0:
-                self._command, self._counted, self._missing = [], 0, count
+                self._bytes_max, free_arguments = self._limits()
+                self._room = self._bytes_max - ARGUMENT_OVERHEAD_BYTES * max(0, count - free_arguments)
+                self._command, self._missing = [], count
         return self._parse_arguments(self._command)
 
     def _split_commands(self, data: bytes) -> list[list[bytes]]:
@@ -126,7 +158,7 @@ class Requests:
         contains CRLF. (The split cuts such an argument, so it is shorter than its announced length.)
         """
         lines = data.split(b"\r\n")
-        if lines.pop() or len(data) + ARGUMENT_OVERHEAD_BYTES * len(lines) > self.bytes_max:
+        if lines.pop() or len(data) + ARGUMENT_OVERHEAD_BYTES * len(lines) > self._bytes_max:
             return []
         if len(lines) >= PIPELINE_LINES_MIN and (found := _split_uniform(lines)):
             return found
@@ -144,34 +176,50 @@ class Requests:
 
     def _parse_arguments(self, command: list[bytes]) -> list[bytes] | None:
         """Parses more arguments of the current command. Returns the command if it is complete."""
-        while self._missing and self._at < len(self._data):
-            data, at = self._data, self._at
-            if data[at] != _BULK:
-                raise ProtocolError(f"expected '$', got {chr(data[at])!r}")
+        data, size = self._data, len(self._data)
+        while self._missing and self._at < size:
+            if self._needed:
+                self._continue_argument(command)
+                continue
+            if data[self._at] != _BULK:
+                raise ProtocolError(f"expected '$', got {chr(data[self._at])!r}")
             length = self._number("bulk", ANNOUNCED_BYTES_MAX)
             if length is None:
                 return None
             if length < 0:
                 raise ProtocolError("invalid bulk length")
-            begin, end = self._at, self._at + length
-            counted = self._counted + length + ARGUMENT_OVERHEAD_BYTES
-            if counted > self.bytes_max:
+            self._room -= length
+            if self._room < 0:
                 command = self._command = TOO_LARGE
-                self._at = min(end + 2, len(data))
-                self._skipped = end + 2 - self._at
-            elif end + 2 > len(data):
-                # Parse the header again when the whole argument has arrived.
-                self._at, self._needed = at, end + 2 - at
-                return None
-            else:
-                command.append(data[begin:end])
-                self._at = end + 2
-            self._counted = counted
+                self._command_bytes = 0
+            end = self._at + length
+            if end + 2 > size or command is TOO_LARGE:
+                self._needed = length + 2
+                continue
+            command.append(data[self._at : end])
+            self._at = end + 2
+            self._command_bytes += ARGUMENT_OVERHEAD_BYTES + length
             self._missing -= 1
-        if self._missing or self._skipped:
+        if self._missing:
             return None
-        self._command = None
+        self.last_bytes = self._command_bytes
+        self.returned_bytes += self._command_bytes
+        self._command, self._command_bytes = None, 0
         return command
+
+    def _continue_argument(self, command: list[bytes]) -> None:
+        part = self._data[self._at : self._at + self._needed]
+        self._at += len(part)
+        self._needed -= len(part)
+        self._missing -= not self._needed
+        if command is not TOO_LARGE:
+            self._command_bytes += self._argument.write(part)
+            if not self._needed:
+                # Unlike a join of the parts, `getvalue` makes no copy.
+                self._argument.truncate(self._argument.tell() - 2)
+                command.append(self._argument.getvalue())
+                self._argument = BytesIO()
+                self._command_bytes += ARGUMENT_OVERHEAD_BYTES
 
     def _number(self, name: str, maximum: int) -> int | None:
         """Consumes a header line and returns its number, once the line is complete."""
@@ -225,7 +273,7 @@ def _split_uniform(lines: list[bytes]) -> list[list[bytes]]:
 @lru_cache(READS_MAX)
 def key_of_read(data: bytes, database: int) -> str:
     """Returns the internal key name if `data` is exactly one `GET`, otherwise "". Memoized: most reads repeat."""
-    requests = Requests(2 * READ_BYTES_MAX)
+    requests = Requests(lambda: (2 * READ_BYTES_MAX, 0))
     requests.feed(data)
     command = requests.next()
     if requests.has_input or not command or len(command) != 2 or command[0] not in (b"GET", b"get"):

@@ -1,18 +1,16 @@
 """Implements Redis's publish/subscribe commands. Subscriber counts include the clients of all nodes."""
 
+import asyncio
+from collections.abc import Callable
 from typing import Any
 
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SHARD
-from mufakat_server.services.redis.channels import (
-    KEY_EVENTS_PREFIX,
-    NAME_BYTES_MAX,
-    SENTINEL_CHANNELS,
-    Channels,
-    is_local,
-)
+from mufakat_server.services.cache.request_limits import limits_of
+from mufakat_server.services.redis.channels import NAMES_PER_TURN, SENTINEL_CHANNELS, Channels, check_name, is_local
 from mufakat_server.services.redis.containers import matches
+from mufakat_server.services.redis.deliveries import KEY_EVENTS_PREFIX
 from mufakat_server.services.redis.errors import misused_subcommand
-from mufakat_server.services.redis.replies import Push, RedisError, Replies
+from mufakat_server.services.redis.replies import Push, RedisError, Replies, encode
 from mufakat_server.services.redis.session import Session
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.subscribers import subscribers_of
@@ -30,12 +28,27 @@ def _count(session: Session, kind: int) -> int:
     return sum(len(session.subscriptions.get(each, ())) for each in kinds)
 
 
+async def _in_turns(
+    change: Callable[[Session, bytes, Arguments], Replies], session: Session, word: bytes, names: Arguments
+) -> Replies:
+    """Runs a command with many names as several commands. Returns the confirmations that were not sent yet."""
+    replies = change(session, word, names[:NAMES_PER_TURN])
+    for at in range(NAMES_PER_TURN, len(names), NAMES_PER_TURN):
+        session.connection.send(encode(replies, session.protocol))
+        await asyncio.sleep(0)
+        replies = change(session, word, names[at : at + NAMES_PER_TURN])
+    return replies
+
+
 @connection("subscribe", -2, is_queued=False)
 @connection("psubscribe", -2, is_queued=False)
 @connection("ssubscribe", -2, is_queued=False)
 def subscribe(session: Session, arguments: Arguments) -> Any:
-    word, names, parts = arguments[0].lower(), arguments[1:], session.call.context.parts
-    kind = _KINDS[word]
+    return _in_turns(_subscribe, session, arguments[0].lower(), arguments[1:])
+
+
+def _subscribe(session: Session, word: bytes, names: Arguments) -> Replies:
+    kind, parts = _KINDS[word], session.call.context.parts
     for name in names:
         # Check access to the channel. For patterns and keyspace notifications, access is checked per message.
         if kind != PATTERN and not is_local(kind, name) and not name.startswith(KEY_EVENTS_PREFIX):
@@ -54,11 +67,16 @@ def subscribe(session: Session, arguments: Arguments) -> Any:
 @connection("sunsubscribe", -1, is_queued=False)
 def unsubscribe(session: Session, arguments: Arguments) -> Any:
     """Ends the named subscriptions, or all of their kind if the command names none."""
-    word, parts = arguments[0].lower(), session.call.context.parts
+    word = arguments[0].lower()
     kind = _KINDS[word]
     names = arguments[1:] or [*session.subscriptions.get(kind, ())]
     if not names:
         return Push([word, None, _count(session, kind)])
+    return _in_turns(_unsubscribe, session, word, names)
+
+
+def _unsubscribe(session: Session, word: bytes, names: Arguments) -> Replies:
+    kind, parts = _KINDS[word], session.call.context.parts
     count, known, replies = _count(session, kind), set(names) & session.subscriptions.get(kind, {}).keys(), Replies()
     parts[Channels].remove(session, kind, names)
     for name in names:
@@ -72,8 +90,11 @@ def unsubscribe(session: Session, arguments: Arguments) -> Any:
 @data("spublish", 3, NO_KEYS, writes=True)
 def publish(staged: StagedChanges, arguments: Arguments) -> Any:
     kind, (channel, payload) = _KINDS[arguments[0].lower()], arguments[1:]
-    if len(channel) > NAME_BYTES_MAX:
-        raise RedisError(f"ERR a channel name can have at most {NAME_BYTES_MAX} bytes")
+    limits = limits_of(staged.context)
+    check_name(channel, limits)
+    # A message that fits into an ordinary request body is allowed even if values must be smaller.
+    if len(payload) > max(limits.value_bytes, staged.context.settings.body_bytes_max):
+        raise RedisError(f"ERR {limits.exceeded('value_bytes', f'the message has {len(payload)} bytes')}")
     if channel in SENTINEL_CHANNELS:
         raise RedisError("ERR this channel belongs to Sentinel, which announces failovers on it")
     if staged.call is not None and staged.call.is_limited:

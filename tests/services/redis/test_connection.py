@@ -6,10 +6,10 @@ import pytest
 
 from mufakat_server.raft.errors import OutcomeUnknown
 from mufakat_server.services.api.errors import REFUSALS
-from mufakat_server.services.redis import requests
+from mufakat_server.services.redis import flow, requests
 from mufakat_server.services.redis.errors import CODES
 from tests.helpers import eventually
-from tests.services.redis.tools import Refused, said
+from tests.services.redis.tools import redis_cluster, said
 
 
 async def test_finished_commands_reply_while_later_commands_wait(redis, client):
@@ -53,18 +53,21 @@ async def test_commands_of_a_disconnected_client_still_run(redis, client, other)
     await eventually(is_done)
 
 
-async def test_an_oversized_command_is_rejected_and_the_connection_stays_usable(redis, client):
-    refusal = await client("SET", "a", b"x" * 3_000_000)
-    assert isinstance(refusal, Refused) and "too large" in refusal
-    refusal = await client("SET", "a", b"x" * 1_100_000)
-    assert isinstance(refusal, Refused) and "1048576" in refusal
-    assert await client("GET", "a") is None
+async def test_an_oversized_command_aborts_its_transaction_and_the_connection_stays_usable():
+    async with redis_cluster(8) as redis:
+        client = await redis.connect()
+        replies = await client.together(("MULTI",), ("SET", "a", 1), ("SET", "a", b"x" * 3_000_000), ("EXEC",))
+
+        assert replies[2].startswith("ERR the command is too large; the limit is 1310720 (")
+        assert replies[3].startswith("EXECABORT")
+        assert await client("GET", "a") is None
 
 
 async def test_an_oversized_command_after_a_write_gets_its_own_reply(client, monkeypatch):
     """Otherwise the client would match every later reply to the wrong command."""
     # Make a short command count as too large, so that it arrives in the same read as the write before it.
-    monkeypatch.setattr(requests, "ARGUMENT_OVERHEAD_BYTES", 100_000)
+    monkeypatch.setattr(requests, "ARGUMENT_OVERHEAD_BYTES", 20_000_000)
+    monkeypatch.setattr(flow, "ARGUMENTS_PER_ITEM", 0)
     first, second, third = await client.together(("SET", "a", 1), ("DEL", *["k"] * 20), ("ECHO", "after"))
     assert (first, second[:29], third) == ("OK", "ERR the command is too large;", b"after")
 

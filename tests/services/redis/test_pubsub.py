@@ -6,9 +6,9 @@ import pytest
 
 from mufakat_server.raft.errors import NoLeader, Stopping
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
-from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
+from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, MESSAGES_TOPIC
 from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
-from mufakat_server.services.redis import channels, registry
+from mufakat_server.services.redis import deliveries, registry
 from mufakat_server.services.redis.registry import Registry
 from tests.helpers import eventually
 from tests.services.redis.tools import Refused, said
@@ -168,7 +168,7 @@ async def test_a_node_without_a_leader_accepts_only_sentinel_subscriptions(redis
 
 @pytest.mark.parametrize("limit", ["SUBSCRIBER_BYTES_MAX", "SUBSCRIBERS_BYTES_MAX"])
 async def test_a_subscriber_that_does_not_read_is_disconnected_and_others_are_not(redis, client, monkeypatch, limit):
-    monkeypatch.setattr(channels, limit, 3 << 20)
+    monkeypatch.setattr(deliveries, limit, 3 << 20)
     slow, fast = [await subscribed(redis, "node2", "SUBSCRIBE", "news") for _ in range(2)]
     slow.writer.transport.pause_reading()
 
@@ -209,3 +209,73 @@ async def test_expired_and_deleted_keys_are_announced_but_renamed_keys_are_not(r
 async def test_key_events_that_do_not_exist_cannot_be_turned_on(client):
     assert await client("CONFIG", "SET", "notify-keyspace-events", "Egx") == "OK"
     assert isinstance(await client("CONFIG", "SET", "notify-keyspace-events", "KEA"), Refused)
+
+
+async def test_a_message_waits_for_an_unconfirmed_subscription_of_its_node(redis, other):
+    publisher = await redis.connect("node2")
+    await send_to_slow_node(redis, other, ("SUBSCRIBE", "a"))
+
+    publisher.writer.write(said("PING") + said("PUBLISH", "a", 1))
+    await publisher.heard()
+    redis.cluster.replica("node2").behind.set()
+
+    assert [await publisher.heard(), (await other.heard())[0], (await other.heard())[2]] == [1, b"subscribe", b"1"]
+
+
+async def test_each_of_1500_namespaces_may_have_a_pattern(client, other):
+    """The Redis adapter of socket.io subscribes like this."""
+    await other.together(*[("PSUBSCRIBE", f"socket.io#/tenant-{number}#*") for number in range(1_500)])
+
+    assert await client.together(("PUBSUB", "NUMPAT"), ("PUBLISH", "socket.io#/tenant-7#", "a")) == [1_500, 1]
+    assert (await other.heard())[1] == b"socket.io#/tenant-7#*"
+
+
+@pytest.mark.nightly
+async def test_each_client_may_have_20000_patterns_until_it_disconnects(redis, client):
+    subscribers = {form: await redis.connect("node2") for form in ("a:%d:*", "b:%d:*", "*:%d:x")}
+    for form, subscriber in subscribers.items():
+        subscriber.writer.write(said("PSUBSCRIBE", *[form % number for number in range(20_000)]))
+        assert [(await subscriber.heard())[2] for _ in range(20_000)] == [*range(1, 20_001)]
+        assert "20000 (raise MUFAKAT_CACHE_PATTERNS_MAX)" in await subscriber("PSUBSCRIBE", "more")
+
+    assert await client("PUBLISH", "a:7:x", "") == 2
+    assert (await subscribers["*:%d:x"].heard())[1] == b"*:7:x"
+    for subscriber in subscribers.values():
+        await subscriber.close()
+    await eventually(lambda: not redis.cluster.machine.subscriptions.tables)
+
+
+async def test_channels_and_patterns_may_be_as_long_as_keys(redis, client):
+    name = b"c" * 16_384
+    plain = await subscribed(redis, "node2", "SUBSCRIBE", name)
+    pattern = await subscribed(redis, "node2", "PSUBSCRIBE", name[1:] + b"*")
+
+    assert await client("PUBLISH", name, "a") == 2
+    assert [(await each.heard())[-2:] for each in (plain, pattern)] == [[name, b"a"]] * 2
+    assert "MUFAKAT_CACHE_KEY_BYTES_MAX" in await client("SUBSCRIBE", name + b"c")
+
+
+async def test_a_large_message_counts_once_for_all_subscribers(redis, client, monkeypatch):
+    monkeypatch.setattr(deliveries, "SUBSCRIBER_BYTES_MAX", 1 << 20)
+    monkeypatch.setattr(deliveries, "SUBSCRIBERS_BYTES_MAX", 7 << 20)
+    slow, *readers = [await subscribed(redis, "node2", "SUBSCRIBE", "news") for _ in range(5)]
+    slow.writer.transport.pause_reading()
+    payload = bytes(2 << 20)
+
+    for _ in range(12):
+        _, count = await client.together(("PUBLISH", "news", payload), ("PUBLISH", "news", "small"))
+        assert [(await each.heard())[2] for each in readers for _ in range(2)] == [payload, b"small"] * 4
+
+    assert count == 4
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize(("count", "size"), [(3, 32 << 20), (100_000, 100)])
+async def test_subscribers_get_all_messages_of_a_large_commit(redis, count, size):
+    subscribers = [await subscribed(redis, "node2", "PSUBSCRIBE", "n*") for _ in range(3)]
+    payloads = [(b"%d" % number).ljust(size) for number in range(count)]
+
+    redis.cluster.replica("node2").tell(MESSAGES_TOPIC, [(CHANNEL, b"news", payload) for payload in payloads])
+
+    for subscriber in subscribers:
+        assert [(await subscriber.heard())[3] for _ in payloads] == payloads

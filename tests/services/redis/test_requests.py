@@ -1,11 +1,16 @@
 """Tests the parser that splits a client's byte stream into commands."""
 
+import tracemalloc
 from random import Random
 
 import pytest
 
 from mufakat_server.services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE, ProtocolError, Requests
 from tests.services.redis.tools import said
+
+
+def parser(bytes_max, free_arguments=0):
+    return Requests(lambda: (bytes_max, free_arguments))
 
 
 def cut(requests, data, random=None):
@@ -15,8 +20,8 @@ def cut(requests, data, random=None):
         size = random.randint(1, 400) if random else len(data)
         requests.feed(data[at : at + size])
         at += size
-        while (command := requests.next()) is not None:
-            found.append(command)
+        while (command := requests.next()) is not None or requests.chunks:
+            found += [] if command is None else [command]
     return found
 
 
@@ -28,7 +33,7 @@ def test_commands_are_parsed_correctly_from_random_chunks(seed):
     sizes = [[random.choice([0, 1, 5, 100, 3_000]) for _ in range(random.randint(1, 5))] for _ in range(40)]
     sent = [list(map(random.randbytes, each)) for each in sizes]
 
-    requests = Requests(bytes_max)
+    requests = parser(bytes_max)
     found = cut(requests, b"".join(said(*words) for words in sent), random)
 
     assert found == [
@@ -49,14 +54,14 @@ def test_a_pipeline_of_similar_commands_is_parsed_correctly(seed):
     sent[at] = random.choice([[b"GET", b"a"], [b"SET", b"a", b"x\r\ny"], [b"SET", b"a", b"x\r\n*3"], sent[at]])
     data = b"".join(said(*words) for words in sent)
 
-    assert cut(Requests(100_000), data) == sent
+    assert cut(parser(100_000), data) == sent
     split = random.randrange(len(data))
-    requests = Requests(100_000)
+    requests = parser(100_000)
     assert cut(requests, data[:split]) + cut(requests, data[split:]) == sent
 
 
 def test_a_bad_length_in_a_pipeline_fails_after_the_valid_commands():
-    requests = Requests(100_000)
+    requests = parser(100_000)
     requests.feed(said("SET", "a", "b") * 9 + said("SET", "a", "b").replace(b"$3", b"$x") + said("SET", "a", "b") * 9)
 
     assert [requests.next() for _ in range(9)] == [[b"SET", b"a", b"b"]] * 9
@@ -75,14 +80,14 @@ def test_a_bad_length_in_a_pipeline_fails_after_the_valid_commands():
     ],
 )
 def test_inline_commands_are_parsed(line, words):
-    assert cut(Requests(1_000), line) == [words]
+    assert cut(parser(1_000), line) == [words]
 
 
 @pytest.mark.parametrize(
     ("data", "problem"),
     [
         (b"*x\r\n", "invalid multibulk length"),
-        (b"*1048577\r\n", "invalid multibulk length"),
+        (b"*2147483648\r\n", "invalid multibulk length"),
         (b"*" + b"1" * 100, "invalid multibulk length"),
         (b"*1\r\n+PING\r\n", "expected"),
         (b"*1\r\n$-1\r\n", "invalid bulk length"),
@@ -96,25 +101,30 @@ def test_inline_commands_are_parsed(line, words):
 )
 def test_malformed_input_is_a_protocol_error(data, problem):
     with pytest.raises(ProtocolError, match=problem):
-        cut(Requests(1_000), data)
+        cut(parser(1_000), data)
 
 
 def test_a_declared_length_allocates_no_memory():
     """The client declares a million arguments and 512 MB, but sends only 100 kB."""
-    requests = Requests(1_000)
+    requests = parser(1_000)
     assert cut(requests, b"*1048576\r\n$536870912\r\n" + b"x" * 100_000) == []
-    kept = (requests._data, requests._pieces, requests._command)
-    assert len(requests._data) - requests._at == 0, kept
-    assert sum(map(len, requests._pieces)) == 0
+    assert requests.held_bytes == 0
 
 
-def test_a_long_argument_is_joined_only_once():
-    """Joining the chunks only at the end keeps the parse time linear in the size of the value."""
-    requests = Requests(10_000_000)
-    data = said("SET", "a", b"x" * 4_000_000)
-    found = []
-    for at in range(0, len(data), 1_000):
-        requests.feed(data[at : at + 1_000])
-        found.append(requests.next())
-        assert len(requests._data) <= 2_000 or found[-1]
-    assert found[-1] == [b"SET", b"a", b"x" * 4_000_000]
+def test_a_long_argument_is_held_only_once():
+    data = said("SET", "a", b"x" * 2_000_000)
+
+    tracemalloc.start()
+    found = cut(parser(10_000_000), data, Random(1))
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+
+    assert found == [[b"SET", b"a", b"x" * 2_000_000]]
+    assert peak < 2_600_000
+
+
+def test_many_arguments_are_parsed_in_several_calls_and_count_without_overhead():
+    requests = parser(50_000, 50_000)
+    requests.feed(said(*[b"a"] * 50_000))
+
+    assert [requests.next() for _ in range(3)] == [None, None, [b"a"] * 50_000]
