@@ -1,99 +1,95 @@
-"""Measures the CPU time for which one Redis script can block a node.
+"""Measures the CPU time of large Redis scripts, and the longest time for which each blocks a node.
 
-    python -m bench.costs.scripts
+    python -m bench.costs.scripts [PART OF A NAME ...]
 
-Each script repeats one operation until the node aborts it. The time includes starting a new interpreter, which is
-necessary after an abort.
+Each script runs as a long run with the default limits. The times include building its data and freeing its memory.
 """
 
-import time
+import sys
 from collections.abc import Callable
-from contextlib import suppress
+from typing import Any
 
 import mufakat_server.services.redis.commands  # noqa: F401  # Registers the commands for scripts.
 from mufakat_server.common.config import Settings
 from mufakat_server.common.metrics import Metrics
 from mufakat_server.services.cache.replicated.scripts import digest_of
 from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.redis.long_runs import NeedsLongRun
+from mufakat_server.services.redis.long_runs import LongRun
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.scripts.lua import Interpreter
 from mufakat_server.services.redis.staging import StagedChanges
 
-ROUNDS = 3
-_CONTEXT = NodeContext(Settings(), Metrics(), "boot", {})
+_ITEMS = "local t = {} for i = 1, 2e5 do t[i] = 'job:' .. i * 7919 % 200003 end "
+_JOB = "local t = {} for i = 1, 1e5 do t[i] = {id = i, name = 'user \"' .. i, tags = {'a', 'b'}} end "
+_TEXT = "local s = ('some words, 123 '):rep(2^18) "
+_VALUE = "local s = ('x'):rep(2^25) "
 
-#: The statement that each script repeats. `zeros` and `digits` are 500 kB strings, and `part` is a 200 kB string.
-#: `numbers` has 2,000 numbers, `texts` has 5 copies of `part`, and `i` is the loop counter.
-OPERATIONS = {
-    "nothing": "",
-    "a .. b": "local a = part .. i",
-    "a < b": "local a = zeros < zeros",
-    "a == b": "local a = part .. i == part .. -i",
-    "text + 1": "local a = digits + 1",
-    "table key": "local t = {} t[part .. i] = 1",
-    "tonumber": "tonumber(digits)",
-    "tostring": "tostring(i / 7)",
-    "string.sub": "part:sub(2)",
-    "string.byte": "part:byte(1, 7000)",
-    "string.rep": "('x'):rep(2e5)",
-    "string.format %s": "('%s%s%s'):format(part, part, part)",
-    "string.format %q": "('%q'):format(part)",
-    "string.find": "('x'):rep(1000):find('x-y')",
-    "string.gmatch": "('x'):rep(1000):gmatch('x-y')()",
-    "string.gsub": "part:gsub('x', 'y')",
-    "table.insert in front": "table.insert(numbers, 1, i)",
-    "table.remove in front": "table.remove(numbers, 1) numbers[#numbers + 1] = i",
-    "table.concat": "table.concat(texts)",
-    "table.sort": "table.sort(numbers, function(a, b) return a < b end)",
-    "unpack": "local a = {unpack(numbers)}",
-    "select": "select(-1, unpack(numbers))",
-    "loadstring": "loadstring(('x = 1 '):rep(1000))",
-    "cjson.encode": "cjson.encode({part, numbers})",
-    "cjson.decode": "cjson.decode('[' .. ('1,'):rep(1000) .. '1]')",
-    "cmsgpack.pack": "cmsgpack.pack(part, numbers)",
-    "cmsgpack.unpack": "cmsgpack.unpack(cmsgpack.pack(numbers))",
-    "struct.pack": "struct.pack('s', part)",
-    "struct.unpack": "struct.unpack('s', part .. '\\0')",
-    "bit.band": "bit.band(i, 255)",
-    "redis.sha1hex": "redis.sha1hex(digits)",
-    "redis.call": "redis.call('set', 'a', part)",
+SCRIPTS = {
+    "10,000,000 additions": "local n = 0 for i = 1, 1e7 do n = n + i end return n",
+    "100,000 calls": "for i = 1, 1e5 do redis.call('echo', 'key:' .. i) end",
+    "1,000,000 arguments, returned": "return ARGV",
+    "1,000,000 tables": "local t = {} for i = 1, 1e6 do table.insert(t, {'a' .. i}) end return #t",
+    "200,000 items: sort": _ITEMS + "table.sort(t)",
+    "200,000 items: concat": _ITEMS + "return #table.concat(t, ',')",
+    "100,000 objects: cjson": _JOB + "return #cjson.decode(cjson.encode(t))",
+    "100,000 objects: cmsgpack": _JOB + "return #cmsgpack.unpack(cmsgpack.pack(t))",
+    "20,000 similar strings": "local s, t = ('x'):rep(300), {} for i = 1, 2e4 do t[i] = s .. i .. s end",
+    "4 MiB: gsub": _TEXT + "return #s:gsub('%d+', '<%0>')",
+    "4 MiB: gmatch": _TEXT + "for word in s:gmatch('[^,]+') do end",
+    "4 MiB: split with find": _TEXT + "local at = 0 repeat at = s:find(',', at + 1, true) until not at",
+    "4 MiB: trim": _TEXT + "return #s:match('^%s*(.-)%s*$')",
+    "32 MiB: find": _VALUE + "return s:find('%d') or s:find('xy')",
+    "32 MiB: a .. b": _VALUE + "for i = 1, 30 do local a = s .. i end",
+    "32 MiB: a < b": "local s = ('\\0'):rep(2^25) for i = 1, 3 do local a = s < s end",
+    "32 MiB: upper, format": _VALUE + "return #('%q'):format(s:upper())",
+    "32 MiB: cjson": _VALUE + "return #cjson.decode(cjson.encode({s .. '\\n'}))[1]",
+    "32 MiB: cmsgpack": _VALUE + "return #cmsgpack.unpack(cmsgpack.pack({s}))[1]",
+    "32 MiB: call, sha1hex": _VALUE + "return redis.sha1hex(redis.call('echo', s))",
+    "endless doubling": "local s = 'x' while true do s = s .. s end",
+    "endless table": "local t = {} for i = 1, 1e9 do t[i] = {} end",
 }
 
-_PROGRAM = """
-local zeros, digits, part, numbers, texts = ARGV[1], ARGV[2], ARGV[3], {{}}, {{}}
-for i = 1, 2000 do numbers[i] = i * 7919 % 2003 end
-for i = 1, 5 do texts[i] = part end
-for i = 1, 1e9 do {} end
-"""
-_ARGUMENTS = [b"\0" * 500_000, b"1" * 500_000, b"x" * 200_000]
+
+class TimedRun(LongRun):
+    """Records the CPU time before each pause, and continues at once."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.slices_s: list[float] = []
+
+    def pause(self) -> None:
+        self.slices_s.append(self.cpu_s() - self.resumed_s)
+        self.resumed_s = self.cpu_s()
 
 
-def measure_scripts() -> list[tuple[str, float]]:
-    """Returns the name of each script and the highest CPU time of one `EVAL`, in seconds."""
-    interpreter = Interpreter(seed=1)
-    return [
-        (name, max(_seconds(interpreter, _PROGRAM.format(text).encode()) for _ in range(ROUNDS)))
-        for name, text in OPERATIONS.items()
-    ]
+def new_context(**settings: Any) -> NodeContext:
+    return NodeContext(Settings(**settings), Metrics(), "boot", {})
 
 
-def new_staged(find: Callable) -> StagedChanges:
-    return StagedChanges(_CONTEXT, find, now_ms=1, interpreter=Interpreter(seed=1), find_script={}.get)
+_CONTEXT = new_context()
 
 
-def _seconds(interpreter: Interpreter, text: bytes) -> float:
-    draft = new_staged({}.get)
-    draft.begin()
-    began = time.thread_time()
-    with suppress(RedisError, NeedsLongRun):
-        interpreter.run(draft, text, digest_of(text), [], _ARGUMENTS)
-    return time.thread_time() - began
+def new_staged(find: Callable, context: NodeContext = _CONTEXT) -> StagedChanges:
+    return StagedChanges(context, find, now_ms=1, interpreter=Interpreter(seed=1), find_script={}.get)
+
+
+def measure(text: bytes) -> str:
+    arguments = [b"job:%d" % number for number in range(1_000_000 if b"ARGV" in text else 0)]
+    staged, outcome = new_staged({}.get), ""
+    staged.long_run = run = TimedRun()
+    try:
+        staged.interpreter.run(staged, text, digest_of(text), [], arguments)
+    except RedisError as error:
+        outcome = str(error).partition(". ")[0]
+    run.pause()
+    return f"{sum(run.slices_s):6.2f} s {max(run.slices_s) * 1000:6.0f} ms  {outcome}"
 
 
 def main() -> None:
-    for name, seconds in measure_scripts():
-        print(f"{name:24} {seconds * 1000:6.1f} ms")
+    print(f"{'script':30}    total  blocking")
+    for name, text in SCRIPTS.items():
+        if any(part in name for part in sys.argv[1:] or [""]):
+            print(f"{name:30} {measure(text.encode())}", flush=True)
 
 
 if __name__ == "__main__":

@@ -17,6 +17,8 @@ _HELP = (
     "    Return information about the existence of the scripts in the script cache.",
     "FLUSH [ASYNC|SYNC]",
     "    Flush the Lua scripts cache of all nodes.",
+    "KILL",
+    "    Kill the currently executing Lua script. It changes nothing.",
     "LOAD <script>",
     "    Load a script into the scripts cache without executing it.",
 )

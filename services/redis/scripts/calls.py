@@ -1,9 +1,7 @@
 """Implements `redis.call`, which runs a Redis command for a script."""
 
-from collections.abc import Sized
 from typing import Any
 
-from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.redis.errors import wrong_arguments
 from mufakat_server.services.redis.replies import REDIS_VERSION, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
@@ -12,14 +10,6 @@ from mufakat_server.services.redis.unsupported import unsupported_message
 
 #: A script cannot call another script.
 SCRIPTING = frozenset({b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO", b"SCRIPT"})
-#: Maximum bytes of one `MGET` or `MSET` in a script. The script's time limit cannot interrupt such a call, which
-#: takes up to 7 ms at this size. Other commands need no such limit: they use one value, or limit their own work.
-VALUES_BYTES_MAX = 1 << 20
-
-
-def _string_of(staged: StagedChanges, key: bytes) -> Sized:
-    stored = staged.stored(key)
-    return stored if stored is not None and type_of(stored) == "string" else b""
 
 
 def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bool = False) -> Any:
@@ -52,10 +42,6 @@ def call(staged: StagedChanges, name: bytes, *arguments: bytes, is_read_only: bo
         # Audit the call without its outcome, which is not known yet: the script may run again before it commits.
         entry = staged.call.audit_entry(words, "called_by_script", staged.database)
         entry.write_sparsely(target=str(entry.request))
-    if name == b"MGET" and sum(len(_string_of(staged, key)) for key in arguments) > VALUES_BYTES_MAX:
-        raise RedisError(f"ERR MGET in a script can read at most {VALUES_BYTES_MAX} bytes; use fewer keys")
-    if name in (b"MSET", b"MSETNX") and sum(map(len, arguments)) > VALUES_BYTES_MAX:
-        raise RedisError(f"ERR MSET in a script can write at most {VALUES_BYTES_MAX} bytes; use fewer keys")
     before = staged.mark()
     try:
         return command.on_staged(staged, words)

@@ -2,16 +2,16 @@
 --
 -- `spend(steps)` reports the estimated cost of a C call to `limits.lua`. A step is about 0.1 us.
 
-local spend = ...
+local spend, strings = ...
 
 local error, next, select, tonumber, tostring, type = error, next, select, tonumber, tostring, type
 local ceil, floor = math.ceil, math.floor
-local byte, char, concat, find, format, gsub, match, sub =
-  string.byte, string.char, table.concat, string.find, string.format, string.gsub, string.match, string.sub
+local byte, char, join, find, format, gsub, match, sub =
+  string.byte, string.char, strings.join, string.find, string.format, string.gsub, string.match, string.sub
 
 -- Searching a string up to this length is so cheap that the cost is not reported.
 local FREE_BYTES = 100
--- Maximum length of a string that is escaped or unescaped in one call. Such a call cannot be interrupted.
+-- Maximum length of a string that is unescaped in one call. Such a call cannot be interrupted.
 local PIECE_BYTES = 32 * 1024
 -- In input longer than this, matching a single JSON string with a pattern could take too long.
 local SEARCHED_BYTES = 256 * 1024
@@ -41,18 +41,14 @@ for code = 0, 127 do
 end
 
 local function escape(text)
+  if #text > FREE_BYTES then spend(#text / 10) end
+  if find(text, PLAIN) then return text end
   if #text > FREE_BYTES then spend(#text * 0.8) end
   return (gsub(text, ESCAPED, ESCAPES))
 end
 
 local function quoted(text)
-  if #text > FREE_BYTES then spend(#text / 10) end
-  if find(text, PLAIN) then return '"' .. text .. '"'
-  elseif #text <= PIECE_BYTES then return '"' .. escape(text) .. '"'
-  end
-  local pieces = {}
-  for at = 1, #text, PIECE_BYTES do pieces[#pieces + 1] = escape(sub(text, at, at + PIECE_BYTES - 1)) end
-  return '"' .. concat(pieces) .. '"'
+  return '"' .. (#text <= PIECE_BYTES and escape(text) or join(strings.map(text, escape))) .. '"'
 end
 
 local function number_text(value, settings, level)
@@ -115,7 +111,7 @@ local function write(pieces, count, value, depth, settings, keys)
   count = count + 1
   if length and length > 0 then
     pieces[count] = "["
-    -- `concat` writes numbers with 14 digits.
+    -- `join` writes numbers with 14 digits.
     local is_plain = settings.encode_number_precision == 14
     for place = 1, length do
       local each = value[place]
@@ -235,10 +231,10 @@ local function escaped_string(text, at)
   local pieces, count = {}, 0
   at = at + 1
   while true do
-    local plain, escape, first = match(text, '^([^"\\%z]*)()(.?)', at)
-    if escape - at > FREE_BYTES then spend((escape - at) / 10) end
-    pieces[count + 1] = plain
-    if first == '"' then return concat(pieces), escape + 1 end
+    local escape = strings.skip(text, '^[^"\\%z]*', at)
+    local first = sub(text, escape, escape)
+    pieces[count + 1] = sub(text, at, escape - 1)
+    if first == '"' then return join(pieces), escape + 1 end
     if first ~= "\\" then return nil, escape, "unexpected end of string" end
     local letter = sub(text, escape + 1, escape + 1)
     local piece = UNESCAPES[letter]
@@ -370,7 +366,9 @@ READERS["{"] = function(text, at, depth, settings)
   local value, separator
   repeat
     local key, value_at
-    key, value_at, first = match(text, KEY, after)
+    if #text <= SEARCHED_BYTES or (find(text, '"', after + 1, true) or #text) - after <= SEARCHED_BYTES then
+      key, value_at, first = match(text, KEY, after)
+    end
     if not key then
       key, value_at, first = read_key(text, after, settings)
       if not value_at then return key, false end
@@ -434,7 +432,7 @@ local function new()
     if type(value) ~= "table" then return scalar_text(value, type(value), settings, 2) end
     local pieces = {}
     write(pieces, 0, value, 1, settings, {})
-    return concat(pieces)
+    return join(pieces)
   end
 
   function cjson.decode(...)

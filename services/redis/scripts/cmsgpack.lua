@@ -3,12 +3,12 @@
 -- As in the original, the MessagePack types bin and ext are errors. `spend(steps)` reports the estimated cost of a C
 -- call to `limits.lua`.
 
-local spend = ...
+local spend, strings = ...
 
 local error, next, select, tonumber, tostring, type, unpack = error, next, select, tonumber, tostring, type, unpack
 local ceil, floor, frexp, huge, ldexp, max = math.ceil, math.floor, math.frexp, math.huge, math.ldexp, math.max
-local byte, char, concat, find, format, sub =
-  string.byte, string.char, table.concat, string.find, string.format, string.sub
+local byte, char, join, find, format, sub =
+  string.byte, string.char, strings.join, string.find, string.format, string.sub
 
 -- Deeper tables are packed as nil.
 local PACKED_DEPTH_MAX = 16
@@ -275,7 +275,7 @@ function cmsgpack.pack(...)
   if 2 * given > SLOTS_MAX then error("bad argument #0 to 'pack' (Too many arguments for MessagePack pack.)", 2) end
   local values, pieces, count = {...}, {}, 0
   for place = 1, given do count = write(pieces, count, values[place], 0) end
-  return concat(pieces)
+  return join(pieces)
 end
 
 function cmsgpack.unpack(...)

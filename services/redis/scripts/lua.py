@@ -1,26 +1,28 @@
 """Runs Lua scripts in a sandbox.
 
 A script can use only the functions that `sandbox.lua` provides, and writes only to a buffer (`StagedChanges`). It
-blocks the event loop, so `limits.lua` stops it after 15 ms of CPU time, plus up to about 7 ms to finish the current
-Lua operation. The script then starts over as a *long run*, which pauses regularly to let other tasks run.
+blocks the event loop, so `limits.lua` stops it after about 15 ms of CPU time. The script then starts over as a
+*long run*, which pauses regularly to let other tasks run.
 """
 
+import ctypes
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 from lupa.lua51 import LuaError, LuaRuntime
 
 from mufakat_server.services.cache.replicated.scripts import digest_of
+from mufakat_server.services.cache.request_limits import RequestLimits, limits_of
 from mufakat_server.services.redis.long_runs import NeedsLongRun
-from mufakat_server.services.redis.replies import REDIS_VERSION, Members, RedisError, Replies, encode
+from mufakat_server.services.redis.replies import OK, REDIS_VERSION, RedisError, encode_in_pieces
 from mufakat_server.services.redis.scripts.calls import call
-from mufakat_server.services.redis.scripts.source import bounds_of
-from mufakat_server.services.redis.staging import StagedChanges
+from mufakat_server.services.redis.scripts.results import apply_tokens, line_of
+from mufakat_server.services.redis.staging import StagedChanges, TooMuchWork
 
-#: Maximum total CPU time of the scripts in one command or transaction: for the first attempt, and for a long run.
-TIME_MS_MAX, LONG_TIME_MS_MAX = 15, 1000
+#: Maximum total CPU time of the scripts in the first attempt at a command or transaction.
+TIME_MS_MAX = 15
 #: A long run pauses after this CPU time.
 SLICE_S = 0.005
 #: The unit, in seconds, in which `StagedChanges.script_steps` counts the time that scripts have used.
@@ -28,13 +30,12 @@ STEP_S = 1e-7
 #: Reading the thread's CPU clock is slow. So the clock is not read until a script has run for about
 #: `QUICK_SCRIPT_S`, or until a `redis.call` has taken longer than `QUICK_CALL_S`.
 QUICK_SCRIPT_S, QUICK_CALL_S = 1e-3, 1e-4
-#: Maximum memory of a script. The same limit applies to the total size of the replies that the script gets.
-MEMORY_BYTES_MAX = 16 << 20
-#: The runtime is replaced if earlier scripts have left more memory in use. A compiled script keeps its last `KEYS`.
+#: A script's memory can hold this many strings of the maximum length, which is never below `STRING_LIMIT_MIN`.
+STRINGS_IN_MEMORY, STRING_LIMIT_MIN = 8, 2 << 20
+#: The runtime is replaced if a script leaves more memory in use. A compiled script keeps its last `KEYS`.
 RETAINED_BYTES_MAX = 16 << 20
-TEXT_BYTES_MAX = 128 << 10
-#: Maximum number of keys and arguments, because Lua limits the arguments of a function call.
-ARGUMENTS_MAX = 7000
+#: Maximum length of source code. It is a quarter of the replicated script cache.
+TEXT_BYTES_MAX = 1 << 20
 
 _TOO_SLOW = "it takes too long"
 #: Indexes of the functions that `sandbox.lua` returns.
@@ -46,7 +47,7 @@ _SANDBOX = (_FOLDER / "sandbox.lua").read_bytes()
 _PARTS, _LIBRARIES = (
     {name: (_FOLDER / f"{name.decode()}.lua").read_bytes() for name in names}
     for names in (
-        (b"functions", b"limits", b"matcher", b"patterns", b"replies", b"varargs"),
+        (b"functions", b"limits", b"matcher", b"patterns", b"replies", b"strings", b"varargs"),
         (b"bit", b"cjson", b"cmsgpack", b"struct"),
     )
 )
@@ -75,7 +76,12 @@ class Interpreter:
         self._functions: tuple[Any, Any]
         self._stage: StagedChanges | None = None
         self._is_read_only = False
-        self._read_bytes = self._memory_max = 0
+        self._memory_max = 0
+        #: The rest of the RESP text that the sandbox is reading, and the stack on which the script's reply is built.
+        self._pieces: Iterator[bytes] = iter(())
+        self._results: list[Any] = []
+        #: In a long run, its CPU clock at the start of the current script.
+        self._began_s = 0.0
         #: Time budget of the current script, and its deadline by the thread's CPU clock. The deadline is None until
         #: `_seconds_left` first reads that clock.
         self._given_s = 0.0
@@ -95,69 +101,81 @@ class Interpreter:
     ) -> Any:
         """Runs a script and returns its reply. Raises `RedisError` if the script fails. If the script itself returns
         an error reply, that is a normal result, and the script's writes are kept."""
-        if len(keys) + len(arguments) > ARGUMENTS_MAX:
-            raise ScriptRejected(f"ERR a script takes at most {ARGUMENTS_MAX} keys and arguments")
+        limits, count = limits_of(staged.context), max(len(keys), len(arguments))
+        if count > limits.items:
+            raise ScriptRejected("ERR " + limits.exceeded("items", f"the script has {count} keys or arguments"))
         flags = _flags(text)
         if is_read_only and flags is not None and "no-writes" not in flags:
             raise ScriptRejected("ERR Can not execute a script with write flag using *_ro command.")
         self._is_read_only = is_read_only or "no-writes" in (flags or ())
-        longest = max(map(len, (b"", *keys, *arguments)))
-        return self._execute(staged, _RUN, digest.encode(), text, longest, len(keys), *keys, *arguments)
+        return self._execute(staged, _RUN, digest, text, [keys, arguments])
 
     def check(self, staged: StagedChanges, text: bytes) -> None:
         """Raises `RedisError` if the text is not a valid script. Compiling has the same time limit as running."""
         _flags(text)
-        self._execute(staged, _CHECK, digest_of(text).encode(), text)
+        self._execute(staged, _CHECK, digest_of(text), text, [])
 
-    def _execute(self, staged: StagedChanges, function: int, *arguments: bytes | int) -> Any:
+    def _execute(self, staged: StagedChanges, function: int, digest: str, text: bytes, inputs: list[Any]) -> Any:
         """Calls a function of the sandbox within the limits, and returns its reply."""
-        left_s = (TIME_MS_MAX if staged.long_run is None else LONG_TIME_MS_MAX) / 1000 - staged.script_steps * STEP_S
+        limits, long_run = limits_of(staged.context), staged.long_run
+        left_s = (TIME_MS_MAX if long_run is None else limits.script_ms) / 1000 - staged.script_steps * STEP_S
         if left_s <= 0:
-            if staged.long_run is None:
+            if long_run is None:
                 raise NeedsLongRun
-            raise ScriptRejected("ERR the scripts of this transaction take too long in total; split the transaction")
-        if self._lua is not None and self._lua.get_memory_used() > RETAINED_BYTES_MAX:
-            self._discard()
-        self._memory_max = self._start().get_memory_used(total=True) + MEMORY_BYTES_MAX
-        self._stage, self._read_bytes, self._stopped = staged, 0, None
+            what = "the scripts of this transaction take too long in total (milliseconds of processor time)"
+            raise ScriptRejected("ERR " + limits.exceeded("script_ms", what))
+        string_bytes = _string_bytes_max(limits)
+        sizes = string_bytes, STRINGS_IN_MEMORY * string_bytes, limits.command_bytes
+        self._memory_max = self._start().get_memory_used(total=True) + STRINGS_IN_MEMORY * string_bytes
+        self._stage, self._pieces = staged, encode_in_pieces(inputs, 2)
         self._given_s, self._end_s = left_s, None
+        self._began_s = 0.0 if long_run is None else long_run.cpu_s()
         began_s = self._stopwatch_s()
         try:
-            is_done, encoded = self._functions[function](*arguments)
-        except LuaError as error:
-            raise self._ended(error) from None
-        finally:
+            try:
+                has_started, problem = self._functions[function](digest.encode(), text, *sizes, next(self._pieces))
+            except LuaError as error:
+                # The first line is the error, and the other lines are a traceback.
+                self._stopped = self._stopped or _limit_error(staged, str(error).partition("\n")[0])
             spent_s = min(self._stopwatch_s() - began_s, QUICK_SCRIPT_S)
             if self._end_s is not None:
                 spent_s += left_s - self._total_left_s()
-            self._stage = None
             staged.script_steps += int(spent_s / STEP_S)
-        reply, _ = _decode(encoded, 0)
-        if not is_done:
-            raise ScriptRejected(*reply.args) if is_done is None else reply
-        return reply
+            # A stopped script may have left the runtime in any state.
+            if self._stopped is not None or self._start().get_memory_used() > RETAINED_BYTES_MAX:
+                self._discard()
+            if self._stopped is not None:
+                raise self._stopped
+            if long_run is not None:
+                # A transaction can have many scripts that are each too short to pause.
+                staged.spend(int(min(spent_s, QUICK_SCRIPT_S) / STEP_S))
+            if problem is not None:
+                raise (RedisError if has_started else ScriptRejected)(line_of(problem))
+            return self._results[0] if self._results else None
+        finally:
+            self._stage, self._stopped, self._pieces, self._results = None, None, iter(()), []
 
     def _discard(self) -> None:
+        """Frees the runtime. Closing it cannot pause, so the collector first frees the script's objects in steps."""
         # Closing the runtime runs finalizers that call into Python.
         self._unlimit_memory()
-        self._lua = None
+        runtime, self._lua = self._start(), None
         del self._functions
-
-    def _ended(self, error: LuaError) -> Exception:
-        """Discards the runtime, which may be out of memory. Returns the error for the client."""
-        self._discard()
-        if self._stopped is not None:
-            return self._stopped
-        # The first line is the error, and the other lines are a traceback.
-        return self._limit_error(str(error).partition("\n")[0])
-
-    def _limit_error(self, why: str) -> Exception:
-        if why == _TOO_SLOW and self._stage is not None and self._stage.long_run is None:
-            return NeedsLongRun()
-        return RedisError(
-            f"ERR the script was aborted: {why}. At most {LONG_TIME_MS_MAX} ms of processor time and "
-            f"{MEMORY_BYTES_MAX} bytes are allowed"
-        )
+        # The next runtime must not repeat the random numbers of this one.
+        self._seed = self._seed * 48271 % (2**31 - 1)
+        if runtime.get_memory_used() <= RETAINED_BYTES_MAX:
+            return
+        collect = runtime.globals().collectgarbage
+        # The first cycle may have begun while the objects were in use.
+        for _ in range(2):
+            while not collect(b"step"):
+                # A large allocation makes glibc merge the freed blocks. It would otherwise merge millions at once.
+                bytes(4096)
+                self._pause_if_due()
+        del collect, runtime
+        # Only glibc has this function. Without the call, it keeps the freed memory for the process.
+        if trim := getattr(ctypes.pythonapi, "malloc_trim", None):
+            trim(ctypes.c_size_t(0))
 
     def _start(self) -> LuaRuntime:
         if self._lua is None:
@@ -176,11 +194,13 @@ class Interpreter:
             self._functions = self._lua.execute(
                 _SANDBOX,
                 self._call,
+                self._next_piece,
+                self._put,
                 self._sha1,
                 self._limit_memory,
                 self._unlimit_memory,
                 self._seconds_left,
-                bounds_of,
+                TEXT_BYTES_MAX,
                 self._seed,
                 REDIS_VERSION.encode(),
                 parts,
@@ -192,21 +212,21 @@ class Interpreter:
         long_run = None if self._stage is None else self._stage.long_run
         now_s = time.thread_time() if long_run is None else long_run.cpu_s()
         if self._end_s is None:
-            self._end_s = now_s + self._given_s
+            self._end_s = (now_s if long_run is None else self._began_s) + self._given_s
         return self._end_s - now_s
 
     def _seconds_left(self) -> float:
         """Returns how long the script may run until the next time check; <= 0 stops it. A long run may pause here."""
-        left_s, long_run = self._total_left_s(), None if self._stage is None else self._stage.long_run
-        if long_run is None or left_s <= 0:
-            return left_s
-        if long_run.cpu_s() - long_run.resumed_s >= SLICE_S:
+        self._pause_if_due()
+        return 0 if self._stopped is not None else min(self._total_left_s(), SLICE_S)
+
+    def _pause_if_due(self) -> None:
+        long_run = None if self._stage is None else self._stage.long_run
+        if long_run is not None and long_run.cpu_s() - long_run.resumed_s >= SLICE_S:
             try:
                 long_run.pause()
             except Exception as error:
-                self._stopped = error
-                return 0
-        return min(left_s, SLICE_S)
+                self._stopped = self._stopped or error
 
     def _limit_memory(self) -> None:
         if self._lua is not None:
@@ -220,30 +240,57 @@ class Interpreter:
         self._unlimit_memory()
         return digest_of(text).encode()
 
-    def _call(self, protocol: int, *words: bytes) -> Any:
-        """Runs a Redis command for a script. A bulk string or integer reply is returned directly. Any other reply is
-        returned as `(None, its RESP encoding)`. A plain None tells the sandbox to stop the script."""
+    def _next_piece(self) -> bytes:
         self._unlimit_memory()
+        return next(self._pieces)
+
+    def _put(self, *tokens: Any) -> None:
+        apply_tokens(self._results, tokens)
+
+    def _call(self, protocol: int, *words: Any) -> Any:
+        """Runs a Redis command for a script. A bulk string or integer reply is returned directly. Any other reply is
+        returned as `(None, the first piece of its RESP encoding)`. A plain None stops the script."""
+        self._unlimit_memory()
+        if type(words[0]) is not bytes:
+            # A long command arrives as one table.
+            words = tuple(words[0].values())
         assert self._stage is not None, "a script runs"
         began_s = self._stopwatch_s()
         try:
             reply = call(self._stage, *words, is_read_only=self._is_read_only)
-        except RedisError as error:
-            reply = error
         except Exception as error:
-            self._stopped = error
-            return None
+            if isinstance(error, TooMuchWork) or not isinstance(error, RedisError):
+                self._stopped = error
+                return None
+            reply = error.with_traceback(None)
         if self._stopwatch_s() - began_s > QUICK_CALL_S and self._seconds_left() <= 0:
-            self._stopped = self._stopped or self._limit_error(_TOO_SLOW)
+            self._stopped = self._stopped or _limit_error(self._stage, _TOO_SLOW)
             return None
-        if type(reply) is int:
+        if type(reply) is int or type(reply) is bytes:
             return reply
-        encoded = reply if type(reply) is bytes else encode(reply, protocol)
-        self._read_bytes += len(encoded)
-        if self._read_bytes > MEMORY_BYTES_MAX:
-            self._stopped = RedisError(f"ERR the script reads over {MEMORY_BYTES_MAX} bytes")
-            return None
-        return reply if encoded is reply else (None, encoded)
+        if reply is OK:
+            return None, b"+OK\r\n"
+        self._pieces = encode_in_pieces(reply, protocol)
+        return None, next(self._pieces)
+
+
+def _string_bytes_max(limits: RequestLimits) -> int:
+    return max(limits.command_bytes // 4, limits.value_bytes, STRING_LIMIT_MIN)
+
+
+def _limit_error(staged: StagedChanges, why: str) -> Exception:
+    """Returns the error for a script that the sandbox has stopped."""
+    limits, what = limits_of(staged.context), f"ERR the script was aborted: {why}"
+    if why == _TOO_SLOW:
+        if staged.long_run is None:
+            return NeedsLongRun()
+        return RedisError(limits.exceeded("script_ms", f"{what} (milliseconds of processor time)"))
+    if why in ("a string is too long", "not enough memory"):
+        size = _string_bytes_max(limits) * (STRINGS_IN_MEMORY if "memory" in why else 1)
+        what += f". The maximum of {size} bytes depends on the limit for the bytes of a command"
+    elif not why.endswith("too large"):
+        return RedisError(what)
+    return RedisError(limits.exceeded("command_bytes", what))
 
 
 def _no_attribute(of: object, name: object, is_setting: bool) -> None:
@@ -254,7 +301,7 @@ def _flags(text: bytes) -> set[str] | None:
     """Returns the flags of the script's shebang, such as `#!lua flags=no-writes`, or None without a shebang. Raises
     `RedisError` if the shebang is invalid or the script is too long."""
     if len(text) > TEXT_BYTES_MAX:
-        raise ScriptRejected(f"ERR a script can have at most {TEXT_BYTES_MAX} bytes")
+        raise ScriptRejected(f"ERR a script can have at most {TEXT_BYTES_MAX} bytes; pass data as arguments")
     if not text.startswith(b"#!"):
         return None
     line, end, _ = text.partition(b"\n")
@@ -273,36 +320,3 @@ def _flags(text: bytes) -> set[str] | None:
     if unknown:
         raise ScriptRejected(f"ERR Unexpected flag in script shebang: {min(unknown)}")
     return flags
-
-
-class _MapKey(Replies):
-    """Wraps a key of a map, which can be any reply, even an array. Equal replies are different keys."""
-
-    __eq__ = object.__eq__
-    __hash__ = object.__hash__  # type: ignore[assignment]  # a list has no hash
-
-
-def _decode(reply: bytes, at: int) -> tuple[Any, int]:
-    """Decodes the RESP reply that starts at `at`. Returns the reply and the position after it."""
-    end = reply.index(b"\r\n", at)
-    kind, head, after = reply[at : at + 1], reply[at + 1 : end], end + 2
-    if kind == b"+":
-        return head.decode("utf-8", "replace"), after
-    if kind == b"-":
-        return RedisError(head.decode("utf-8", "replace")), after
-    if kind == b",":
-        return float(head), after
-    if kind == b"#":
-        return head == b"t", after
-    number = int(head)
-    if kind == b":":
-        return number, after
-    if kind == b"$":
-        return (None, after) if number < 0 else (reply[after : after + number], after + number + 2)
-    items = []
-    for _ in range(2 * number if kind == b"%" else number):
-        item, after = _decode(reply, after)
-        items.append(item)
-    if kind == b"%":
-        return {_MapKey([key]): value for key, value in zip(items[::2], items[1::2], strict=True)}, after
-    return Members(items) if kind == b"~" else items, after

@@ -3,23 +3,17 @@
 -- Each part of a pattern is compiled to a function that takes a position in the text and calls the function of the
 -- next part. The last function returns the position after the match. A result of nil means no match.
 
-local allow = ...
+local allow, strings = ...
 
+local find_class, find_plain, skip = strings.find_class, strings.find_plain, strings.skip
 local byte, find, match, sub, max = string.byte, string.find, string.match, string.sub, math.max
 local error, ipairs, unpack = error, ipairs, unpack
 
--- Lua's C functions scan STEP_BYTES characters per step (see `limits.lua`). Scans up to FREE_BYTES are not counted.
-local STEP_BYTES, FREE_BYTES = 20, 200
 -- The C functions are slow for character classes longer than this.
 local CLASS_BYTES_MAX = 40
 
 -- The text being searched, the start of each capture, and the position after each capture.
 local text, starts, ends = "", {}, {}
-
-local function skip(from, to)
-  if to - from > FREE_BYTES then allow((to - from) / STEP_BYTES) end
-  return to
-end
 
 -- Returns a function that finds the end of a run of characters of the part's class.
 local function runs_of(part)
@@ -31,20 +25,14 @@ local function runs_of(part)
       return at
     end
   end
-  local run = "^" .. part.class .. "*()"
-  return function(at) return skip(at, match(text, run, at)) end
+  local run = "^" .. part.class .. "*"
+  return function(at) return set[byte(text, at)] and skip(text, run, at) or at end
 end
 
 -- Returns a function that finds the next position at which the part can match, or nil.
 local function finder_of(part)
   local class, set, literal = part.class, part.set, part.literal
-  if literal then
-    return function(at)
-      local found = find(text, literal, at, true)
-      skip(at, found or #text)
-      return found
-    end
-  end
+  if literal then return function(at) return find_plain(text, literal, at) end end
   if #class > CLASS_BYTES_MAX then
     return function(at)
       while at <= #text do
@@ -53,11 +41,7 @@ local function finder_of(part)
       end
     end
   end
-  return function(at)
-    local found = find(text, class, at)
-    skip(at, found or #text)
-    return found
-  end
+  return function(at) return set[byte(text, at)] and at or find_class(text, class, at) end
 end
 
 local BUILDERS = {}
@@ -98,7 +82,7 @@ end
 
 BUILDERS["-"] = function(part, after, wanted)
   local set = part.set
-  if not wanted then
+  if not wanted or part.class ~= "." then
     return function(at)
       while true do
         local found = after(at)
@@ -108,11 +92,10 @@ BUILDERS["-"] = function(part, after, wanted)
       end
     end
   end
-  local end_of, next_of = runs_of(part), finder_of(wanted)
+  local next_of = finder_of(wanted)
   return function(at)
-    local stop = end_of(at)
     at = next_of(at)
-    while at and at <= stop do
+    while at do
       local found = after(at)
       if found then return found end
       at = next_of(at + 1)
@@ -141,7 +124,7 @@ BUILDERS["%1"] = function(part, after)
   return function(at)
     if is_position then return nil end
     local size = ends[place] - starts[place]
-    skip(0, size)
+    allow(size / 20)
     if sub(text, starts[place], ends[place] - 1) == sub(text, at, at + size - 1) then return after(at + size) end
   end
 end
@@ -201,7 +184,7 @@ local function build(parts)
     if part.kind == "" or part.kind == "+" then
       -- `literal` is the fixed prefix of the rest of the pattern, if there is one.
       local character = part.kind == "" and match(part.class, "^%%?([^%w.%[%%])$") or match(part.class, "^%w$")
-      local rest = wanted and wanted.literal or ""
+      local rest = part.kind == "" and wanted and wanted.literal or ""
       part.literal = character and #rest < CLASS_BYTES_MAX and character .. rest or character
       wanted = part
     elseif part.kind ~= "(" and part.kind ~= ")" then wanted = nil

@@ -1,15 +1,10 @@
 -- Parses Lua patterns and estimates the worst-case cost of a search, in steps (see `limits.lua`).
 
-local allow = ...
-
-local byte, find, gmatch, match, sub, char =
-  string.byte, string.find, string.gmatch, string.match, string.sub, string.char
-local gsub, ipairs, max, min, next = string.gsub, ipairs, math.max, math.min, next
+local byte, find, match, sub, char = string.byte, string.find, string.match, string.sub, string.char
+local ipairs, max, next = ipairs, math.max, next
 
 -- Maximum number of cached patterns, and maximum length of a pattern that is cached and analyzed.
 local PATTERNS_MAX, PATTERN_BYTES_MAX = 100, 100
--- Maximum length of a text that is scanned for an estimate. The scan itself takes time.
-local TEXT_BYTES_MAX = 100 * 1024
 local CAPTURES_MAX = 32
 
 -- Cache of the character codes that `.` and classes like `%a` match.
@@ -66,7 +61,7 @@ end
 -- type of the part. Parsing stops at the first invalid part.
 local function parse(pattern)
   -- Lua ignores the rest of a pattern after a zero byte.
-  pattern = match(pattern, "^%Z*")
+  pattern = sub(pattern, 1, (find(pattern, "\0", 1, true) or 0) - 1)
   local parts = {captures = 0, positions = {}, closed = {}, is_anchored = sub(pattern, 1, 1) == "^"}
   local at, problem = parts.is_anchored and 2 or 1, nil
   while at <= #pattern do
@@ -108,6 +103,7 @@ local function parse(pattern)
     parts[#parts + 1] = part
     at = last + 1
   end
+  for place = 1, parts.captures do parts.is_broken = parts.is_broken or not parts.closed[place] end
   return parts
 end
 
@@ -123,15 +119,8 @@ local function is_ambiguous(parts, place)
   return false
 end
 
--- Returns the negation of a character class.
-local function complement(class)
-  if sub(class, 1, 2) == "[^" then return "[" .. sub(class, 3) end
-  return "[^" .. gsub(class, "^%[(.*)%]$", "%1") .. "]"
-end
-
--- Estimates the worst case of a search and returns `{power, steps, classes}`. Backtracking may try every combination
--- of `power` positions in the text, and each combination costs `steps`. All positions except the first lie in a run
--- of characters from one of `classes`, so a text with only short runs is cheaper.
+-- Estimates the worst case of a search and returns `{power, steps}`. Backtracking may try every combination of
+-- `power` positions in the text, and each combination costs `steps`.
 local function analyze(pattern, all)
   local parts, has_end = {}, sub(pattern, -1) == "$"
   for _, part in ipairs(all) do
@@ -140,7 +129,7 @@ local function analyze(pattern, all)
     elseif find(part.kind, "%", 1, true) then parts[#parts + 1] = {set = members("."), sign = "+"}
     end
   end
-  local count, ambiguous, others, rest, factor, run, classes = #parts, 0, 0, 0, 1, 0, {}
+  local count, ambiguous, others, rest, factor, run = #parts, 0, 0, 0, 1, 0
   if not has_end then
     -- Optional parts at the end of the pattern always match, and so do the extra repetitions of a `+` before them.
     while #parts > 0 and find(parts[#parts].sign, "[*?-]") do parts[#parts], rest = nil, 1 end
@@ -162,31 +151,17 @@ local function analyze(pattern, all)
       else others = 1
       end
       run = 0
-      -- `.-,` at the end of a pattern stops at the first comma.
-      local is_stopped = part.sign == "-" and not has_end and place == #parts - 1 and parts[#parts].sign == ""
-      classes[#classes + 1] = is_stopped and complement(parts[#parts].class) or part.class or "."
     end
     is_rest_optional = is_rest_optional and find(part.sign, "[*?-]") ~= nil
   end
   local power = max(rest, ambiguous + others + (sub(pattern, 1, 1) == "^" and 0 or 1))
-  return {power = power, steps = factor * (power > 1 and 1 / 8 or (count + 1) / 8), classes = classes}
-end
-
--- Returns one more than the length of the longest run of characters from any one of the classes.
-local function longest_run(text, classes)
-  local found = 1
-  for _, class in ipairs(classes) do
-    if class == "." then return #text + 1 end
-    for run in gmatch(text, class .. "+") do found = max(found, #run + 1) end
-  end
-  return found
+  return {power = power, steps = factor * (power > 1 and 1 / 8 or (count + 1) / 8)}
 end
 
 local known, known_count = {}, 0
 
--- Returns the parsed pattern and the worst-case steps of the C function. With `is_repeated`, the steps cover all
--- searches in the text. Only in that case is the text scanned for a better estimate, because the scan takes time.
-return function(text, pattern, is_repeated)
+-- Returns the parsed pattern and the worst-case steps of the C function.
+return function(text, pattern)
   local parts = known[pattern]
   if not parts then
     parts = parse(pattern)
@@ -200,8 +175,5 @@ return function(text, pattern, is_repeated)
   if not work then return parts, 1 / 0 end
   local size, steps = #text + 1, work.steps
   for place = 1, work.power do steps = steps * size / place end
-  if steps < 5000 or work.power < 2 or not is_repeated or size > TEXT_BYTES_MAX then return parts, steps end
-  allow(size * #work.classes / 10)
-  local run = longest_run(text, work.classes)
-  return parts, min(steps, work.steps * size * run ^ (work.power - 1))
+  return parts, steps
 end

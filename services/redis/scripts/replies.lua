@@ -1,98 +1,142 @@
--- Converts replies between RESP and Lua values, as Redis does.
+-- Converts between Redis replies and Lua values, as Redis does. Large replies move in pieces in both directions.
 
-local limits = ...
+local limits, strings, next_piece, put = ...
 
 local allow, observe, stop = limits.allow, limits.observe, limits.stop
-local find, format, gsub, sub = string.find, string.format, string.gsub, string.sub
-local ceil, error, floor, next, rawget, tonumber, type = math.ceil, error, math.floor, next, rawget, tonumber, type
+local byte, find, sub = string.byte, string.find, string.sub
+local error, next, rawget, tonumber, type, unpack = error, next, rawget, tonumber, type, unpack
 
 local DEPTH_MAX = 100
--- Maximum length of a reply, which is concatenated in one instruction.
-local REPLY_BYTES_MAX = 8 * 1024 * 1024
+-- Each value of a script's reply counts as this many bytes, plus its length if it is a string.
+local VALUE_BYTES = 32
+-- The script's reply goes to Python in batches of about this size.
+local BATCH_BYTES = 500 * VALUE_BYTES
 
--- Parses a RESP2 or RESP3 reply. Returns the Lua value and the position after the reply.
-local function read(text, at)
+-- Reading
+
+local BULK = byte("$")
+
+-- The current piece of the RESP text, and the position in it.
+local text, at = "", 1
+
+-- Reads a string that continues in later pieces.
+local function read_long(size)
+  local pieces = {}
+  while at + size > #text + 1 do
+    pieces[#pieces + 1], size = sub(text, at), size - (#text + 1 - at)
+    text, at = next_piece(), 1
+  end
+  pieces[#pieces + 1], at = sub(text, at, at + size - 1), at + size + 2
+  return strings.join(pieces)
+end
+
+local function read_value()
   local head_end = find(text, "\r\n", at, true)
-  local kind, head, after = sub(text, at, at), sub(text, at + 1, head_end - 1), head_end + 2
-  if kind == "$" then
-    local size = tonumber(head)
-    if size < 0 then return false, after end
+  while not head_end do
+    -- The position is beyond the piece if the line break after a string is in the next piece.
+    text, at = sub(text, at) .. next_piece(), at > #text and at - #text or 1
+    head_end = find(text, "\r\n", at, true)
+  end
+  local first, head = at, sub(text, at + 1, head_end - 1)
+  at = head_end + 2
+  if byte(text, first) == BULK then
+    local size = head + 0
+    if size < 0 then return false end
     observe(size)
-    return sub(text, after, after + size - 1), after + size + 2
-  elseif kind == "*" then
-    local found, count = {}, tonumber(head)
-    if count < 0 then return false, after end
-    for place = 1, count do found[place], after = read(text, after) end
-    return found, after
-  elseif kind == ":" then return tonumber(head), after
-  elseif kind == "-" then return {err = head}, after
-  elseif kind == "_" then return nil, after
-  elseif kind == "#" then return head == "t", after
-  elseif kind == "," then return {double = tonumber(head)}, after
+    if at + size > #text + 1 then return read_long(size) end
+    at = at + size + 2
+    return sub(text, head_end + 2, at - 3)
+  end
+  local kind = sub(text, first, first)
+  if kind == "*" then
+    local found, count = {}, head + 0
+    if count < 0 then return false end
+    for place = 1, count do found[place] = read_value() end
+    return found
+  elseif kind == ":" then return tonumber(head)
+  elseif kind == "-" then return {err = head}
+  elseif kind == "_" then return nil
+  elseif kind == "#" then return head == "t"
+  elseif kind == "," then return {double = tonumber(head)}
   elseif kind == "%" or kind == "~" then
     local found = {}
     for _ = 1, tonumber(head) do
-      local key
-      key, after = read(text, after)
-      if kind == "%" then found[key], after = read(text, after) else found[key] = true end
+      local key = read_value()
+      if kind == "%" then found[key] = read_value() else found[key] = true end
     end
-    return {[kind == "%" and "map" or "set"] = found}, after
+    return {[kind == "%" and "map" or "set"] = found}
   end
-  return {ok = head}, after
+  return {ok = head}
 end
 
--- Replaces line breaks with spaces. Unlike a replacement string, a replacement function can be interrupted.
-local function line_of(text)
-  if not find(text, "\n", 1, true) and not find(text, "\r", 1, true) then return text end
-  allow(#text / 20)
-  return (gsub(text, "[\r\n]", function() return " " end))
+-- Returns the Lua value of the RESP2 or RESP3 reply that begins with this piece.
+local function read(first_piece)
+  text, at = first_piece, 1
+  return read_value()
 end
 
-local function add(pieces, head, text)
-  local count = #pieces
-  pieces[count + 1], pieces[count + 2], pieces[count + 3] = head, text, "\r\n"
-  pieces.size = pieces.size + #text
-  if pieces.size > REPLY_BYTES_MAX then stop("its reply has over " .. REPLY_BYTES_MAX .. " bytes") end
+-- Writing. `results.py` describes the tokens.
+
+local tokens, count, batch_bytes, left_bytes, protocol
+
+local function flush()
+  allow(batch_bytes / 10)
+  put(unpack(tokens, 1, count))
+  count, batch_bytes = 0, 0
 end
 
--- Encodes a script's result as RESP2. Types that exist only in RESP3 are encoded as RESP3. `pieces` collects
--- the output. Its field `protocol` is the version that the script has chosen.
-local function write(pieces, value, depth)
+local function add(kind, value, length)
+  local size = VALUE_BYTES + (length or 0)
+  tokens[count + 1], tokens[count + 2] = kind, value
+  count, batch_bytes, left_bytes = count + 2, batch_bytes + size, left_bytes - size
+  if left_bytes < 0 then stop("its reply is too large") end
+  if batch_bytes > BATCH_BYTES then flush() end
+end
+
+local function write_value(value, depth)
   if depth > DEPTH_MAX then error("reached lua stack limit", 0) end
   local kind = type(value)
-  if kind == "string" then
-    add(pieces, "$" .. #value .. "\r\n", value)
-  elseif kind == "number" then
-    local whole = value < 0 and ceil(value) or floor(value)
-    if not (whole > -2 ^ 63 and whole < 2 ^ 63) then whole = -2 ^ 63 end
-    pieces[#pieces + 1] = format(":%.0f\r\n", whole)
-  elseif kind == "boolean" and pieces.protocol == 3 then pieces[#pieces + 1] = value and "#t\r\n" or "#f\r\n"
-  elseif value == true then pieces[#pieces + 1] = ":1\r\n"
-  elseif kind ~= "table" then pieces[#pieces + 1] = "$-1\r\n"
-  elseif type(rawget(value, "err")) == "string" then add(pieces, "-", line_of(value.err))
-  elseif type(rawget(value, "ok")) == "string" then add(pieces, "+", line_of(value.ok))
-  elseif type(rawget(value, "double")) == "number" then
-    pieces[#pieces + 1] = "," .. format("%.17g", value.double) .. "\r\n"
-  elseif type(rawget(value, "big_number")) == "string" then write(pieces, value.big_number, depth)
-  elseif type(rawget(value, "verbatim_string")) == "table" then write(pieces, rawget(value.verbatim_string, "string"), depth)
-  elseif type(rawget(value, "map")) == "table" or type(rawget(value, "set")) == "table" then
-    local place, count, map = #pieces + 1, 0, rawget(value, "map")
-    pieces[place] = ""
-    for key, each in next, map or value.set do
-      count = count + 1
-      write(pieces, key, depth + 1)
-      if map then write(pieces, each, depth + 1) end
+  if kind == "string" then add("$", value, #value)
+  elseif kind == "number" then add(":", value)
+  elseif kind == "boolean" and protocol == 3 then add("$", value)
+  elseif value == true then add(":", 1)
+  elseif kind ~= "table" then add("$", nil)
+  elseif type(rawget(value, "err")) == "string" then add("-", value.err, #value.err)
+  elseif type(rawget(value, "ok")) == "string" then add("+", value.ok, #value.ok)
+  elseif type(rawget(value, "double")) == "number" then add(",", ("%.17g"):format(value.double))
+  elseif type(rawget(value, "big_number")) == "string" then write_value(value.big_number, depth)
+  elseif type(rawget(value, "verbatim_string")) == "table" then
+    write_value(rawget(value.verbatim_string, "string"), depth + 1)
+  elseif type(rawget(value, "map")) == "table" then
+    add("%", nil)
+    for key, each in next, value.map do
+      write_value(key, depth + 1)
+      write_value(each, depth + 1)
+      add("=", nil)
     end
-    pieces[place] = (map and "%" or "~") .. count .. "\r\n"
+  elseif type(rawget(value, "set")) == "table" then
+    local size = 0
+    for key in next, value.set do
+      size = size + 1
+      write_value(key, depth + 1)
+    end
+    add("~", size)
   else
-    local place, count = #pieces + 1, 0
-    pieces[place] = ""
-    while rawget(value, count + 1) ~= nil do
-      count = count + 1
-      write(pieces, rawget(value, count), depth + 1)
+    local size, each = 0, rawget(value, 1)
+    while each ~= nil do
+      write_value(each, depth + 1)
+      size = size + 1
+      each = rawget(value, size + 1)
     end
-    pieces[place] = "*" .. count .. "\r\n"
+    add("*", size)
   end
 end
 
-return read, write, line_of
+-- Passes a script's result to Python. `version` is the RESP version that the script has chosen.
+local function write(value, version, bytes_max)
+  tokens, count, batch_bytes, left_bytes, protocol = {}, 0, 0, bytes_max, version
+  write_value(value, 1)
+  flush()
+end
+
+return read, write

@@ -4,10 +4,11 @@
 -- The memory limit applies only while Lua code runs, never during a call into Python. Lua cannot report an
 -- out-of-memory error to Python, so the process would exit.
 
-local call, sha1, limit_memory, unlimit_memory, seconds_left, bounds_of, seed, version, parts, libraries = ...
+local call, next_piece, put, sha1, limit_memory, unlimit_memory, seconds_left, TEXT_BYTES_MAX, seed, version, parts,
+  libraries = ...
 
 local find, gsub, sub, format, byte = string.find, string.gsub, string.sub, string.format, string.byte
-local floor, concat, unpack = math.floor, table.concat, unpack
+local floor, unpack = math.floor, unpack
 local sethook, getinfo, real_metatable = debug.sethook, debug.getinfo, debug.getmetatable
 local tostring, tonumber, type, select = tostring, tonumber, type, select
 local error, pcall, xpcall, rawget, setfenv = error, pcall, xpcall, rawget, setfenv
@@ -16,14 +17,14 @@ local collectgarbage = collectgarbage
 local coroutine_create, coroutine_resume = coroutine.create, coroutine.resume
 
 -- Maximum total source length of the cached compiled scripts. They take about five times as much memory.
-local COMPILED_BYTES_MAX = 512 * 1024
+local COMPILED_BYTES_MAX = 1024 * 1024
 -- Maximum length of an error message.
 local ERROR_BYTES_MAX = 10000
--- Maximum total length of a command's arguments. Python copies each argument, even if all are the same string.
-local COMMAND_BYTES_MAX = 64 * 1024 * 1024
+-- A command with more words goes to Python as a table, because Lua limits the stack of a C function.
+local WORDS_MAX = 7000
 -- Estimated cost of a fast Redis command, in steps (see `limits.lua`).
 local CALL_STEPS = 500
--- Source code is compiled in pieces of this length. A piece takes at most 2 ms.
+-- Source code is compiled in pieces of this length. The compiler cannot be interrupted within a piece.
 local PIECE_BYTES = 256
 -- The name under which rewritten functions call `select`. A script may have its own variable `select`.
 local SELECT_NAME = "__mufakat_select"
@@ -32,6 +33,10 @@ local SELECT_NAME = "__mufakat_select"
 
 local limits = parts.limits(limit_memory, unlimit_memory, seconds_left)
 local allow, resume_hook, stop, trusted = limits.allow, limits.resume_hook, limits.stop, limits.trusted
+local strings = parts.strings(allow, limits.check_length)
+
+-- Maximum size of a command or reply of the current script. Python copies each string, even if all are the same.
+local command_bytes_max = 0
 
 -- The source position that Lua adds to the error of a C function that the sandbox called.
 local OWN_SOURCE, OWN_POSITION = '[string "<python>"]', '^%[string "<python>"%]:%d+: '
@@ -44,7 +49,7 @@ local LEVELS_MAX = 100
 local USED_UP = {["not enough memory"] = true, ["error in error handling"] = true}
 
 local function check_used_up(problem)
-  if type(problem) ~= "string" then return end
+  if type(problem) ~= "string" or #problem > ERROR_BYTES_MAX then return end
   if USED_UP[problem] or find(problem, "stack overflow$") then stop((gsub(problem, OWN_POSITION, ""))) end
 end
 
@@ -74,7 +79,13 @@ local function placed(problem)
       break
     end
   end
-  return place .. gsub(problem, OWN_POSITION, "")
+  return place .. gsub(sub(problem, 1, ERROR_BYTES_MAX), OWN_POSITION, "")
+end
+
+-- Works like `unpack`, but for any number of values.
+local function unpack_all(values, first, last)
+  if last - first < 7990 then return unpack(values, first, last) end
+  return values[first], unpack_all(values, first + 1, last)
 end
 
 -- Works like `pcall`, but corrects the line numbers of errors with `placed`.
@@ -83,7 +94,7 @@ local function protected_call(run, ...)
   if type(run) ~= "function" then return pcall(run, ...)
   elseif count == 0 then return xpcall(run, placed)
   end
-  return xpcall(function() return run(unpack(given, 1, count)) end, placed)
+  return xpcall(function() return run(unpack_all(given, 1, count)) end, placed)
 end
 
 -- Processes the results of `pcall`. A command's error is a table, but the script receives only its text, as in
@@ -100,7 +111,12 @@ end
 -- The RESP version of the replies that the script gets. `redis.setresp` changes it.
 local protocol = 2
 
-local read, write, line_of = parts.replies(limits)
+local read, write = parts.replies(limits, strings, function()
+  limits.look()
+  local piece = next_piece()
+  limit_memory()
+  return piece
+end, put)
 local write_reply = trusted(write)
 
 local major, minor, patch = version:match("(%d+)%.(%d+)%.(%d+)")
@@ -121,14 +137,20 @@ redis.pcall = trusted(function(...)
     end
     size = size + #words[place]
   end
-  if size > COMMAND_BYTES_MAX then stop("a command has over " .. COMMAND_BYTES_MAX .. " bytes") end
+  if size > command_bytes_max then stop("a command is too large") end
   -- Count the cost of a fast command. After a slower command, the Python side checks the clock itself.
-  allow(CALL_STEPS)
+  allow(CALL_STEPS + size / 100)
   -- `call` removes the memory limit first. It returns strings and numbers directly, and other replies as RESP text.
-  local reply, text = call(protocol, unpack(words, 1, count))
+  local reply, text
+  if count <= WORDS_MAX then reply, text = call(protocol, unpack(words, 1, count))
+  else
+    -- Passing a table allocates memory.
+    unlimit_memory()
+    reply, text = call(protocol, words)
+  end
   if reply == nil and text == nil then stop("by the node") end
   limit_memory()
-  if reply == nil then return (read(text, 1)) end
+  if reply == nil then return (read(text)) end
   return reply
 end)
 
@@ -143,7 +165,7 @@ local NOT_ONE_TEXT = {err = "ERR wrong number or type of arguments"}
 function redis.error_reply(...)
   local text = ...
   if select("#", ...) ~= 1 or type(text) ~= "string" then return {err = NOT_ONE_TEXT.err} end
-  text = gsub(text, "^%-", "")
+  if sub(text, 1, 1) == "-" then text = sub(text, 2) end
   return {err = find(text, " ", 1, true) and text or "ERR " .. text}
 end
 
@@ -195,13 +217,13 @@ local function raise(problem, level) error(problem, level == 0 and 0 or level + 
 -- The libraries use Lua's original functions and report their cost themselves.
 local loaded_libraries, resets = {}, {}
 for _, name in ipairs({"bit", "cjson", "cmsgpack", "struct"}) do
-  local library
-  library, resets[#resets + 1] = setfenv(libraries[name], setmetatable({error = raise}, {__index = _G}))(allow)
+  local load_library, library = setfenv(libraries[name], setmetatable({error = raise}, {__index = _G})), nil
+  library, resets[#resets + 1] = load_library(allow, strings)
   loaded_libraries[name] = guarded(library)
 end
 
-local guard_varargs = trusted(parts.varargs(allow, SELECT_NAME))
-local replaced = parts.functions(limits, parts.patterns(allow), parts.matcher(allow))
+local guard_varargs = parts.varargs(allow, SELECT_NAME)
+local replaced = parts.functions(limits, strings, parts.patterns(), parts.matcher(allow, strings))
 
 function math.randomseed(number)
   number = floor(number) % 2147483646 + 1
@@ -281,25 +303,21 @@ local function load_in_pieces(text, name)
 end
 
 -- Returns the compiled function, or nil and an error.
-local function compile(text, name)
+local compile = trusted(function(text, name)
   if byte(text) == 27 then return nil, "bytecode is not allowed" end
+  if #(text .. "") > TEXT_BYTES_MAX then return nil, "source code can have at most " .. TEXT_BYTES_MAX .. " bytes" end
   local loaded, problem = load_in_pieces(text, name)
   if not loaded then return nil, problem end
   local safe_text, refusal = guard_varargs(text)
   if not safe_text then return nil, refusal end
   if safe_text == text then return loaded end
   return load_in_pieces(safe_text, name)
-end
+end)
 
 -- Implements `loadstring`.
 local function load_text(text, name)
   local loaded, problem = compile(text, name or text)
-  if loaded then
-    limits.prepare(limits.read_source(text))
-    setfenv(loaded, around)
-  else
-    recover(problem)
-  end
+  if loaded then setfenv(loaded, around) else recover(problem) end
   return loaded, problem
 end
 
@@ -369,21 +387,28 @@ local function prepare(digest, text)
   local found = compiled[digest]
   if not found then
     local source = gsub(text, "^#![^\n]*", "", 1)
-    local script, problem = compile(source, "@user_script")
-    if not script then return nil, "ERR Error compiling script (new function): " .. problem end
-    found = {script, bounds_of(source)}
+    local problem
+    found, problem = compile(source, "@user_script")
+    if not found then return nil, "ERR Error compiling script (new function): " .. problem end
     if compiled_bytes + #text > COMPILED_BYTES_MAX then compiled, compiled_bytes = {}, 0 end
     compiled[digest], compiled_bytes = found, compiled_bytes + #text
   end
-  limits.prepare(found[2], found[3])
-  return found[1]
+  -- A literal is at most as long as the source.
+  limits.observe(#text)
+  return found
 end
 
--- Removes the hook. Returns whether the script succeeded, and the reply or error for the client.
-local function finish(is_done, reply)
+-- Removes the hook. Returns whether the script has started, and the error for the client or nil.
+local function finish(has_started, message)
   local problem = limits.finish()
   if problem then error(problem, 0) end
-  return is_done, is_done and reply or "-" .. line_of(sub(reply, 1, ERROR_BYTES_MAX)) .. "\r\n"
+  return has_started, message and sub(message, 1, ERROR_BYTES_MAX)
+end
+
+local function error_text(value)
+  -- `__tostring` is script code, but the error may have left the hook set for library code.
+  if type(value) == "table" then resume_hook() end
+  return sub(text_of(value), 1, ERROR_BYTES_MAX)
 end
 
 -- Adds the script's line to an error. The line is unknown after `return redis.call(...)`, which is a tail call.
@@ -397,43 +422,37 @@ local function located(problem)
     end
   end
   if type(problem) ~= "table" then
-    problem = {err = "ERR " .. gsub(text_of(problem), OWN_POSITION, line and "user_script:" .. line .. ": " or "")}
+    problem = {err = "ERR " .. gsub(error_text(problem), OWN_POSITION, line and "user_script:" .. line .. ": " or "")}
   end
-  return {err = text_of(rawget(problem, "err")), place = line and ", on @user_script:" .. line or ""}
+  return {err = error_text(rawget(problem, "err")), place = line and ", on @user_script:" .. line or ""}
 end
 
--- Compiles a script. Returns true, or false and the error for the client.
-local function check(digest, text)
-  limits.begin(#text, 0)
-  local script, problem = prepare(digest, text)
-  return finish(script ~= nil, script and "+OK\r\n" or problem)
+-- Compiles a script. Returns the results of `finish`.
+local function check(digest, text, string_bytes, memory_bytes)
+  limits.begin(string_bytes, memory_bytes)
+  local _, problem = prepare(digest, text)
+  return finish(false, problem)
 end
 
--- Runs a script. `longest` is the length of the longest key or argument. Returns whether the script finished, and
--- its reply or error in RESP. The first result is nil if the script does not compile.
-local function run(digest, text, longest, keys_count, ...)
-  limits.begin(longest, select("#", ...))
+-- Runs a script, passes its reply to `put`, and returns the results of `finish`. `inputs` is the first piece of
+-- `{KEYS, ARGV}` in RESP.
+local function run(digest, text, string_bytes, memory_bytes, command_bytes, inputs)
+  limits.begin(string_bytes, memory_bytes)
   local script, problem = prepare(digest, text)
-  if not script then return finish(nil, problem) end
-  local keys, arguments = {...}, {}
-  for place = keys_count + 1, select("#", ...) do
-    arguments[place - keys_count], keys[place] = keys[place], nil
-  end
+  if not script then return finish(false, problem) end
   for place = 1, #resets do resets[place]() end
-  protocol = 2
-  setfenv(script, environment(keys, arguments))
-  local pieces = {size = 0}
-  resume_hook()
+  protocol, command_bytes_max = 2, command_bytes
   local is_done, found = xpcall(function()
+    setfenv(script, environment(unpack(read(inputs))))
+    resume_hook()
     local value = script()
-    pieces.protocol = protocol
-    if type(value) == "table" then write_reply(pieces, value, 1) else write(pieces, value, 1) end
+    write_reply(value, protocol, command_bytes)
   end, located)
   problem = limits.finish()
   unlimit_memory()
-  if is_done and not problem then return true, concat(pieces) end
+  if is_done and not problem then return true, nil end
   if problem or type(found) ~= "table" then error(problem or found, 0) end
-  return finish(false, found.err .. " script: " .. digest .. found.place .. ".")
+  return finish(true, found.err .. " script: " .. digest .. found.place .. ".")
 end
 
 return run, check

@@ -11,12 +11,12 @@
 --
 -- `<` and `>` choose the byte order; `!` and `!n` align integers and floats to their size, but at most to 8 or n.
 
-local spend = ...
+local spend, strings = ...
 
 local error, select, tonumber, tostring, type, unpack = error, select, tonumber, tostring, type, unpack
 local ceil, floor, frexp, huge, ldexp, max, min =
   math.ceil, math.floor, math.frexp, math.huge, math.ldexp, math.max, math.min
-local byte, char, concat, find, format, match, rep, reverse, sub = string.byte, string.char, table.concat, string.find,
+local byte, char, join, find, format, match, rep, reverse, sub = string.byte, string.char, strings.join, string.find,
   string.format, string.match, string.rep, string.reverse, string.sub
 
 local SIZES = {b = 1, B = 1, h = 2, H = 2, i = 4, I = 4, l = 8, L = 8, T = 8, f = 4, d = 8, x = 1, c = 1, s = 0}
@@ -246,7 +246,7 @@ function struct.pack(...)
     pieces[count] = piece
     letter, size, gap, at = next_value(layout, at, order, length, "pack")
   end
-  return concat(pieces)
+  return join(pieces)
 end
 
 -- Returns the unpacked values, followed by the next position in the data.

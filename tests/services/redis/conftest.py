@@ -3,6 +3,7 @@
 import pytest
 
 from mufakat_server.services.redis.scripts import lua
+from tests.services.redis.script_tools import set_limits
 from tests.services.redis.tools import redis_cluster
 
 
@@ -30,6 +31,6 @@ async def neighbour(redis):
 
 
 @pytest.fixture
-def short_long_runs(monkeypatch):
+def short_long_runs(redis):
     """Ends an endless script quickly. It uses up its time twice: without pauses, and then in a long run."""
-    monkeypatch.setattr(lua, "LONG_TIME_MS_MAX", lua.TIME_MS_MAX)
+    set_limits(redis, script_ms=lua.TIME_MS_MAX)

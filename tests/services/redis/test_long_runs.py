@@ -8,7 +8,7 @@ from mufakat_server.services.cache.replicated.commands import Commit
 from mufakat_server.services.redis import batch_builder, drafts, staging
 from mufakat_server.services.redis.long_runs import LongRun
 from mufakat_server.services.redis.retry_priority import CLAIM_SECONDS_MAX
-from mufakat_server.services.redis.scripts import lua
+from tests.services.redis.script_tools import set_limits
 from tests.services.redis.tools import Refused
 
 #: Moves all members of `due` to `ready` and marks their jobs, as a job queue does with its delayed jobs.
@@ -36,8 +36,7 @@ async def delay(client, count):
     await client("ZADD", "due", *(word for number in range(count) for word in (number, number)))
 
 
-async def test_a_script_moves_more_than_a_thousand_jobs_in_one_entry(redis, client, monkeypatch):
-    monkeypatch.setattr(lua, "LONG_TIME_MS_MAX", 10_000)
+async def test_a_script_moves_more_than_a_thousand_jobs_in_one_entry(redis, client):
     await delay(client, 1100)
     before = redis.cluster.log.index
 
@@ -105,8 +104,8 @@ async def test_a_long_read_returns_one_version(client, neighbour, pauses):
     assert [*map(int, await reading)] == [*range(5000)]
 
 
-async def test_a_script_without_commands_pauses_too(client, neighbour, pauses, monkeypatch):
-    monkeypatch.setattr(lua, "LONG_TIME_MS_MAX", 200)
+async def test_a_script_without_commands_pauses_too(redis, client, neighbour, pauses):
+    set_limits(redis, script_ms=200)
     looping = asyncio.ensure_future(client("EVAL", "while true do end", 0))
     await pauses.wait()
 

@@ -144,9 +144,10 @@ class Interpreter:
         self.lua = lua51.LuaRuntime(encoding=None, unpack_returned_tuples=True)
         #: The step counts that the libraries have charged.
         self.steps: list[float] = []
+        strings = self.lua.execute((SCRIPTS / "strings.lua").read_bytes(), float, float)
         for name in ("bit", "cjson", "cmsgpack", "struct"):
             text = (SCRIPTS / f"{name}.lua").read_bytes()
-            library = self.lua.execute(text, self.steps.append)
+            library = self.lua.execute(text, self.steps.append, strings)
             if name == "cjson":
                 library, self.reset = library
             self.lua.globals()[name.encode()] = library

@@ -6,6 +6,7 @@ from itertools import product
 
 from mufakat_server.services.cache.replicated.scripts import digest_of
 from mufakat_server.services.redis.scripts import lua
+from tests.services.redis.script_tools import set_limits
 from tests.services.redis.test_differential import redis_server, typed
 from tests.services.redis.tools import Refused
 from tests.services.tiers import needs_redis
@@ -128,10 +129,11 @@ async def test_a_script_cannot_leave_the_sandbox(client):
     assert "bytecode is not allowed" in await client("EVAL", b"\x1bLua", 0)
 
 
-async def test_a_caught_error_keeps_the_other_changes_of_the_script(client):
+async def test_a_caught_error_keeps_the_other_changes_of_the_script(redis, client):
+    set_limits(redis, value_bytes=2**20)
     text = "redis.call('set', 'a', 1) redis.pcall('mset', 'a', 2, 'b', ARGV[1]) return redis.call('get', 'a')"
 
-    assert await client("EVAL", text, 0, "x" * 2**20) == b"1"
+    assert await client("EVAL", text, 0, "x" * (2**20 + 1)) == b"1"
     assert await client("EXISTS", "b") == 0
 
 
@@ -192,7 +194,6 @@ async def test_the_keys_and_flags_of_a_script_are_checked(client):
         (("return 1", "x"), "ERR value is not an integer or out of range"),
         (("return 1", -1), "ERR Number of keys can't be negative"),
         (("return 1", 2, "a"), "ERR Number of keys can't be greater than number of args"),
-        (("return 1", 0, *"a" * (lua.ARGUMENTS_MAX + 1)), f"ERR a script takes at most {lua.ARGUMENTS_MAX} keys"),
         (("#!lua flags=no-writes\nreturn redis.call('set', 'a', 1)", 0), "ERR Write commands are not allowed from"),
         (("#!lua flags=bad\nreturn 1", 0), "ERR Unexpected flag in script shebang: bad"),
         (("#!lua name=x\nreturn 1", 0), "ERR Unknown lua shebang option: name=x"),

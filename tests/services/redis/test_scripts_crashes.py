@@ -52,7 +52,7 @@ FAULTS = {
     ),
     "many copies of one argument": (
         "local t, s = {}, ('x'):rep(1e6) for i = 1, 700 do t[i] = s end redis.call('del', unpack(t))",
-        "a command has over",
+        "a command is too large",
     ),
     "an object as an error text": (f"error({{err = {NO_TEXT}}})", "-table script"),
     "an object for Python": (f"return #redis.sha1hex({NO_TEXT})", ":40"),

@@ -46,7 +46,7 @@ async def test_rewritten_vararg_functions_keep_their_results_and_errors(client):
 
 
 async def test_interruptible_library_functions_keep_their_results(client, monkeypatch):
-    limits = lua._PARTS[b"limits"].replace(b"UNENDED_STEPS_MAX = 60000", b"UNENDED_STEPS_MAX = 3")
+    limits = lua._PARTS[b"limits"].replace(b"UNENDED_STEPS_MAX = 300000", b"UNENDED_STEPS_MAX = 3")
     assert limits != lua._PARTS[b"limits"]
     monkeypatch.setitem(lua._PARTS, b"limits", limits)
     numbers = "local t = {} for i = 1, 40 do t[i] = i end"

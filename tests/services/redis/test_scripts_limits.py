@@ -8,10 +8,15 @@ import pytest
 from mufakat_server.services.redis import long_runs
 from mufakat_server.services.redis.batches import Batches
 from mufakat_server.services.redis.scripts import lua
-from mufakat_server.services.redis.scripts.source import bounds_of
+from tests.services.redis.script_tools import set_limits
 from tests.services.redis.tools import Refused
 
-pytestmark = pytest.mark.usefixtures("short_long_runs")
+
+@pytest.fixture(autouse=True)
+def small_limits(redis, short_long_runs):
+    """Gives a script 16 MiB of memory and strings of 2 MiB."""
+    set_limits(redis, command_bytes=8 << 20, value_bytes=1 << 20)
+
 
 #: A fake process clock that always advances, as if other threads were busy. It forces a read of the thread's clock.
 CLOCK = b"local now = 0; local os = {clock = function() now = now + 1 return now end} "
@@ -74,7 +79,7 @@ IN_C = """
     math.abs math.acos math.asin math.atan math.atan2 math.ceil math.cos math.cosh math.deg math.exp math.floor
     math.fmod math.frexp math.ldexp math.log math.log10 math.mod math.modf math.pow math.rad
     math.sin math.sinh math.sqrt math.tan math.tanh
-    string.byte string.len string.lower string.reverse string.sub string.upper
+    string.byte string.len string.sub
     table.getn table.maxn table.setn
 """
 
@@ -104,9 +109,9 @@ ENDED = {
     "while true do pcall(coroutine.wrap(function() while true do end end)) end": "too long",
     "local function f() while true do pcall(f) end end f()": "stack overflow",
     "while true do redis.pcall('get', 'a') end": "too long",
-    "return ('x'):rep(1000000000)": "a string has over 1048576 bytes",
+    "return ('x'):rep(1000000000)": "a string is too long",
     "return ('a'):rep(3000):match(('a-'):rep(30) .. 'b')": "too long",
-    "local s = 'x' while true do s = s .. s end": "a string has over 1048576 bytes",
+    "local s = 'x' while true do s = s .. s end": "aborted",
     "local t = {1} for i = 1, 40 do t = {t, t} end return t": "too long",
     "local t = {} t[1] = t return t": "reached lua stack limit",
     "('a'):rep(1000):find('.-.-.-b%')": "too long",
@@ -219,12 +224,12 @@ async def test_memory_and_strings_are_bounded(client, monkeypatch):
     monkeypatch.setattr(lua, "TIME_MS_MAX", 1500)
     for text, said in (
         ("local t, s = {}, ('x'):rep(3e4) for i = 1, 1000 do t[i] = s .. i end", "not enough memory"),
-        ("local s = 'x' while true do s = s .. s .. s end", "a string has over 1048576 bytes"),
-        ("('x'):rep(1000):gsub('x', ('y'):rep(3000))", "a string has over 1048576 bytes"),
-        ("('x'):rep(1000):gsub('x', {x = ('y'):rep(2000)})", "a string has over 1048576 bytes"),
-        ("('x'):rep(2000):gsub('.+', ('%0'):rep(2000))", "a string has over 1048576 bytes"),
-        ("local t = {} for i = 1, 9 do t[i] = ('x'):rep(2e5) end table.concat(t)", "a string has over 1048576 bytes"),
-        ("local t = {} for i = 1, 20 do t[i] = ARGV[1] end return t", "its reply has over 8388608 bytes"),
+        ("local s = 'x' while true do s = s .. s .. s end", "MUFAKAT_CACHE_COMMAND_BYTES_MAX"),
+        ("('x'):rep(1000):gsub('x', ('y'):rep(3000))", "a string is too long"),
+        ("('x'):rep(1000):gsub('x', {x = ('y'):rep(3000)})", "a string is too long"),
+        ("('x'):rep(2000):gsub('.+', ('%0'):rep(2000))", "a string is too long"),
+        ("local t = {} for i = 1, 19 do t[i] = ('x'):rep(2e5) end table.concat(t)", "a string is too long"),
+        ("local t = {} for i = 1, 20 do t[i] = ARGV[1] end return t", "its reply is too large; the limit is 8388608"),
     ):
         assert said in await client("EVAL", text, 0, b"x" * 10**6), text
         assert await client("EVAL", "return 1", 0) == 1
@@ -261,27 +266,8 @@ async def test_a_script_that_is_slow_to_compile_is_rejected(client):
         assert "too long" in await client(*command)
 
 
-async def test_one_call_in_a_script_cannot_use_many_large_values(client):
-    text = "return redis.call('mset', 'a', ARGV[1], 'b', ARGV[1], 'c', ARGV[1])"
-    assert "use fewer keys" in await client("EVAL", text, 0, "x" * 500_000)
-    for key in ("a", "b", "c"):
-        await client("SET", key, "x" * 500_000)
+async def test_one_call_in_a_script_can_use_many_large_values(redis, client):
+    set_limits(redis, script_ms=1000)
+    text = "redis.call('mset', 'a', ARGV[1], 'b', ARGV[1], 'c', ARGV[1]) return redis.call('mget', 'a', 'b', 'c')"
 
-    assert "use fewer keys" in await client("EVAL", "return redis.call('mget', 'a', 'b', 'c')", 0)
-    assert len(await client("EVAL", "return redis.call('mget', 'a', 'b')", 0)) == 2
-
-
-@pytest.mark.parametrize(
-    ("source", "longest", "operands"),
-    [
-        ("--[==[ X ]] a .. b ]==] return 1 -- X ' ..", 32, 0),
-        ("local a = '--[[' .. [=[ ]] X]=]", 110, 2),
-        ('return "\\" -- X" .. 1', 108, 2),
-        ("return {X = 1}", 100, 0),
-        ("local a = a .. b .. c; f(a .. b, c .. d) return a .. b", 32, 3),
-        ("return a .. (b .. (c .. f(1, 2) .. d))", 32, 5),
-        ("return a .. (function() local x = 1 return x end)() .. b .. t[x or 1] .. c", 32, 5),
-    ],
-)
-def test_the_bounds_of_a_source_ignore_comments_and_cover_each_expression(source, longest, operands):
-    assert bounds_of(source.replace("X", "x" * 100).encode()) == (longest, operands)
+    assert await client("EVAL", text, 0, "x" * 500_000) == 3 * [b"x" * 500_000]

@@ -54,7 +54,7 @@ def random_pattern(random: Random) -> str:
 @pytest.mark.parametrize("cases", [200, pytest.param(2_000, marks=pytest.mark.nightly)])
 async def test_pattern_functions_return_the_same_results_as_stock_lua(client, monkeypatch, cases, always_in_lua):
     if always_in_lua:
-        limits = lua._PARTS[b"limits"].replace(b"UNENDED_STEPS_MAX = 60000", b"UNENDED_STEPS_MAX = -1")
+        limits = lua._PARTS[b"limits"].replace(b"UNENDED_STEPS_MAX = 300000", b"UNENDED_STEPS_MAX = -1")
         assert limits != lua._PARTS[b"limits"]
         monkeypatch.setitem(lua._PARTS, b"limits", limits)
     original = lua.LuaRuntime(encoding=None).execute(b"return function(...) " + DESCRIBE.encode() + b" end")
@@ -73,6 +73,7 @@ async def test_pattern_functions_return_the_same_results_as_stock_lua(client, mo
 ORDINARY = {
     """return ARGV[1]:match('"name":"(.-)"')""": b"Arya",
     "return {ARGV[1]:match('(.-),(.-),(.-),(.-)')}": [b'{"id":1', b'"id":1', b'"id":1', b""],
+    "return (ARGV[1] .. 'xxxy'):match('x+y')": b"xxxy",
     "return #ARGV[1]:match('^.*id.*name.*$')": 70_015,
     "return ARGV[1]:match('[^,]+$')": b'"name":"Arya"}',
     "return select(2, ARGV[1]:gsub('\"id\"', '%0'))": 10_000,

@@ -10,7 +10,7 @@ import signal
 import sys
 from functools import partial
 
-from bench.costs.scripts import new_staged
+from bench.costs.scripts import new_context, new_staged
 from mufakat_server.services.cache.replicated.scripts import digest_of
 from mufakat_server.services.redis.long_runs import LongRun
 from mufakat_server.services.redis.replies import RedisError, encode
@@ -20,6 +20,8 @@ from mufakat_server.services.redis.scripts import lua
 HANG_S = 5
 RESIDENT_BYTES_MAX = 256 << 20
 REPLY_BYTES_MAX = 200
+#: With these settings, a script has 16 MiB of memory, which it can fill quickly.
+SMALL_MEMORY = {"cache_command_bytes_max": 8 << 20, "cache_value_bytes_max": 1 << 20}
 
 
 def plant(old: bytes, new: bytes) -> None:
@@ -32,11 +34,12 @@ def peak_bytes() -> int:
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 
-async def main() -> None:
+async def main(script_ms: int) -> None:
     interpreter, first_bytes = lua.Interpreter(seed=1), peak_bytes()
+    context = new_context(cache_script_ms_max=script_ms, **SMALL_MEMORY)
     for line in sys.stdin:
         text = json.loads(line).encode()
-        staged = new_staged({}.get)
+        staged = new_staged({}.get, context)
         staged.long_run = LongRun()
         signal.setitimer(signal.ITIMER_PROF, HANG_S)
         try:
@@ -49,7 +52,6 @@ async def main() -> None:
 
 if __name__ == "__main__":
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    lua.LONG_TIME_MS_MAX = int(sys.argv[1])
     if sys.argv[2:]:
         plant(*map(str.encode, sys.argv[2:]))
-    asyncio.run(main())
+    asyncio.run(main(int(sys.argv[1])))
