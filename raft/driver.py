@@ -37,6 +37,8 @@ from mufakat_server.raft.withheld import Publisher, ReleaseWaits, Withheld
 RESTORED_TOPIC = "raft.restored"
 #: Event topic: the election timeout has changed. The body is `Timeouts.factor`.
 TIMEOUTS_TOPIC = "raft.timeouts"
+#: Event topic: this leader has applied the entries of all earlier terms, and has accepted no command yet.
+OPENING_TOPIC = "raft.opening"
 #: A turn stops applying entries after this many work units, of about 10 us each. The last entry may exceed the
 #: limit. Each election message waits for one or two turns, so long turns would slow down elections. The limit is
 #: low enough even for a busy host, where a turn takes several times longer.
@@ -71,6 +73,8 @@ class Driver(ABC):
         #: With `core.opens_late`: called in each turn of a leader that has applied the entries of all earlier terms,
         #: until the application calls `core.open_term`.
         self.on_unopened_term: Callable[[], None] = lambda: None
+        #: Functions that each turn calls with its time. The entries that they append leave in the same turn.
+        self.turn_hooks: dict[Callable[[int], None], None] = {}
         #: Called after entries were applied, because the log may now exceed the snapshot thresholds.
         self.maybe_take_snapshot: Callable[[], object] = lambda: None
         #: Returns the error for a timed-out read if this node is still loading its state, otherwise None.
@@ -146,6 +150,9 @@ class Driver(ABC):
             self.reads.ask(core, now_ms)
         if self.withheld is not None:
             self._apply_committed(self.withheld)
+        if self.turn_hooks:
+            for hook in tuple(self.turn_hooks):
+                hook(now_ms)
         ready = core.take_ready()
         if ready is not EMPTY_READY or self._to_apply or self.reads.count:
             self._carry_out(ready)
@@ -155,6 +162,7 @@ class Driver(ABC):
             self.released.settle()
         if state.role is Role.LEADER:
             if core.opening_index == NOT_OPEN and self.applier.applied_index >= core.term_start_index:
+                self.applier.announce(OPENING_TOPIC, None)
                 self.on_unopened_term()
             self._maybe_advance(now_ms)
         if self.proposals.count or self.reads.count:

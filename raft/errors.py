@@ -39,6 +39,10 @@ class Overloaded(NotDone):
     """A limit on pending requests was reached. The client should back off before it retries."""
 
 
+class Reserved(Overloaded):
+    """The leader has held the command back for too long, because another command has reserved its data."""
+
+
 class TooLarge(RaftError):
     """The command does not fit into a peer message. It was not executed, and a retry cannot succeed."""
 

@@ -30,7 +30,7 @@ from mufakat_server.raft.flow_control import SMALL_BYTES_MAX, LargeCommands
 from mufakat_server.raft.group_identity import ANY_LIFE, UNKNOWN_LIFE
 from mufakat_server.raft.loading import Loading, recovered_core
 from mufakat_server.raft.membership import Membership, hand_over
-from mufakat_server.raft.peer_messages import PeerMessage, Transport
+from mufakat_server.raft.peer_messages import Beacon, PeerMessage, Transport
 from mufakat_server.raft.posts import Posts
 from mufakat_server.raft.proposals import Proposal
 from mufakat_server.raft.pulse import Pulse
@@ -46,6 +46,8 @@ from mufakat_server.raft.versions import Versions
 
 #: Event topic for `subscribe`: this node stops accepting requests. The body is the error that new requests get.
 CLOSED_TOPIC = "raft.closed"
+#: Event topic: this node runs no more turns. The body is the same error.
+ENDED_TOPIC = "raft.ended"
 #: Event topic: the connection to a peer broke or was refused. The body is the peer's id.
 PEER_LOST_TOPIC = "raft.peer_lost"
 #: Time limit for a stopping node to run `shutdown_hooks` and to finish its pending commands.
@@ -377,6 +379,7 @@ class RaftNode(Driver):
         self.reads.fail_all(error)
         self.membership.fail_all(error)
         self._posts.end_all()
+        self.applier.announce(ENDED_TOPIC, error)
 
     # The run loop
 
@@ -453,8 +456,8 @@ class RaftNode(Driver):
             for message in messages:
                 self.dispatch(message)
 
-    def send(self, message: PeerMessage) -> bool:
-        if self._posts.waiting and self._posts.take_reply(message):
+    def send(self, message: PeerMessage | Beacon) -> bool:
+        if self._posts.waiting and type(message) is not Beacon and self._posts.take_reply(message):
             return True
         if isinstance(message, InstallSnapshot):
             self.snapshotter.send(message)

@@ -18,6 +18,10 @@ FORWARD_BYTES_MAX = 256 << 10
 #: `REFUSED_OVERLOADED`, it returns an error to its client.
 REFUSED_NOT_LEADING = "not_leading"
 REFUSED_OVERLOADED = "overloaded"
+REFUSED_RESERVED = "reserved"
+#: Not a rejection: the leader may hold back some of the commands. Command `n` of batch `b` continues as batch
+#: `b + 1 + n`, and gets its own reply. Only groups of log version 9 or later use this.
+SPLIT = "split"
 
 
 class Forward(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=10):
@@ -46,7 +50,7 @@ class ForwardReply(Struct, frozen=True, array_like=True, forbid_unknown_fields=T
 
 @final
 class Beacon(Struct, frozen=True, array_like=True, forbid_unknown_fields=True, tag=13):
-    """A service's answer to the probe `question`, sent without being asked (`raft.queries`)."""
+    """A one-way message to the same service on a peer. `question` selects its handler (`raft.queries`)."""
 
     sender: NodeId
     to: NodeId

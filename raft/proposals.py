@@ -10,6 +10,8 @@ the command was forwarded or appended.
 
 A follower forwards commands in numbered batches. It accepts a reply only from the node that got the batch. The
 numbers start at a random value, so that a late reply from before a restart does not match a new batch.
+
+The leader's application may *hold* single commands back (`Proposals.gate`). Other commands pass them.
 """
 
 from asyncio import Future, get_running_loop
@@ -29,12 +31,14 @@ from mufakat_server.raft.core.errors import NotLeading, ProposalRefused, Transfe
 from mufakat_server.raft.core.raft import RaftCore
 from mufakat_server.raft.core.types import NO_NODE, NOT_OPEN, Index, NodeId, Role, Term
 from mufakat_server.raft.deadlines import RECHECK_MS, Extension, is_extended
-from mufakat_server.raft.errors import OutcomeUnknown, Overloaded, RaftError
+from mufakat_server.raft.errors import OutcomeUnknown, Overloaded, RaftError, Reserved
 from mufakat_server.raft.peer_messages import (
     FORWARD_BYTES_MAX,
     FORWARD_COMMANDS_MAX,
     REFUSED_NOT_LEADING,
     REFUSED_OVERLOADED,
+    REFUSED_RESERVED,
+    SPLIT,
     Forward,
     ForwardReply,
 )
@@ -162,6 +166,10 @@ class Proposals:
         #: Leader: the batches of followers that arrived before its term was open, and the size of their commands.
         self.early: list[Forward] = []
         self._early_bytes = 0
+        #: Leader: returns True if a command must wait. While this is set, the application calls `review_held`.
+        self.gate: Callable[[bytes], bool] | None = None
+        #: The commands that wait, oldest first, with the time of their arrival.
+        self.held: list[tuple[int, Proposal | Forward]] = []
         self._last_batch = random.getrandbits(61)
         #: The batch of the latest reply. Replies arrive in order, so an earlier batch or its reply was lost.
         self._replied_batch = 0
@@ -200,10 +208,31 @@ class Proposals:
             self._leave(given_up)
         if not batch:
             return
-        if state.role is Role.LEADER:
+        if state.role is not Role.LEADER:
+            self._forward(batch, state.leader)
+        elif self.gate is None:
             self._propose(batch, now_ms)
         else:
-            self._forward(batch, state.leader)
+            for proposal in batch:
+                self._admit(proposal, now_ms, now_ms)
+
+    def review_held(self, now_ms: int, hold_ms_max: int) -> None:
+        """Appends the held commands that the gate now admits, and rejects those that have waited too long."""
+        held, self.held = self.held, []
+        for since_ms, item in held:
+            self._admit(item, since_ms, now_ms, may_wait=now_ms - since_ms < hold_ms_max)
+
+    def _admit(self, item: Proposal | Forward, since_ms: int, now_ms: int, *, may_wait: bool = True) -> None:
+        """Appends, holds or rejects one command."""
+        must_wait = self.gate and self.gate(item.command if isinstance(item, Proposal) else item.commands[0])
+        if must_wait and may_wait:
+            self.held.append((since_ms, item))
+        elif isinstance(item, Forward):
+            self._answer(item, now_ms, REFUSED_RESERVED if must_wait else "")
+        elif must_wait:
+            self._on_refused([item], REFUSED_RESERVED)
+        else:
+            self._propose([item], now_ms)
 
     def on_forward(self, message: Forward, now_ms: int) -> None:
         """Appends the commands that a follower forwarded, and replies with their log position."""
@@ -216,9 +245,19 @@ class Proposals:
             self.early.append(message)
             self._early_bytes += sum(len(command) + PROPOSAL_OVERHEAD_BYTES for command in message.commands)
             return
-        refused, index = "", 0
+        if self.gate is None:
+            self._answer(message, now_ms)
+            return
+        self._answer(message, now_ms, SPLIT)
+        for batch, command in enumerate(message.commands, message.batch + 1):
+            self._admit(Forward(message.sender, message.to, batch, (command,)), now_ms, now_ms)
+
+    def _answer(self, message: Forward, now_ms: int, refused: str = "") -> None:
+        """Appends a forwarded batch unless it is `refused`, and replies."""
+        index = 0
         try:
-            index = self._core.propose(message.commands, now_ms, message.sender)
+            if not refused:
+                index = self._core.propose(message.commands, now_ms, message.sender)
         except ProposalRefused as refusal:
             refused = _refusal_code(refusal)
         term = self._core.state.term
@@ -244,7 +283,11 @@ class Proposals:
             return
         del self._forwarded[message.batch]
         self._replied_batch = message.batch
-        if message.refused:
+        if message.refused == SPLIT:
+            for proposal in proposals:
+                self._forwarded.setdefault(message.batch + 1 + proposal.offset, (leader, []))[1].append(proposal)
+                proposal.offset = 0
+        elif message.refused:
             self._on_refused(proposals, message.refused)
         elif message.index <= applied_index:
             # The entry was applied before the reply arrived, so its result was not kept.
@@ -337,7 +380,8 @@ class Proposals:
         for _, proposals in self._forwarded.values():
             self._fail(proposals, unknown)
         self._forwarded.clear()
-        self._fail(list(self.arrived), error)
+        self._fail([*self.arrived, *(item for _, item in self.held if isinstance(item, Proposal))], error)
+        self.held.clear()
         self.arrived.clear()
 
     def _propose(self, batch: list[Proposal], now_ms: int) -> None:
@@ -350,7 +394,8 @@ class Proposals:
 
     def _forward(self, batch: list[Proposal], leader: NodeId) -> None:
         for proposals in split(batch, FORWARD_COMMANDS_MAX, FORWARD_BYTES_MAX):
-            self._last_batch += 1
+            # The numbers in between are for a `SPLIT`.
+            self._last_batch += 1 + FORWARD_COMMANDS_MAX
             entries = tuple(self._entries(proposals))
             if self._send(Forward(self._core.id, leader, self._last_batch, entries)):
                 self._forwarded[self._last_batch] = (leader, proposals)
@@ -374,6 +419,8 @@ class Proposals:
     def _on_refused(self, batch: list[Proposal], code: str) -> None:
         if code == REFUSED_NOT_LEADING:
             self.arrived.extend(batch)
+        elif code == REFUSED_RESERVED:
+            self._fail(batch, Reserved("a long command of another client is using this key; try again"))
         else:
             self._fail(batch, Overloaded("too much data is waiting for replication; slow down"))
 

@@ -52,6 +52,9 @@ class Queries:
         except (ConnectionError, TimeoutError):
             return None
 
+    def is_connected(self, peer: NodeId) -> bool:
+        return self._transport.is_connected(peer)
+
     def is_old(self, peer: NodeId) -> bool:
         """Returns True if `peer` is connected and its release has no beacons."""
         version = self._versions.reported(peer)

@@ -10,7 +10,7 @@ from math import inf
 
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.reading import barrier, wait_released
+from mufakat_server.services.cache.reading import barrier, wait_released, wait_settled
 from mufakat_server.services.cache.replicated.line import Line, Transition
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC, LineStore
 
@@ -74,11 +74,13 @@ class KeyListing:
 
     async def _find(self, find: Callable[[LineStore], list[str]]) -> list[str]:
         """Calls `find`. If a key seems to have expired, lets the log confirm the time and calls `find` again."""
+        await wait_settled(self._call)
         store, now_ms = self._coherence.machine, self._node.cluster_time_ms()
         keys = find(store)
         if self._time_ms > -inf or all(store.line_at(key, now_ms) for key in keys):
             return keys
         self._time_ms = await barrier(self._call)
+        await wait_settled(self._call)
         return find(self._coherence.machine)
 
     def _lines(self, keys: Iterable[str]) -> list[Line]:

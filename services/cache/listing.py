@@ -20,6 +20,7 @@ from mufakat_server.services.cache.bodies import LinesQuery
 from mufakat_server.services.cache.databases import ESCAPE, key_in, stored_prefixes
 from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.local.invalidations import pending_of
+from mufakat_server.services.cache.reading import wait_settled
 from mufakat_server.services.cache.replicated.line import Line
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.node.context import NodeContext
@@ -29,20 +30,27 @@ PAGE_CHARACTERS_MAX = 1 << 20
 
 
 async def row_of(call: Call, key: str) -> Row | None:
-    machine = await call.linearizable()
+    machine = await _current(call, [key])
     rows = await _with_pending(call.context, _rows(call.context, machine, [key]))
     return rows[0] if rows else None
 
 
 async def page_of(call: Call, query: LinesQuery) -> tuple[list[Row], str | None]:
     """Returns one page of rows, sorted by key, and the cursor of the next page."""
-    machine = await call.linearizable()
+    machine = await _current(call, None)
     prefixes = narrowed(stored_prefixes(call.prefixes), query.prefix)
     keys, more = await search(machine.page, prefixes, query.after, query.limit, query.contains, _shown)
     fitting = bisect_right(list(accumulate(map(len, keys))), PAGE_CHARACTERS_MAX)
     if fitting < len(keys):
         keys, more = keys[:fitting], keys[fitting - 1]
     return await _with_pending(call.context, _rows(call.context, machine, keys)), more
+
+
+async def _current(call: Call, keys: list[str] | None) -> CacheMachine:
+    await call.linearizable()
+    await wait_settled(call, keys)
+    machine: CacheMachine = call.node().machine.inner
+    return machine
 
 
 def _shown(name: str) -> str:

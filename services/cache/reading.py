@@ -10,6 +10,7 @@ Only `services.cache.local.coherence` decides whether a read is a local hit. A f
 had when the `Fill` was applied, even if this node's replica has a newer value by the time of the response.
 """
 
+import asyncio
 from collections.abc import Iterable
 from contextlib import suppress
 from functools import partial
@@ -20,7 +21,7 @@ from msgspec import Raw, Struct
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.raft.deadlines import step_timeout
-from mufakat_server.raft.errors import NoLeader, OutcomeUnknown
+from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, Reserved
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache.answers import Item, hit_of, item_of
@@ -37,8 +38,14 @@ from mufakat_server.services.node.context import NodeContext
 #: Maximum total size of the values in one response of `/cache/mget`.
 MGET_BYTES_MAX = 16 * 1024 * 1024
 
+#: Maximum total length of the keys in one `FillMany`.
+FILLED_CHARACTERS_MAX = 256 << 10
+
 #: Maximum number of retries of a fill after an unknown outcome.
 FILL_RETRIES_MAX = 3
+
+#: A read checks at this interval whether a large commit is complete. An event would wake it for each of its entries.
+SETTLED_POLL_S = 0.05
 
 #: Upper limit of `retry_in_s`, the suggested delay for a client while another client holds the fill lease.
 RETRY_S_MAX = 1.0
@@ -136,11 +143,12 @@ async def read_rows(call: Call, keys: Iterable[str]) -> dict[str, Row | None]:
 
 
 async def _read_through_log(call: Call, coherence: Coherence, keys: list[str]) -> dict[str, dict[str, Any]]:
-    """Reads keys that had no local hit. Takes at most one log entry per `KEYS_MAX` keys."""
+    """Reads keys that had no local hit."""
     results = {key: dict(_ABSENT) for key in await _absent(call, coherence, keys)}
     missing = [key for key in keys if key not in results]
-    for first in range(0, len(missing), KEYS_MAX):
-        command = FillMany(tuple(missing[first : first + KEYS_MAX]), call.context.node_id)
+    step = min(KEYS_MAX, 1 + FILLED_CHARACTERS_MAX // (1 + max(map(len, missing), default=0)))
+    for first in range(0, len(missing), step):
+        command = FillMany(tuple(missing[first : first + step]), call.context.node_id)
         results |= (await _replicate_read(call, command))["items"]
     return results
 
@@ -148,6 +156,7 @@ async def _read_through_log(call: Call, coherence: Coherence, keys: list[str]) -
 async def _read_together(call: Call, coherence: Coherence, keys: Iterable[str]) -> dict[str, Line | None]:
     """Reads keys again, all from one state of the replica. Call this after `_read_through_log`, which has made the
     replica current. Returns nothing if the leader may run an older release."""
+    await wait_settled(call, keys)
     node, machine = call.node(), coherence.machine
     if node.machine.version < ORDERED_SINCE:
         return {}
@@ -158,6 +167,19 @@ async def _read_together(call: Call, coherence: Coherence, keys: Iterable[str]) 
     elif not all(coherence.may_serve(key) or coherence.is_surely_absent(key) for key in lines):
         await wait_released(call, node.applier.applied_index)
     return lines
+
+
+async def wait_settled(call: Call, keys: Iterable[str] | None = None) -> None:
+    """Waits while the replica has only a part of a large commit, and lacks one of `keys` (by default, any key).
+
+    Raises:
+        RaftError: the log has stopped.
+    """
+    node, since_ms = call.node(), call.node().now_ms()
+    while (unsettled := node.machine.inner.unsettled) and (keys is None or not unsettled.keys().isdisjoint(keys)):
+        if node.closed or node.deadlines.is_stuck(since_ms, node.config.request_timeout_ms, node.now_ms()):
+            raise node.closed or node.why_no_leader()
+        await asyncio.sleep(SETTLED_POLL_S)
 
 
 async def wait_released(call: Call, index: int) -> None:
@@ -188,10 +210,16 @@ async def barrier(call: Call) -> int:
 
 async def _replicate_read(call: Call, command: Fill | FillMany | Barrier) -> dict[str, Any]:
     """Replicates a read command and returns its result. Retries after an unknown outcome, which is safe for reads."""
-    for _ in range(FILL_RETRIES_MAX):
-        with suppress(OutcomeUnknown):
-            return await call.replicate_without_key(command)
-    return await call.replicate_without_key(command)
+    retries = 0
+    while True:
+        try:
+            # A read waits for a long command for as long as it takes. The leader delays each rejection.
+            with suppress(Reserved):
+                return await call.replicate_without_key(command)
+        except OutcomeUnknown:
+            retries += 1
+            if retries > FILL_RETRIES_MAX:
+                raise
 
 
 def _check_lease_read(call: Call, asked: ReadBody) -> None:

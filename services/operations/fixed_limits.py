@@ -7,7 +7,15 @@ from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from mufakat_server.services.cache.local import changes, coherence, filling
-from mufakat_server.services.cache.replicated import fill_leases, key_changes, last_commits, pinned, removals, scripts
+from mufakat_server.services.cache.replicated import (
+    fill_leases,
+    kept_replies,
+    last_commits,
+    pinned,
+    removals,
+    scripts,
+    uploads,
+)
 from mufakat_server.services.lock.local.deadlocks import REMEMBERED_MAX
 from mufakat_server.services.lock.local.waiting import LockWaits
 from mufakat_server.services.lock.replicated.limits import PERIODS_QUOTA
@@ -110,12 +118,16 @@ _CACHE = (
         "Recently removed keys. A Redis transaction that needs an older removal is retried.",
     ),
     FixedLimit(
-        "key_changes_max", key_changes.CHANGES_MAX, "evicts",
-        "Recently created or removed keys. A Redis transaction with an older listing of keys is retried.",
+        "reply_bytes_max", kept_replies.REPLIES_BYTES_MAX, "evicts",
+        "Replies to Redis writes that are kept for one node, in case a snapshot replaces their log entries.",
+    ),
+    FixedLimit(
+        "upload_bytes_max", uploads.UPLOADS_BYTES_MAX, "rejects",
+        "Bytes of the large writes that are being replicated in pieces.",
     ),
     FixedLimit(
         "commit_senders_max", last_commits.SENDERS_MAX, "evicts",
-        "Senders of Redis writes whose last result is stored for a retry. A node process has about ten.",
+        "Senders of Redis writes whose last result is stored for a retry, during an upgrade from log version 8.",
     ),
     FixedLimit(
         "node_waiting_max", filling.WAITING_MAX, "rejects",

@@ -18,9 +18,11 @@ from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.redis.expiries import LONGEST_MS
 from mufakat_server.services.redis.numbers import double
 from mufakat_server.services.redis.replies import NO_ARRAY, RedisError
-from mufakat_server.services.redis.session import Session, run_one
-from mufakat_server.services.redis.staging import RowNotRead, StagedChanges
+from mufakat_server.services.redis.session import Session
+from mufakat_server.services.redis.staged_change import RowNotRead
+from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, OnStaged
+from mufakat_server.services.redis.views import Views
 from mufakat_server.services.redis.waiters import Demand, Wait, Waiters
 
 #: Parses a command, and returns its keys and timeout as a `Wait`. Returns None if the command does not block.
@@ -61,11 +63,17 @@ def pops(kind: str, parse: Callable[[Arguments], tuple[Arguments, bytes]]) -> De
 
 async def _describe(describe: Describe, session: Session, arguments: Arguments) -> Wait | None:
     await session.call.context.wait_started(GROUP, session.call.deadline_ms)
+
+    def view(*, is_current: bool) -> StagedChanges:
+        staged: StagedChanges = session.call.context.parts[Views].open(is_partial=not is_current)
+        staged.call, staged.database = session.call, session.database
+        return staged
+
     try:
-        return describe(session.batches.peek(session.call, session.database, is_current=False), arguments)
+        return describe(view(is_current=False), arguments)
     except RowNotRead:
         await session.call.linearizable()
-        return describe(session.batches.peek(session.call, session.database, is_current=True), arguments)
+        return describe(view(is_current=True), arguments)
 
 
 async def _block(describe: Describe, command: Command, session: Session, arguments: Arguments) -> Any:
@@ -77,15 +85,15 @@ async def _block(describe: Describe, command: Command, session: Session, argumen
     loop, waiters = asyncio.get_running_loop(), session.call.context.parts[Waiters]
     deadline = loop.time() + wait.timeout_ms / 1000 if wait.timeout_ms else None
 
-    def run(staged: StagedChanges) -> Any:
-        # Do not pop for a client that has disconnected in the meantime, because the element would be lost.
-        if session.waiter is not None and session.waiter.error is not None:
-            return NO_ARRAY
-        reply = run_one(session, command, wait.arguments, staged)
+    async def attempt(*, expects_nothing: bool = False) -> Any:
+        is_read = command.right == "reader"
+        request = session.request([wait.arguments])
+        (reply,) = await session.run_alone(request, is_read=is_read, tries_locally=is_read or expects_nothing)
         return NO_ARRAY if reply is None else reply
 
-    attempt = partial(session.run_alone, run, is_read=command.right == "reader")
-    if waiters.has_spare(wait.demands) and (reply := await attempt()) is not NO_ARRAY:
+    # A long command may delay the attempt. The client must then be a waiter, so that its disconnect is noticed.
+    is_quick = session.call.node().machine.inner.large is None
+    if is_quick and waiters.has_spare(wait.demands) and (reply := await attempt()) is not NO_ARRAY:
         return reply
     waiter = session.waiter = waiters.join(wait.demands)
     try:
@@ -93,7 +101,7 @@ async def _block(describe: Describe, command: Command, session: Session, argumen
         while True:
             has_time = await waiters.sleep(waiter, deadline)
             # Try even after the timeout. An element may exist that this node has not applied from the log yet.
-            reply = await attempt()
+            reply = await attempt(expects_nothing=not has_time)
             if reply is NO_ARRAY and waiter.error is not None:
                 raise waiter.error
             if reply is not NO_ARRAY or not has_time:

@@ -20,7 +20,7 @@ from mufakat_server.services.replicated.machine import RAISED_TOPIC
 from mufakat_server.services.replicated.versions import newest, since
 
 #: The audit log records this many words of a command. A valid administrative command has no more.
-AUDITED_WORDS_MAX = 3
+AUDITED_WORDS_MAX = 4
 
 
 class RedisCall(Call):

@@ -16,7 +16,6 @@ from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
 from mufakat_server.services.node.context import NodeContext
-from mufakat_server.services.redis.batches import Batches
 from mufakat_server.services.redis.budget import HOLDER_BYTES_PER_SECOND_MIN, MemoryBudget
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.channels import SWITCHED, Channels
@@ -78,7 +77,6 @@ class RedisListener:
         context.parts[Waiters] = Waiters(context.nodes[GROUP], self._registry)
         context.parts[Tracking] = Tracking(context.nodes[GROUP])
         context.parts[Watches] = Watches(context.nodes[GROUP])
-        context.parts[Batches] = Batches(context)
         self._sessions = context.parts[Sessions] = Sessions()
         context.parts[CommandCounts] = CommandCounts(context.metrics)
         context.parts[QueuedBytes] = QueuedBytes()

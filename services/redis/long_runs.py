@@ -2,34 +2,34 @@
 
 A command first runs without interruption. If it needs more than a few milliseconds, it is undone and runs again as a
 long run. A long run has its own stack (a greenlet), so it can pause anywhere, even inside a Lua script. Other clients
-and Raft run during the pauses. That is safe: values are immutable, and the command's writes are committed only if
-the keys that it read have not changed.
+and Raft run during the pauses. That is safe, because values are immutable and the command's keys are reserved.
 """
 
 import asyncio
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]  # typed, but without a py.typed marker
 
 Result = TypeVar("Result")
+
+PACED_ITEMS = 2_000
 
 
 class NeedsLongRun(Exception):
     """The command has used up the time for a run without pauses."""
 
 
-class _Abandoned(Exception):
+class Abandoned(Exception):
     """Unwinds the stack of a long run whose result is no longer needed."""
 
 
 class LongRun:
-    """One attempt to run a command with pauses. `check` is called after each pause, and may raise to abort."""
+    """One attempt to run a command with pauses."""
 
-    def __init__(self, check: Callable[[], None] = lambda: None) -> None:
-        self._check = check
+    def __init__(self) -> None:
         self._caller = getcurrent()
         self._is_abandoned = False
         self._paused_s = 0.0
@@ -40,28 +40,40 @@ class LongRun:
         """Returns the thread's CPU clock, without the time of the pauses."""
         return time.thread_time() - self._paused_s
 
-    def pause(self) -> None:
-        """Lets the event loop run once. Only the function that was passed to `run` may call this."""
+    def abandon(self) -> None:
+        """Makes the current pause, and then `run`, raise `Abandoned`."""
+        self._is_abandoned = True
+
+    def paced(self, items: Iterable[Result]) -> Iterator[Result]:
+        """Yields items that each take a few microseconds of work, and pauses regularly."""
+        for number, item in enumerate(items, 1):
+            if not number % PACED_ITEMS:
+                self.pause()
+            yield item
+
+    def pause(self, until: asyncio.Future[None] | None = None) -> None:
+        """Lets the event loop run once, or `until` a future is done. Only the function of `run` may call this."""
         if not self._is_abandoned:
             self.resumed_s = self.cpu_s()
-            self._caller.switch()
+            self._caller.switch(until)
             self._paused_s = time.thread_time() - self.resumed_s
         if self._is_abandoned:
-            raise _Abandoned
+            raise Abandoned
 
     async def run(self, function: Callable[[], Result]) -> Result:
+        if self._is_abandoned:
+            raise Abandoned
         runner = greenlet(function)
         try:
             while True:
-                result: Result = self._resume(runner)
+                result = self._resume(runner)
                 if runner.dead:
-                    return result
-                await asyncio.sleep(0)
-                self._check()
+                    return cast(Result, result)
+                await (result or asyncio.sleep(0))
         finally:
             if not runner.dead:
                 self._is_abandoned = True
-                with suppress(_Abandoned):
+                with suppress(Abandoned):
                     self._resume(runner)
 
     def _resume(self, runner: greenlet) -> Any:

@@ -12,8 +12,18 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.node.exit_reasons import CannotListen, advice_for
 from mufakat_server.services.redis.availability import NO_PORT, QUESTION
 from mufakat_server.services.redis.listener import RedisListener
+from mufakat_server.services.redis.local_reads import LocalReads
+from mufakat_server.services.redis.views import Views
+from mufakat_server.services.redis.writes.forwarder import Forwarder
+from mufakat_server.services.redis.writes.receiver import Receiver
 
 logger = get_logger("services.redis.port")
+
+
+def attach(context: NodeContext) -> None:
+    """Lets this node run Redis commands. A leader needs this even if its own port is off."""
+    for part in (Views, Receiver, LocalReads, Forwarder):
+        context.parts[part] = part(context)
 
 
 class RedisPort:
@@ -30,6 +40,7 @@ class RedisPort:
         if GROUP not in context.nodes:
             return
         context.nodes[GROUP].queries.probes[QUESTION] = lambda: NO_PORT
+        attach(context)
         if not settings.redis_port:
             if busy := settings.redis_port_busy:
                 context.redis_problem = (

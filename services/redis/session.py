@@ -10,29 +10,29 @@ from typing import Any, Protocol
 from mufakat_server.common.parsers import Address
 from mufakat_server.common.tokens import Token
 from mufakat_server.common.usage import Usage
-from mufakat_server.services.cache.replicated.commands import KEYS_MAX
-from mufakat_server.services.redis.batch_builder import Run
-from mufakat_server.services.redis.batches import Batches
+from mufakat_server.services.cache.request_limits import limits_of
 from mufakat_server.services.redis.call import RedisCall
+from mufakat_server.services.redis.local_reads import LocalReads
 from mufakat_server.services.redis.names import name_of
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE
-from mufakat_server.services.redis.staging import RowNotRead, StagedChanges, TooMuchWork
+from mufakat_server.services.redis.staged_change import RowNotRead
+from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments, Command, find
 from mufakat_server.services.redis.tracking import TrackedClient, Tracking
 from mufakat_server.services.redis.waiters import Waiter
 from mufakat_server.services.redis.watches import Watch, Watches
+from mufakat_server.services.redis.writes.forwarder import Forwarder
+from mufakat_server.services.redis.writes.messages import Request
 
 #: Commands that `MULTI` does not queue.
 _NOT_QUEUED = frozenset({"exec", "discard", "multi", "watch", "reset", "quit"})
-#: Maximum number of keys in one `MGET`.
+#: A read of more keys would block this node, so it runs at the leader like a long write.
 READ_KEYS_MAX = 10_000
 #: The commands that a subscribed RESP2 client may send.
 _WHILE_SUBSCRIBED = frozenset(
     {"subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset"}
 )
-#: A command that is too much work at once, such as a huge `HSET`, runs in parts of this many fields or members.
-ITEMS_PER_PART = 500
 ZADD_FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 
 
@@ -156,56 +156,45 @@ class Session:
 
     async def run_command(self, command: Command, arguments: Arguments) -> Any:
         """Runs a command that works on keys, and returns its reply or raises its error."""
-        if command.is_read and (len(keys := command.keys_of(arguments)) <= 1 or command.name == "mget"):
-            # These reads need no batch. Their keys are known in advance, and this node caches the values.
+        keys, reads = command.keys_of(arguments) if command.is_read else None, self.call.context.parts[LocalReads]
+        if keys is not None and len(keys) <= (READ_KEYS_MAX if command.name == "mget" or reads.is_atomic else 1):
             try:
                 return await self._read(command, arguments, keys)
             except RowNotRead:
                 pass
-        if command.name in ("del", "unlink"):
-            return await self._run_in_parts(command, arguments, 1, KEYS_MAX)
-        try:
-            return await self.run_alone(partial(run_one, self, command, arguments), is_read=command.right == "reader")
-        except TooMuchWork:
-            if not command.item_words:
-                raise
-        first = 2
-        while command.name == "zadd" and arguments[first].upper() in ZADD_FLAGS:
-            first += 1
-        return await self._run_in_parts(command, arguments, first, ITEMS_PER_PART * command.item_words)
+        is_read = command.right == "reader"
+        return (await self.run_alone(self.request([arguments]), is_read=is_read, tries_locally=is_read))[0]
 
-    async def _run_in_parts(self, command: Command, arguments: Arguments, first: int, words: int) -> Any:
-        """Splits `arguments[first:]` into parts of `words` arguments, runs each part, and sums integer replies."""
-        parts = [[*arguments[:first], *arguments[at : at + words]] for at in range(first, len(arguments), words)]
-        replies = [await self.run_alone(partial(run_one, self, command, part), is_read=False) for part in parts]
-        return sum(replies) if isinstance(replies[0], int) else replies[0]
+    def request(self, commands: list[Arguments]) -> Request:
+        call, token = self.call, self.call.token
+        named = None if token is None else (token.role, token.name, token.prefixes)
+        return Request(commands, self.database, self.protocol, call.asked_from or "", named, self.tracked is not None)
 
-    async def run_alone(self, run: Run, *, is_read: bool) -> Any:
-        """Runs one command or transaction, and returns its reply or raises its error. With `is_read`, the keys that
-        it reads are tracked for client-side caching."""
-        on_done = None
-        if self.tracked is not None:
-            on_done = self._on_read if is_read else self._on_written
-        (outcome,) = await self.batches.run(run, on_done=on_done)
-        if isinstance(outcome, Exception):
-            raise outcome
-        return outcome
+    async def run_alone(self, request: Request, *, is_read: bool = False, tries_locally: bool = False) -> list[Any]:
+        """Runs one command or transaction, and returns its outcomes or raises its error. With `is_read`, the keys
+        that it reads are tracked for client-side caching. Set `tries_locally` if it probably changes nothing."""
+        on_done, parts = self._on_read if is_read else self._on_written, self.call.context.parts
+        outcomes: list[Any] | None = await parts[LocalReads].run(request, on_done) if tries_locally else None
+        if outcomes is None:
+            pending = parts[Forwarder].submit(request, on_done)
+            if self.waiter is not None:
+                # Do not pop for a client that disconnects in the meantime, because the element would be lost.
+                self.waiter.when_ended(partial(parts[Forwarder].withdraw, pending))
+            outcomes = await pending.answered
+        if outcomes and isinstance(outcomes[0], Exception):
+            raise outcomes[0]
+        return outcomes
 
     def run(self, batch: list[tuple[Command, Arguments]]) -> Future[list[Any]]:
-        """Runs the commands in order and returns a future with their outcomes. See `Batches.run`."""
-        return self.batches.run(*[partial(run_one, self, command, arguments) for command, arguments in batch])
-
-    @property
-    def batches(self) -> Batches:
-        batches: Batches = self.call.context.parts[Batches]
-        return batches
+        """Runs the commands in order and returns a future with their outcomes. See `Forwarder.submit`."""
+        forwarder: Forwarder = self.call.context.parts[Forwarder]
+        return forwarder.submit(self.request([arguments for _, arguments in batch])).answered
 
     async def _read(self, command: Command, arguments: Arguments, keys: Arguments) -> Any:
-        if len(keys) > READ_KEYS_MAX:
-            raise RedisError(f"ERR at most {READ_KEYS_MAX} keys can be read together")
-        name_bytes_max = self.call.context.settings.name_bytes_max
-        names = [name_of(key, name_bytes_max, self.database) for key in keys]
-        reply, versions = await self.batches.read(names, partial(run_one, self, command, arguments))
+        context = self.call.context
+        key_bytes = limits_of(context).key_bytes
+        names = [name_of(key, key_bytes, self.database) for key in keys]
+        reply, versions = await context.parts[LocalReads].read(names, partial(_run_one, self, command, arguments))
         self._on_read(versions, frozenset(), 0)
         return reply
 
@@ -273,7 +262,7 @@ class Sessions(dict[Session, None]):
     """The open connections of this node, oldest first."""
 
 
-def run_one(session: Session, command: Command, arguments: Arguments, staged: StagedChanges) -> Any:
+def _run_one(session: Session, command: Command, arguments: Arguments, staged: StagedChanges) -> Any:
     assert command.on_staged is not None, "the command runs on keys"
     staged.call, staged.database = session.call, session.database
     return command.on_staged(staged, arguments)

@@ -1,7 +1,7 @@
 """Provides the view of the keys that Redis commands read and write before their changes are replicated.
 
 A batch of commands runs in order on one `StagedChanges`, which reads rows (stored values with their versions) and
-collects the changes. These become one `Commit` log entry, which succeeds only if no row has a new version by then.
+collects the changes. These become one commit, which succeeds only if no row has a new version by then.
 All methods are synchronous, so the same code runs a command alone, in a pipeline, in `MULTI` and in a script.
 
 A *collection* is a value with elements, such as a list or hash. A *splice* replaces a range of its elements. A
@@ -9,11 +9,12 @@ A *collection* is a value with elements, such as a list or hash. A *splice* repl
 A *long run* is a second attempt at a slow command, during which the command may pause to let other tasks run.
 """
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, KeysView
 from contextlib import contextmanager
 from typing import Any, Protocol
 
-from mufakat_server.services.cache import GROUP
+from msgspec.structs import replace
+
 from mufakat_server.services.cache.layouts import BITMAP, HASH, SMALL_HASH
 from mufakat_server.services.cache.local.coherence import Coherence
 from mufakat_server.services.cache.reading import Row, SupersededLine
@@ -21,6 +22,7 @@ from mufakat_server.services.cache.replicated.collection import Collection, Spli
 from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE, MOVED, TRANSIENT, Message
 from mufakat_server.services.cache.replicated.scripts import FLUSH, digest_of
 from mufakat_server.services.cache.replicated.store import LineStore
+from mufakat_server.services.cache.request_limits import limits_of
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.drafts import Draft
@@ -29,45 +31,19 @@ from mufakat_server.services.redis.expiries import StoredTtl
 from mufakat_server.services.redis.long_runs import LongRun, NeedsLongRun
 from mufakat_server.services.redis.names import name_of
 from mufakat_server.services.redis.replies import RedisError
+from mufakat_server.services.redis.staged_change import Listing, NotUpgraded, RowNotRead, StagedChange, TooMuchWork
 from mufakat_server.services.redis.values import from_json, to_json
 
-#: Maximum bytes of values that one command, transaction or script reads and writes. This limits the size of the
-#: reply and the time for which the event loop is blocked.
-VALUES_BYTES_MAX = 16 << 20
-#: Maximum number of elements that one command, transaction or script returns, sorts or writes. It cannot pause during
-#: this work. A hash field with its value counts as two elements, and a sorted-set member with its score as five.
-ELEMENTS_MAX = 250_000
-#: Work on collections is counted in steps of about 0.1 us. These are the costs of an element and of a splice.
-ELEMENT_STEPS, SPLICE_STEPS = 5, 200
-#: Maximum steps between two pauses, and maximum steps of a whole long run.
-SLICE_STEPS, WORK_STEPS_MAX = 100_000, 10_000_000
-#: A command that lists more prefixes than this counts as listing all keys.
-LISTED_PREFIXES_MAX = 64
+#: Work is counted in steps of about 0.1 us. These are the costs of an element, a splice and a key.
+ELEMENT_STEPS, SPLICE_STEPS, KEY_STEPS = 5, 200, 60
+BYTES_PER_STEP = 32
+#: Maximum steps between two pauses. A command without a pause thus also fits into one log entry.
+SLICE_STEPS = 100_000
 #: The version that is reported for a key that this batch has already changed. No stored row has this version.
 CHANGED = -1
 
-#: `(key, value, ttl_ms, tags, is_pinned)`. A value of None removes the key.
-StagedChange = tuple[str, bytes | Draft | None, int | None, tuple[str, ...], bool]
-#: A savepoint: the lengths of the undo log and of the list of messages.
-Mark = tuple[int, int]
-
-
-class RowNotRead(Exception):
-    """A command needs a row or an expiry time that was not read in advance."""
-
-
-class TooMuchWork(RedisError):
-    """A command would block a node for too long."""
-
-    def __init__(self) -> None:
-        super().__init__(
-            "ERR one command, transaction or script handles too many elements; use smaller ranges, fewer members, or "
-            "HSCAN, SSCAN and ZSCAN"
-        )
-
-
-class NotUpgraded(Exception):
-    """A command needs collections or messages, but some node may run an older release without them."""
+#: A savepoint: its depth, the number of messages, and the number of changes so far.
+Mark = tuple[int, int, int]
 
 
 class ScriptRunner(Protocol):
@@ -92,7 +68,7 @@ class StagedChanges:
 
     Args:
         find: returns the row of a key, or None if the key does not exist.
-        now_ms: this node's estimate of the Raft group's clock, on which keys expire.
+        now_ms: the time that the commands see on the Raft group's clock, on which keys expire.
         find_script: returns the text of a loaded script by its digest.
         is_upgraded: all members of the group support collections and messages.
         is_partial: commands that need this node's whole copy of the cache, such as `KEYS`, raise `RowNotRead`. Set
@@ -115,27 +91,25 @@ class StagedChanges:
         self.now_ms = now_ms
         #: Unix time.
         self.wall_ms = context.environment.wall_ms()
-        self._name_bytes_max = context.settings.name_bytes_max
-        self.value_bytes_max = context.settings.value_bytes_max
+        self.limits = limits_of(context)
+        self.value_bytes_max = self.limits.value_bytes
         self.interpreter = interpreter
         self._find_script = find_script
         self._is_upgraded, self._is_partial = is_upgraded, is_partial
         #: Set during a long run.
         self.long_run: LongRun | None = None
-        #: Changes of all commands, by key. `has_drafts` is False if none of them has a draft.
+        #: Called before the first use of a key, and before a listing. Both may pause or raise.
+        self.on_use: Callable[[str], None] | None = None
+        self.on_listing: Callable[[Listing], None] | None = None
+        #: Returns True for a key that an earlier batch pins, if that batch is not applied yet.
+        self.will_be_pinned: Callable[[str], bool] | None = None
+        #: Changes of all commands, by key.
         self.changes: dict[str, StagedChange] = {}
-        self.has_drafts = False
         self.messages: list[Message] = []
-        #: All keys that were read or changed.
-        self.names: set[str] = set()
         #: Scripts that the batch loads, by digest. The entry `"": FLUSH` stands for `SCRIPT FLUSH`.
         self.loaded: dict[str, bytes | None] = {}
-        #: Size of the changes, messages and loaded scripts; and size of all values that were read or written.
-        self.changed_bytes = self.values_bytes = 0
         #: Number of commands in the batch, and their total cost in steps.
         self.commands = self.steps = 0
-        #: For `WATCH` on a missing key: the commit fails if the key has existed at any time since this log index.
-        self.absent_since = 0
         #: True if all writing commands so far consume elements, as `LPOP` does. Pinned keys may then exceed their
         #: quota by a fixed reserve, so that workers can still empty a job queue when the cache is full.
         self.uses_reserve = True
@@ -143,32 +117,29 @@ class StagedChanges:
         self.database = 0
         #: The client for permission checks. None skips them; `FLUSHDB`, for example, selects only permitted keys.
         self.call: RedisCall | None = None
+        #: The keys that the command has read or changed. Unlike a set, this dict costs the garbage collector nothing.
+        self.names: dict[str, None] = {}
         #: Versions of the rows that the command has read.
         self.versions: dict[str, int] = {}
         #: The command's cost in steps: for running Lua code, and for the work that `spend` counts.
         self.script_steps = self.work_steps = 0
-        self._elements, self._pause_steps = 0, SLICE_STEPS
+        self._bytes, self._pause_steps = 0, SLICE_STEPS
         #: Whether the command needed a script that this node does not know, and whether it called `replica()`.
         self.misses_script = self.reads_replica = False
-        #: The prefixes of the keys that the command has listed or counted, and the first and last log index.
-        self.listed: tuple[str, ...] = ()
-        self.listed_indexes = 0, 0
         #: Whether the command consumes elements (see `uses_reserve`), and whether it has changed a collection.
         self.consumes = self._has_spliced = False
-        #: Undo log of the command. `replaced` has the previous change of each key that the command changed.
-        #: `_new_names` has the keys that it added to `names`. `_loaded_before` is the previous value of `loaded`.
-        self.replaced: list[tuple[str, StagedChange | None]] = []
-        self._new_names: list[str] = []
+        #: The undo log has the previous change of each changed key: since `begin`, and since each open savepoint.
+        self._undo_log: list[dict[str, StagedChange | None]] = [{}]
+        self._changes_count = 0
         self._loaded_before = self.loaded
-        self._first_mark: Mark = 0, 0
-        self._values_bytes_max = VALUES_BYTES_MAX
+        self._first_mark: Mark = 0, 0, 0
 
     def name(self, key: bytes) -> str:
         """Returns the cache key for a Redis key, and checks that the client may access it. Every read and write calls
         this method, so keys that a script or a `SORT` pattern computes are checked too."""
         if self.call is not None and self.call.is_limited:
             self.call.check_key(key)
-        return name_of(key, self._name_bytes_max, self.database)
+        return name_of(key, self.limits.key_bytes, self.database)
 
     @property
     def key_prefixes(self) -> tuple[bytes, ...]:
@@ -186,91 +157,108 @@ class StagedChanges:
 
     def begin(self) -> None:
         """Starts the next command, transaction or script."""
-        self.versions, self.call, self.listed = {}, None, ()
-        self.script_steps = self.work_steps = self._elements = 0
+        self.versions, self.names, self.call = {}, {}, None
+        self.script_steps = self.work_steps = self._bytes = 0
         self._pause_steps = SLICE_STEPS
         self.misses_script = self.reads_replica = self.consumes = self._has_spliced = False
-        self.replaced, self._new_names, self._loaded_before = [], [], self.loaded
-        self._first_mark = 0, len(self.messages)
-        self._values_bytes_max = self.values_bytes + VALUES_BYTES_MAX
+        self._undo_log, self._loaded_before = [{}], self.loaded
+        self._first_mark = 0, len(self.messages), 0
 
-    def mark(self) -> Mark:
-        """Returns a savepoint for `undo`. Two savepoints are equal if nothing was changed between them."""
-        return len(self.replaced), len(self.messages)
+    def mark(self, depth: int = 2) -> Mark:
+        """Returns a savepoint for `undo`, and closes the savepoints of this depth or more. A command of a transaction
+        has depth 1, and a call of a script has depth 2. Two savepoints are equal if nothing changed between them."""
+        self._close(depth)
+        self._undo_log += [{} for _ in range(len(self._undo_log), depth + 1)]
+        return depth, len(self.messages), self._changes_count
+
+    def _close(self, depth: int) -> None:
+        log = self._undo_log
+        while len(log) > depth:
+            newer = log.pop()
+            if log[-1]:
+                log[-1].update({name: before for name, before in newer.items() if name not in log[-1]})
+            else:
+                log[-1] = newer
+
+    def changed_names(self) -> KeysView[str]:
+        """Returns the keys that the command has changed. Call this when it has ended."""
+        if len(self._undo_log) > 1:
+            self._close(1)
+        return self._undo_log[0].keys()
 
     def undo(self, mark: Mark | None = None) -> None:
         """Undoes the changes since `mark`, or since `begin`."""
-        changes, messages = mark or self._first_mark
-        while len(self.replaced) > changes:
-            name, before = self.replaced.pop()
-            self.changed_bytes -= len(self.changes.pop(name)[1] or b"")
-            if before is not None:
+        depth, messages, _ = mark or self._first_mark
+        self._close(depth + 1)
+        for name, before in self._undo_log.pop().items():
+            if before is None:
+                del self.changes[name]
+            else:
                 self.changes[name] = before
-                self.changed_bytes += len(before[1] or b"")
-        while len(self.messages) > messages:
-            self.changed_bytes -= sum(map(len, self.messages.pop()[1:]))
+        self._undo_log.append({})
+        del self.messages[messages:]
 
     def accept(self) -> None:
         """Adds the current command to the batch."""
+        changed = self.changed_names()
         self.commands += 1
         self.steps += max(self.script_steps, self.work_steps)
-        self.uses_reserve &= self.consumes or not self.replaced
-        if self._has_spliced and len(self.replaced) > 1:
+        self.uses_reserve &= self.consumes or not changed
+        if self._has_spliced and len(changed) > 1:
             # Collections are never evicted. Also pin the strings without a TTL that were written with them, because
             # job queue libraries keep counters there, such as the next job id.
-            for name in {name: None for name, _ in self.replaced}:
-                _, value, ttl_ms, tags, _ = self.changes[name]
-                if isinstance(value, bytes) and ttl_ms in (None, KEEP_EXPIRY):
-                    self.changes[name] = name, value, ttl_ms, tags, True
+            for name in changed if self.long_run is None else self.long_run.paced(changed):
+                change = self.changes[name]
+                if isinstance(change.value, bytes) and change.ttl_ms in (None, KEEP_EXPIRY):
+                    self.changes[name] = replace(change, is_pinned=True)
 
     def reject(self) -> None:
         """Discards the current command: undoes everything since `begin`."""
         self.undo()
-        self.versions, self.listed = {}, ()
-        self.names.difference_update(self._new_names)
-        self._new_names = []
-        self.changed_bytes -= _bytes_of(self.loaded) - _bytes_of(self._loaded_before)
+        self.steps += max(self.script_steps, self.work_steps)
         self.loaded = self._loaded_before
 
     def spend(self, steps: int) -> None:
-        """Records the cost of work that is about to start. May pause, or raise `NeedsLongRun` or `TooMuchWork`."""
+        """Records the cost of work that is about to start. May pause, or raise `NeedsLongRun`."""
         self.work_steps += steps
         if self.work_steps > self._pause_steps:
             if self.long_run is None:
                 raise NeedsLongRun
-            if self.work_steps > WORK_STEPS_MAX:
-                raise TooMuchWork
             self._pause_steps = self.work_steps + SLICE_STEPS
             self.long_run.pause()
 
     def spend_elements(self, count: int) -> None:
-        """Works like `spend`, for elements that are handled without a pause."""
-        self._elements += count
-        if self._elements > ELEMENTS_MAX:
-            raise TooMuchWork
+        """Works like `spend`, and raises `TooMuchWork` if one command has too many elements."""
+        if count > self.limits.items:
+            raise self._too_much("items", "elements")
         self.spend(ELEMENT_STEPS * count)
 
     def spend_bytes(self, count: int) -> None:
-        self.values_bytes += count
-        if self.values_bytes > self._values_bytes_max:
-            raise RedisError(f"ERR together the values exceed {VALUES_BYTES_MAX} bytes; use fewer keys or elements")
+        """Works like `spend`, and raises `TooMuchWork` if there are too many bytes in total."""
+        self._bytes += count
+        # Bytes may be read and then written, and base64 makes stored bytes a third longer.
+        if self._bytes > 3 * self.limits.command_bytes:
+            raise self._too_much("command_bytes", "bytes")
+        self.spend(count // BYTES_PER_STEP)
+
+    def _too_much(self, limit: str, things: str) -> TooMuchWork:
+        what = f"one command, transaction or script uses too many {things}"
+        return TooMuchWork(f"ERR {self.limits.exceeded(limit, what)}")
 
     # Reading
 
     def replica(self) -> LineStore:
-        """Returns this node's copy of the cache. The command runs again once this node has caught up."""
+        """Returns this node's copy of the cache. Raises `RowNotRead` if it may be outdated."""
         if self._is_partial:
             raise RowNotRead
         self.reads_replica = True
         store: LineStore = self.context.parts[Coherence].machine
         return store
 
-    def list_keys(self, prefixes: tuple[str, ...]) -> LineStore:
-        """Works like `replica`, and records that the command depends on which keys with these prefixes exist."""
-        index = self.context.nodes[GROUP].applier.applied_index
-        self.listed_indexes = self.listed_indexes[0] if self.listed else index, index
-        listed = tuple(dict.fromkeys(self.listed + prefixes))
-        self.listed = listed if len(listed) <= LISTED_PREFIXES_MAX else ("",)
+    def list_keys(self, database: int, pattern: bytes = b"*") -> LineStore:
+        """Works like `replica`, for a command that depends on which keys match the pattern."""
+        if self.on_listing is not None:
+            self.on_listing(Listing(database, self.key_prefixes, pattern))
         return self.replica()
 
     def version(self, name: str) -> int:
@@ -285,8 +273,9 @@ class StagedChanges:
         """Returns the stored value (JSON or a collection), or None if the key is missing."""
         name = self.name(key)
         change = self.changes.get(name)
-        if change is not None and (value := change[1]) != KEEP_VALUE:
+        if change is not None and (value := change.value) != KEEP_VALUE:
             self.versions.setdefault(name, CHANGED)
+            self.spend(ELEMENT_STEPS)
             return value.value if isinstance(value, Draft) else value
         row = self._row(name)
         return None if row is None else row.value
@@ -318,8 +307,8 @@ class StagedChanges:
         the row was read without its expiry."""
         name = self.name(key)
         change = self.changes.get(name)
-        if change is not None and change[2] != KEEP_EXPIRY:
-            return change[2]
+        if change is not None and change.ttl_ms != KEEP_EXPIRY:
+            return change.ttl_ms
         row = self._row(name)
         if isinstance(row, SupersededLine):
             raise RowNotRead
@@ -335,7 +324,8 @@ class StagedChanges:
         if isinstance(stored, Collection):
             return self._draft(name, stored), self.ttl_ms(key), False
         is_pinned = self.context.parts[Coherence].machine.is_pinned(name)
-        return stored, self.ttl_ms(key), is_pinned or (name in self.changes and self.changes[name][4])
+        is_pinned |= self.will_be_pinned is not None and self.will_be_pinned(name)
+        return stored, self.ttl_ms(key), is_pinned or (name in self.changes and self.changes[name].is_pinned)
 
     # Writing
 
@@ -358,14 +348,16 @@ class StagedChanges:
             return
         if isinstance(stored, Draft):
             self.spend(SPLICE_STEPS * stored.splices)
-            self.has_drafts = True
         self.spend_bytes(len(stored))
         before = self.changes.get(name)
         if before is not None:
             if ttl_ms == KEEP_EXPIRY:
-                ttl_ms = None if before[1] is None else before[2]
-            is_pinned |= _stays_pinned(before, ttl_ms)
-        self._change((name, stored, ttl_ms, tags, is_pinned))
+                ttl_ms = before.ttl_ms
+            is_pinned |= before.stays_pinned(ttl_ms)
+        elif ttl_ms == KEEP_EXPIRY and name not in self.versions:
+            # The next batch predicts the new expiry from this row, so the commit must check its version.
+            self._row(name)
+        self._change(name, StagedChange(stored, ttl_ms, tags, is_pinned))
 
     def edit(self, key: bytes, value: bytes) -> None:
         """Replaces the value of a key, and keeps its expiry and tags."""
@@ -383,10 +375,9 @@ class StagedChanges:
             return after
         draft = self._draft(name, before)
         changed, earlier = draft.after(splice, after), self.changes.get(name)
-        self.spend_bytes(changed.size - draft.size)
-        ttl_ms = KEEP_EXPIRY if earlier is None else None if earlier[1] is None else earlier[2]
-        self._change((name, changed, ttl_ms, self._tags(name), False))
-        self.has_drafts = True
+        self.spend((changed.size - draft.size) // BYTES_PER_STEP)
+        ttl_ms = KEEP_EXPIRY if earlier is None else earlier.ttl_ms
+        self._change(name, StagedChange(changed, ttl_ms, self._tags(name)))
         return after
 
     def expire(self, key: bytes, ttl_ms: int | None) -> None:
@@ -395,25 +386,24 @@ class StagedChanges:
             self.remove(key)
             return
         name = self.name(key)
-        before = self.changes.get(name, (name, KEEP_VALUE, None, (), False))
-        self._change((name, before[1], ttl_ms, before[3], _stays_pinned(before, ttl_ms)))
+        before = self.changes.get(name) or StagedChange(KEEP_VALUE)
+        self._change(name, StagedChange(before.value, ttl_ms, before.tags, before.stays_pinned(ttl_ms)))
 
     def remove(self, key: bytes, *, is_deletion: bool = True) -> None:
         """Removes a key. `is_deletion=False` suppresses the keyspace notification `del`, as `RENAME` requires."""
         name = self.name(key)
         before = self.changes.get(name)
-        if before is not None and before[1] is None:
-            reason = before[2]
+        if before is not None and before.value is None:
+            reason = before.removal
         else:
             reason = MOVED if not is_deletion else None if before is None else TRANSIENT
-        self._change((name, None, reason, (), False))
+        self._change(name, StagedChange(None, removal=reason))
 
     def publish(self, message: Message) -> None:
         self._check_upgraded()
         size = len(message[1]) + len(message[2])
         self.spend(SPLICE_STEPS)
         self.spend_bytes(size)
-        self.changed_bytes += size
         self.messages.append(message)
 
     # Scripts
@@ -433,11 +423,10 @@ class StagedChanges:
         digest = digest_of(text)
         if self._script(digest) is None:
             self.loaded = {**self.loaded, digest: text}
-            self.changed_bytes += len(text)
+            self.spend_bytes(len(text))
         return digest
 
     def flush_scripts(self) -> None:
-        self.changed_bytes -= _bytes_of(self.loaded)
         self.loaded = {"": FLUSH}
 
     def _check_upgraded(self) -> None:
@@ -446,50 +435,43 @@ class StagedChanges:
 
     def _json_of(self, value: bytes) -> bytes:
         if len(value) > self.value_bytes_max:
-            raise RedisError(f"ERR the value has {len(value)} bytes; at most {self.value_bytes_max} are allowed")
+            raise RedisError("ERR " + self.limits.exceeded("value_bytes", f"the value has {len(value)} bytes"))
         return to_json(value, self.value_bytes_max)
 
     def _draft(self, name: str, value: Collection) -> Draft:
         """Returns the draft for `value`, which is the key's current collection or empty."""
         change = self.changes.get(name)
-        if change is not None and isinstance(change[1], Draft):
-            return change[1]
+        if change is not None and isinstance(change.value, Draft):
+            return change.value
         return Draft(value, name if value.root.count else None)
 
     def _tags(self, name: str) -> tuple[str, ...]:
         before = self.changes.get(name)
-        if before is not None and before[1] != KEEP_VALUE:
-            return before[3]
+        if before is not None and before.value != KEEP_VALUE:
+            return before.tags
         row = self._row(name)
         return () if row is None else row.tags
 
-    def _change(self, change: StagedChange) -> None:
-        name = change[0]
-        before = self.changes.get(name)
-        if change[1] is not None:
-            self.changed_bytes += len(change[1])
-        if before is not None and before[1] is not None:
-            self.changed_bytes -= len(before[1])
-        self.replaced.append((name, before))
-        self.changes[name] = change
+    def _change(self, name: str, change: StagedChange) -> None:
         self._use(name)
+        self._undo_log[-1].setdefault(name, self.changes.get(name))
+        self._changes_count += 1
+        self.changes[name] = change
 
     def _row(self, name: str) -> Row | None:
+        self._use(name)
         row = self._find(name)
         self.versions[name] = 0 if row is None else row.version
-        self._use(name)
         return row
 
     def _use(self, name: str) -> None:
-        if name not in self.names:
-            self.names.add(name)
-            self._new_names.append(name)
-
-
-def _stays_pinned(before: StagedChange, ttl_ms: int | None) -> bool:
-    """Returns True if the key was pinned and stays pinned. Removing a key's expiry unpins the key."""
-    return before[4] and (ttl_ms is not None or before[2] in (None, KEEP_EXPIRY))
-
-
-def _bytes_of(scripts: Mapping[str, bytes | None]) -> int:
-    return sum(len(text or b"") for text in scripts.values())
+        if name in self.names:
+            self.spend(ELEMENT_STEPS)
+            return
+        if len(self.names) >= self.limits.items:
+            raise self._too_much("items", "keys")
+        self.names[name] = None
+        self._bytes += len(name)
+        self.spend(KEY_STEPS + len(name) // 2)
+        if self.on_use is not None:
+            self.on_use(name)

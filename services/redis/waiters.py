@@ -67,9 +67,17 @@ class Waiter:
         self.woken: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         #: The reason why the client must stop waiting.
         self.error: Exception | None = None
+        self._on_end: Callable[[], None] = lambda: None
+
+    def when_ended(self, callback: Callable[[], None]) -> None:
+        """Replaces the function that `end` calls. Calls it at once if the wait has ended."""
+        self._on_end = callback
+        if self.error is not None:
+            callback()
 
     def end(self, error: Exception) -> None:
         self.error = error
+        self._on_end()
         settle(self.woken, None)
 
 

@@ -14,7 +14,6 @@ from mufakat_server.raft.node import RaftNode
 from mufakat_server.services.cache.replicated.line import Transition
 from mufakat_server.services.cache.replicated.removals import TRANSIENT_TOPIC
 from mufakat_server.services.cache.replicated.store import TRANSITION_TOPIC
-from mufakat_server.services.redis.staging import StagedChanges
 
 
 @dataclass(eq=False, slots=True)
@@ -23,6 +22,8 @@ class Watch:
     versions: dict[str, int] = field(default_factory=dict)
     #: True if a key that was missing at `WATCH` has been written since.
     is_dirty: bool = False
+    #: The total length of the keys.
+    size: int = 0
 
 
 class Watches:
@@ -34,6 +35,7 @@ class Watches:
 
     def add(self, watch: Watch, key: str, version: int) -> None:
         watch.versions[key] = version
+        watch.size += len(key)
         if version:
             return
         self._by_missing_key.setdefault(key, set()).add(watch)
@@ -52,14 +54,6 @@ class Watches:
                     del self._by_missing_key[key]
         while self._unsubscribe and not self._by_missing_key:
             self._unsubscribe.pop()()
-
-    def is_unchanged(self, watch: Watch, staged: StagedChanges) -> bool:
-        """Returns whether all watched keys are unchanged. The check is repeated when `staged` is committed."""
-        if watch.is_dirty or any(staged.version(key) != version for key, version in watch.versions.items()):
-            return False
-        if not all(watch.versions.values()):
-            staged.absent_since = self._node.applier.applied_index
-        return True
 
     def _on_transitions(self, transitions: Iterable[Transition]) -> None:
         for transition in transitions:

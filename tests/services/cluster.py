@@ -20,7 +20,7 @@ from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.operations.catalogue import OPERATIONS, SERVICES
 from mufakat_server.services.replicated.envelope import encode_command
 from mufakat_server.services.web_app import application
-from tests.helpers import NodeServer
+from tests.helpers import NodeServer, eventually
 from tests.services.over_stream import Over, fake_status, over_http
 
 
@@ -36,9 +36,22 @@ class SharedLog:
         self.broken: RaftError | None = None
         #: If not None, results are delayed until this event is set.
         self.way: asyncio.Event | None = None
+        #: The commands that the leader has appended in its current turn.
+        self.unapplied: list[bytes] = []
+        #: Hook that runs once, after such commands are applied and before any reply leaves.
+        self.after_apply: Callable[[], Any] | None = None
+
+    def flush(self) -> None:
+        commands, self.unapplied = self.unapplied, []
+        for command in commands:
+            self.append(command)
+        if commands and (hook := self.after_apply):
+            self.after_apply = None
+            hook()
 
     def append(self, command: bytes) -> dict[str, Any]:
         """Applies the command on all nodes and returns the results by node id."""
+        self.flush()
         self.index += 1
         return {node.id: node.carry_out(ApplyContext(self.index, self.time_ms), command) for node in self.nodes}
 
@@ -47,12 +60,46 @@ class SharedLog:
 
     def advance(self, after_ms: int) -> None:
         """Applies an entry that only advances the cluster time."""
+        self.flush()
         self.index += 1
         self.time_ms += after_ms
         for node in self.nodes:
             context = ApplyContext(self.index, self.time_ms)
             node.machine.advance(context)
             node.announce(context)
+
+
+class Core:
+    """A fake Raft core, which is also its own log and leases. The first node leads for ever."""
+
+    opening_index = term_start_index = 0
+    transfer, snapshot, config = SimpleNamespace(to=""), SimpleNamespace(index=0), SimpleNamespace(lease_ms=1)
+    timeouts = SimpleNamespace(factor=1, awake_ms=lambda since_ms, now_ms: 0)
+
+    def __init__(self, shared: SharedLog, leader: str) -> None:
+        self._shared = shared
+        self.state = SimpleNamespace(leader=leader, term=1)
+        self.log = self.leases = self
+
+    now_ms = last_time_ms = property(lambda self: self._shared.time_ms)
+    last_index = property(lambda self: self._shared.index + len(self._shared.unapplied))
+
+    @property
+    def released_index(self) -> int:
+        return self._shared.index if self._shared.way is None or self._shared.way.is_set() else 0
+
+    def term_at(self, index: int) -> int:
+        return 1
+
+    def cluster_time_ms(self, now_ms: int) -> int:
+        return self._shared.time_ms
+
+    def propose(self, commands: list[bytes], now_ms: int, asker: str = "") -> int:
+        for node in self._shared.nodes:
+            if node.id == asker:
+                node.let_intruder_in()
+        self._shared.unapplied += commands
+        return self.last_index
 
 
 class Replica:
@@ -66,12 +113,17 @@ class Replica:
         #: Number of calls to `read_index`.
         self.read_rounds = 0
         self.withheld: Any = None
-        self.config = SimpleNamespace(request_timeout_ms=60_000)
-        self.deadlines = SimpleNamespace(extension=lambda deadline_ms, wait_ms=0: None, admission=lambda _: None)
-        #: The first node is the leader.
-        self.core = SimpleNamespace(state=SimpleNamespace(leader=(log.nodes or [self])[0].id))
-        self.queries = SimpleNamespace(ask_leader=self._ask_leader)
-        self.pulse, self.wake = Pulse(), lambda: None
+        self.config = SimpleNamespace(request_timeout_ms=60_000, leader_wait_ms=60_000)
+        self.deadlines = SimpleNamespace(
+            extension=lambda deadline_ms, wait_ms=0: None, admission=lambda _: None, is_stuck=lambda *_: False
+        )
+        self.core, self.leads = Core(log, (log.nodes or [self])[0].id), not log.nodes
+        self.queries = SimpleNamespace(ask_leader=self._ask_leader, beacons={}, is_connected=lambda peer: True)
+        self.proposals = SimpleNamespace(gate=None, held=[], review_held=lambda now_ms, hold_ms_max: None)
+        self.pulse, self.has_majority, self.is_disk_full = Pulse(), lambda: True, False
+        self.turn_hooks: dict[Callable[[int], None], None] = {}
+        self._turn: asyncio.Handle | None = None
+        self._is_woken = False
         #: If set, the node is closed and rejects proposals with this error.
         self.closed: RaftError | None = None
         self.shutdown_hooks: list[Callable[[], Awaitable[None]]] = []
@@ -86,6 +138,26 @@ class Replica:
         self.before_append: Callable[[], Any] | None = None
         log.nodes.append(self)
 
+    def wake(self, after_s: float = 0) -> None:
+        if self.turn_hooks and not self._is_woken:
+            if self._turn is not None:
+                self._turn.cancel()
+            loop, self._is_woken = asyncio.get_running_loop(), not after_s
+            self._turn = loop.call_later(after_s, self._run_turn) if after_s else loop.call_soon(self._run_turn)
+
+    def _run_turn(self) -> None:
+        self._is_woken = False
+        for hook in tuple(self.turn_hooks):
+            hook(self.log.time_ms)
+        self.log.flush()
+        # Like a heartbeat.
+        self.wake(0.01)
+
+    def send(self, beacon: Any) -> bool:
+        receiver = next(node for node in self.log.nodes if node.id == beacon.to)
+        asyncio.get_running_loop().call_soon(receiver.queries.beacons[beacon.question], self.id, beacon.body)
+        return True
+
     async def _ask_leader(self, question: bytes) -> bytes:
         return self.log.nodes[0].queries.answer(question)
 
@@ -97,11 +169,10 @@ class Replica:
     def announce(self, context: ApplyContext) -> None:
         for topic, body in context.events:
             self.tell(topic, body)
+        self.wake()
 
     def propose(self, command: bytes, *, is_cleanup: bool = False, **_: Any) -> Awaitable[dict[str, Any]]:
-        intruder, self.before_append = self.before_append, None
-        if intruder is not None:
-            intruder()
+        self.let_intruder_in()
         if self.closed is not None and not is_cleanup:
             raise self.closed
         if self.troubles:
@@ -109,7 +180,20 @@ class Replica:
             raise trouble if isinstance(trouble, RaftError) else trouble(command)
         if self.log.broken is not None:
             raise self.log.broken
+        if self.log.nodes[0].proposals.gate is not None:
+            return self._after_gate(command)
         return self._answered(self.log.append(command)[self.id])
+
+    def let_intruder_in(self) -> None:
+        intruder, self.before_append = self.before_append, None
+        if intruder is not None:
+            intruder()
+
+    async def _after_gate(self, command: bytes) -> dict[str, Any]:
+        proposals = self.log.nodes[0].proposals
+        if proposals.gate is not None and proposals.gate(command):
+            await eventually(lambda: proposals.gate is None)
+        return await self._answered(self.log.append(command)[self.id])
 
     async def _answered(self, answer: dict[str, Any]) -> dict[str, Any]:
         if self.log.way is not None:
@@ -162,7 +246,7 @@ class Replica:
 
     @property
     def applier(self) -> Any:
-        return SimpleNamespace(applied_index=self.log.index)
+        return SimpleNamespace(applied_index=self.log.index, applied_time_ms=self.log.time_ms)
 
     @property
     def released(self) -> Any:
@@ -242,5 +326,7 @@ async def serving_cluster(service: str, nodes: tuple[str, ...], over: Over = ove
     try:
         yield cluster
     finally:
+        for node in cluster.log.nodes:
+            node.turn_hooks.clear()
         for client in cluster.clients.values():
             await client.close()

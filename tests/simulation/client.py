@@ -191,7 +191,7 @@ class Client:
         node, asked_us = self.any_node(), self.now_us
         encoded, too_much = json.dumps(body).encode(), False
         if self.has("sends_much"):
-            too_much = self.random.random() < 0.5
+            too_much = self.random.random() < 0.5 and not path.startswith("/cache/")
             encoded = encoded.ljust(self.world.settings_of(node).body_bytes_max + too_much)
         head, data = message("POST", path, encoded, headers)
         by_stream = not too_much and self.has("streams")

@@ -1,31 +1,40 @@
 """Worst-case log entries of the cache."""
 
 from functools import partial
+from typing import Any
 
 from bench.costs.entries.case import Case, Group, Ready
 from mufakat_server.services.cache.replicated.commands import (
     KEYS_MAX,
     Barrier,
+    BeginLarge,
     Change,
     Commit,
+    DecideLarge,
     Delete,
     Fill,
     FillMany,
     Incr,
     Invalidate,
+    Joined,
+    Piece,
     Put,
     PutItem,
     PutMany,
     ReturnLeases,
     SetClocks,
     SetSubscriptions,
+    SettleLarge,
+    StagePart,
 )
 from mufakat_server.services.cache.replicated.machine import CacheMachine
 from mufakat_server.services.cache.replicated.scripts import SCRIPTS_BYTES_MAX
 from mufakat_server.services.cache.replicated.store import COUNTED_MAX
 from mufakat_server.services.cache.replicated.tags import TAGS_PER_LINE_MAX
+from mufakat_server.services.cache.replicated.uploads import in_pieces
 from mufakat_server.services.redis.registry import ROWS_PER_ENTRY_MAX
-from mufakat_server.services.redis.sender import ENTRY_STEPS_MAX, KEY_STEPS, SPLICE_STEPS, WRITE_STEPS
+from mufakat_server.services.redis.staging import KEY_STEPS, SLICE_STEPS, SPLICE_STEPS
+from mufakat_server.services.redis.writes.effects import CHANGE_WEIGHT, PART_WEIGHT
 from mufakat_server.services.replicated.cancellations import CANCELLED_PER_ENTRY_MAX
 
 MINUTE_MS = 60_000
@@ -131,17 +140,36 @@ def load_scripts() -> Ready:
 
 
 def scatter() -> Ready:
-    group, count, change = Group(CacheMachine), ENTRY_STEPS_MAX // SPLICE_STEPS, ("k", b"", None, (), False)
+    group, count, change = Group(CacheMachine), 2 * SLICE_STEPS // SPLICE_STEPS, ("k", b"", None, (), False)
     elements = [b"x"] * 50 * count
     group.apply(Commit((), (change,), "n1", edits=(("k", "list", None, [(0, 0, elements, elements)]),)))
     splices = [(50 * number, 50 * number + 1, [b""], [b""]) for number in range(count)]
     return Ready(group, (Commit((), (change,), "n1", edits=(("k", "list", "k", splices),)),))
 
 
+def written(count: int) -> tuple[Change, ...]:
+    return tuple((f"key-{number}", b"1", MINUTE_MS, (), True) for number in range(count))
+
+
 def write_most() -> Ready:
-    keys = [f"key-{number}" for number in range(ENTRY_STEPS_MAX // (KEY_STEPS + WRITE_STEPS))]
-    written = tuple((key, b"1", MINUTE_MS, (), True) for key in keys)
-    return Ready(Group(CacheMachine), (Commit(tuple((key, 0) for key in keys), written, "n1"),))
+    most = written(2 * SLICE_STEPS // KEY_STEPS)
+    return Ready(Group(CacheMachine), (Commit(tuple((key, 0) for key, *_ in most), most, "n1"),))
+
+
+def large_commit(step: int) -> Ready:
+    part = StagePart(changes=written(PART_WEIGHT // CHANGE_WEIGHT))
+    return _last_of([BeginLarge("n1"), part, DecideLarge(1), SettleLarge()][: step + 1])
+
+
+def upload() -> Ready:
+    return _last_of([*in_pieces("name", Put("k", b"1" * (32 << 20), "n1"))])
+
+
+def _last_of(commands: list[Any]) -> Ready:
+    group = Group(CacheMachine)
+    for command in commands[:-1]:
+        group.apply(command)
+    return Ready(group, (commands[-1],))
 
 
 def subscribe() -> Ready:
@@ -173,7 +201,12 @@ CASES = (
     Case("invalidate a tag and count its lines", (Invalidate,), invalidate),
     Case("give 500 leases back", (ReturnLeases,), give_back),
     Case("load large scripts in the place of 16,000 small ones", (Commit,), load_scripts),
-    Case("change a large collection in as many places as allowed", (Commit,), scatter, allowance=2),
-    Case("commit as many keys as a script on collections may write", (Commit,), write_most, allowance=2),
+    Case("change a large collection in as many places as allowed", (Commit,), scatter),
+    Case("commit as many keys as a batch may write", (Commit,), write_most, allowance=2),
+    Case("begin a large commit where lines are swept", (BeginLarge,), partial(sweep, BeginLarge("n1")), is_slow=True),
+    Case("stage a part of a large commit", (StagePart,), partial(large_commit, 1)),
+    Case("decide a large commit", (DecideLarge,), partial(large_commit, 2)),
+    Case("settle a large commit", (SettleLarge,), partial(large_commit, 3)),
+    Case("join the pieces of a value of 32 MiB", (Piece, Joined), upload, is_counted=False),
     Case("subscribe to 500 channels", (SetSubscriptions,), subscribe),
 )

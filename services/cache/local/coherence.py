@@ -46,7 +46,8 @@ class Coherence:
         self._held = make_local_lines(Settings()) if held is None else held
         #: Removed key -> local time at which this node applied the removal, oldest first. Other nodes may serve the
         #: key for a while after that. The entry's timestamp would be too early: the entry may commit much later.
-        self._removed: OrderedDict[str, int] = OrderedDict()
+        #: A key is stored as its hash, because it may be long.
+        self._removed: OrderedDict[int, int] = OrderedDict()
         #: Every missing key that is not in `_removed` counts as removed at this time.
         self._all_removed_ms = node.now_ms()
         count = metrics.cache_transitions_total
@@ -82,7 +83,7 @@ class Coherence:
         if line.expires_at is not None and not machine.is_live(line, self._node.cluster_time_ms()):
             # The line has expired by this node's clock estimate. Read through the log, so that the leader decides.
             return None
-        if not self._node.may_serve_locally():
+        if key in machine.unsettled or not self._node.may_serve_locally():
             return None
         self._held.touch(key)
         return granted
@@ -112,7 +113,7 @@ class Coherence:
             if self._removed[oldest] > known_since_ms:
                 break
             del self._removed[oldest]
-        return self._all_removed_ms <= known_since_ms and self._removed.get(key, known_since_ms) <= known_since_ms
+        return max(self._all_removed_ms, self._removed.get(hash(key), known_since_ms)) <= known_since_ms
 
     def on_transitions(self, transitions: Sequence[Transition]) -> None:
         """Updates the metrics, local lines and recent removals after this node has applied an entry."""
@@ -130,8 +131,8 @@ class Coherence:
                 self._remember_removed(key)
 
     def _remember_removed(self, key: str) -> None:
-        self._removed[key] = self._node.now_ms()
-        self._removed.move_to_end(key)
+        self._removed[hash(key)] = self._node.now_ms()
+        self._removed.move_to_end(hash(key))
         if len(self._removed) > REMOVED_MAX:
             _, removed_ms = self._removed.popitem(last=False)
             self._all_removed_ms = max(self._all_removed_ms, removed_ms)

@@ -19,9 +19,9 @@ from mufakat_server.common.metric_families import Histogram
 from mufakat_server.common.wire import WireError, pack, unpack
 from mufakat_server.raft.node import RaftNode
 from mufakat_server.raft.withheld import IsDone
+from mufakat_server.services.cache.replicated.committing import BARRIER_TOPIC
 from mufakat_server.services.cache.replicated.directory import M
 from mufakat_server.services.cache.replicated.line import Invalidated, Transition
-from mufakat_server.services.cache.replicated.machine import BARRIER_TOPIC
 from mufakat_server.services.cache.replicated.store import INVALIDATED_TOPIC, TRANSITION_TOPIC
 
 #: The kinds of change to a line (`Transition.cause`) that make the holders' copies invalid.

@@ -49,8 +49,8 @@ MOVED = -2
 Edit = tuple[str, str, str | None, list[Splice]]
 #: `(kind of subscription, channel, payload)` of a published message.
 Message = tuple[int, bytes, bytes]
-#: `(log index, prefixes)`: a transaction has listed the keys with these prefixes as of this index.
-Listed = tuple[int, tuple[str, ...]]
+#: The `base` of an edit that continues the last edit of the previous `StagePart`. No key has this character.
+CONTINUED = "\1"
 
 
 class Put(Struct, frozen=True):
@@ -91,22 +91,22 @@ class Commit(Struct, frozen=True):
     messages: Pub/Sub messages, published if the commit succeeds.
     subscriptions: if set, the commit fails unless the table of Pub/Sub subscriptions has this version.
     uses_reserve: lets pinned lines exceed their quota by a fixed reserve.
-    claims: keys that other nodes should not write until the sender's next commit, so that the sender does not starve.
-    listed: `(log index, prefixes)`. The commit fails if a key with such a prefix was created or removed after that
-        index. The commit also acts as a `Barrier`.
+    claims: has no effect. Nodes of release `b5d9ecf4` send it.
+    missing: `(key, log index)`. The commit fails if the key may have existed after that index.
     wall_ms: the Unix time from which each `ttl_ms` was counted, or 0. The line stores the sum as its expiry date.
     copied_expiries: `(key, source)`. The change of `key` takes the expiry that `source` had before the commit.
+    replies: the replies for the clients of `node`, which has applied the log up to `seen_index` (`KeptReplies`).
     """
 
     OP: ClassVar[str] = "commit"
     SINCE: ClassVar[int] = 6
     ADDED: ClassVar[dict[str, Any]] = {
         "sender": "", "number": 0, "scripts": (), "absent_since": 0, "edits": (), "messages": (),
-        "subscriptions": None, "uses_reserve": False, "claims": (), "listed": None, "wall_ms": 0,
-        "copied_expiries": (),
+        "subscriptions": None, "uses_reserve": False, "claims": (), "missing": (), "wall_ms": 0,
+        "copied_expiries": (), "replies": b"", "seen_index": 0,
     }  # fmt: skip
     FIELDS_SINCE: ClassVar[dict[str, int]] = dict.fromkeys(ADDED, 8) | {
-        "listed": 9, "wall_ms": 9, "copied_expiries": 9,
+        "missing": 9, "wall_ms": 9, "copied_expiries": 9, "replies": 9, "seen_index": 9,
     }  # fmt: skip
     versions: tuple[tuple[str, int], ...]
     changes: tuple[Change, ...]
@@ -120,9 +120,74 @@ class Commit(Struct, frozen=True):
     subscriptions: int | None = None
     uses_reserve: bool = False
     claims: tuple[str, ...] = ()
-    listed: Listed | None = None
+    missing: tuple[tuple[str, int], ...] = ()
     wall_ms: int = 0
     copied_expiries: tuple[tuple[str, str], ...] = ()
+    replies: bytes = b""
+    seen_index: int = 0
+
+
+class BeginLarge(Struct, frozen=True):
+    """Opens a large commit (`services.cache.replicated.large_commits`) for a client of `node`."""
+
+    OP: ClassVar[str] = "begin_large"
+    SINCE: ClassVar[int] = 9
+    node: str
+
+
+class StagePart(Struct, frozen=True):
+    """Adds a part to the open large commit. The fields are those of `Commit`. If the key of the last edit is not in
+    `changes`, the next part continues that edit."""
+
+    OP: ClassVar[str] = "stage_part"
+    SINCE: ClassVar[int] = 9
+    versions: tuple[tuple[str, int], ...] = ()
+    changes: tuple[Change, ...] = ()
+    edits: tuple[Edit, ...] = ()
+    messages: tuple[Message, ...] = ()
+    wall_ms: int = 0
+    copied_expiries: tuple[tuple[str, str], ...] = ()
+    scripts: tuple[bytes | None, ...] = ()
+    replies: bytes = b""
+
+
+class DecideLarge(Struct, frozen=True):
+    """Makes the open large commit take effect if it has this number of parts and fits. Otherwise discards it."""
+
+    OP: ClassVar[str] = "decide_large"
+    SINCE: ClassVar[int] = 9
+    parts: int
+    uses_reserve: bool = False
+    seen_index: int = 0
+
+
+class SettleLarge(Struct, frozen=True):
+    """Moves some changes of a decided large commit into the store. Discards a large commit that is not decided."""
+
+    OP: ClassVar[str] = "settle_large"
+    SINCE: ClassVar[int] = 9
+
+
+class Piece(Struct, frozen=True):
+    """Stores bytes of an encoded command of `size` bytes (`services.cache.replicated.uploads`). Pieces are numbered
+    from 0. Applying a piece twice is harmless."""
+
+    OP: ClassVar[str] = "piece"
+    SINCE: ClassVar[int] = 9
+    name: str
+    number: int
+    size: int
+    data: bytes
+
+
+class Joined(Struct, frozen=True):
+    """Applies the command whose pieces have this name, and returns its result. That command writes `keys`.
+    They are left out if they are too long."""
+
+    OP: ClassVar[str] = "joined"
+    SINCE: ClassVar[int] = 9
+    name: str
+    keys: tuple[str, ...]
 
 
 class SetSubscriptions(Struct, frozen=True):

@@ -2,31 +2,18 @@
 
 A *sender* is an object in a node that proposes the writes of Redis clients. It numbers its commits, and sends the
 next commit only after it knows the outcome of the previous one. So it is enough to store each sender's last number
-and result. Section 6.3 of Ongaro's dissertation calls this a session.
+and result. Section 6.3 of Ongaro's dissertation calls this a session. Only log version 8 has senders.
 """
 
 from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Any
 
-from msgspec import Struct
-
 #: Maximum number of senders. Each node process creates about ten. The least recently active sender is evicted.
 SENDERS_MAX = 1000
 
 #: The result for a late duplicate of an older commit. Nobody reads it, because the sender has already moved on.
 _LATE = {"ok": False, "reason": "overloaded", "detail": "This commit was replaced by a later one."}
-
-#: The topic of the events that report the outcome of each sender's commits.
-COMMITTED_TOPIC = "cache.committed"
-
-
-class Committed(Struct, frozen=True, gc=False):
-    """The outcome of a commit. If it failed because a key had changed in the meantime, `lost_key` is that key."""
-
-    sender: str
-    lost_key: str
-    claims: tuple[str, ...] = ()
 
 
 class LastCommits:

@@ -6,7 +6,8 @@ A snapshot has these rows:
     ["clocks", outages_ms, offsets]                             see `SetClocks`
     ["dead", tag, index]                                        an invalidated tag whose lines are not all freed yet
     ["commit", ...], ["removals", ...], ["script", ...]         see `LastCommits`, `Removals`, `Scripts`
-    ["subscriptions", ...], ["key_change", index, key]          see `Subscriptions`, `KeyChanges`
+    ["subscriptions", ...], ["piece", ...]                      see `Subscriptions`, `Uploads`
+    ["replies", ...], ["large", ...]                            see `KeptReplies`, `OpenCommit`
     ["lease", ...], ["invalidated", ...], ["forgotten", ...]    see `FillLeases.rows`
     ["directory", node, state, node, state, ...]                the nodes that cache a line, with their MESI states;
                                                                 lines refer to these rows by number, from 0

@@ -29,18 +29,16 @@ class PinnedLines:
     def remove(self, key: str) -> None:
         self.bytes -= _bytes_of(self.by_key.pop(key))
 
-    def exceeded_limit(
-        self, limits: Mapping[str, int], keys: Iterable[str], pinned: Iterable[Line], uses_reserve: bool
-    ) -> str | None:
-        """Returns the name of the limit that a commit would exceed with its pinned lines, or None.
-
-        `keys` are all keys that the commit changes, and `pinned` are the pinned lines that it writes. A commit that
-        does not increase the usage is always allowed, even if a limit was lowered below the current usage.
-        """
+    def growth(self, keys: Iterable[str], pinned: list[Line]) -> tuple[int, int]:
+        """Returns the lines and bytes that a commit adds. It changes `keys`, and writes these pinned lines."""
         replaced = [self.by_key[key] for key in keys if key in self.by_key]
-        written = list(pinned)
-        more_bytes = sum(map(_bytes_of, written)) - sum(map(_bytes_of, replaced))
-        more_lines = len(written) - len(replaced)
+        return len(pinned) - len(replaced), sum(map(_bytes_of, pinned)) - sum(map(_bytes_of, replaced))
+
+    def exceeded_limit(
+        self, limits: Mapping[str, int], more_lines: int, more_bytes: int, uses_reserve: bool
+    ) -> str | None:
+        """Returns the name of the limit that this growth would exceed, or None. A commit that does not increase the
+        usage is always allowed, even if a limit was lowered below the current usage."""
         if more_lines > 0 and len(self.by_key) + more_lines > _quota(limits["lines_max"], uses_reserve):
             return "lines_max"
         if more_bytes > 0 and self.bytes + more_bytes > _quota(limits["bytes_max"], uses_reserve):

@@ -7,6 +7,7 @@ from typing import Any
 from mufakat_server.common.merge_sort import sorted_in_runs
 from mufakat_server.services.cache.replicated.commands import Offsets
 from mufakat_server.services.cache.replicated.line import Line, decode_lines, encode_lines
+from mufakat_server.services.cache.replicated.open_commit import OpenCommit, Progress
 from mufakat_server.services.cache.replicated.store import LineStore
 
 _LEASE_TABLES = frozenset({"lease", "invalidated", "forgotten"})
@@ -24,7 +25,8 @@ class SnapshotStore(LineStore):
             head.append(["clocks", self.outages_ms, [[node, *each] for node, each in self.offsets.items()]])
         head += [["dead", tag, index] for tag, index in self._tags.dead()]
         kept = chain(self._last_commits.rows(), self._removals.rows(), self.scripts.rows(), self._fill_leases.rows())
-        kept = chain(kept, self.subscriptions.rows(), self._key_changes.rows())
+        kept = chain(kept, self.subscriptions.rows(), self._uploads.rows(), self.replies.rows())
+        kept = chain(kept, () if self.large is None else self.large.rows())
         return chain(head, kept, encode_lines(directories, lines, pinned))
 
     def restore(self, records: Iterable[list[Any]]) -> None:
@@ -61,8 +63,15 @@ class SnapshotStore(LineStore):
                 self._last_commits.restore_row(record)
             elif record[0] == "removals":
                 self._removals.restore_row(record)
-            elif record[0] == "key_change":
-                self._key_changes.add(*record[1:])
+            elif record[0] == "piece":
+                self._uploads.restore_row(record)
+            elif record[0] == "replies":
+                self.replies.restore_row(record)
+            elif record[0] == "large":
+                if self.large is None:
+                    self._set_large(OpenCommit(Progress(*record[2:])))
+                else:
+                    self.large.restore_row(*record[1:])
             elif record[0] == "clocks":
                 self.outages_ms, self.offsets = record[1], {node: Offsets(*each) for node, *each in record[2]}
             elif record[0] == "script":

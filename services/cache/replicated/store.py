@@ -16,7 +16,7 @@ for a large value, later entries continue the eviction. Meanwhile, new writes ar
 1/16 above its line limit or its byte limit.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import islice
 from math import inf
 from operator import attrgetter
@@ -33,16 +33,18 @@ from mufakat_server.services.cache.replicated.commands import Offsets
 from mufakat_server.services.cache.replicated.deadlines import Deadlines, sweep_time_ms
 from mufakat_server.services.cache.replicated.directory import Directories, Directory, State
 from mufakat_server.services.cache.replicated.fill_leases import FillLease, FillLeases
-from mufakat_server.services.cache.replicated.key_changes import ANY_KEY, KEY_CHANGES_SINCE, KeyChanges
+from mufakat_server.services.cache.replicated.kept_replies import KeptReplies
 from mufakat_server.services.cache.replicated.last_commits import LastCommits
 from mufakat_server.services.cache.replicated.limits import LIMITS, TAG_OVERHEAD_BYTES
 from mufakat_server.services.cache.replicated.line import Invalidated, Line, Statistics, Transition
+from mufakat_server.services.cache.replicated.open_commit import OpenCommit
 from mufakat_server.services.cache.replicated.pinned import PinnedLines
 from mufakat_server.services.cache.replicated.recency import RecentLines
 from mufakat_server.services.cache.replicated.removals import REMOVALS_SINCE, Removals
 from mufakat_server.services.cache.replicated.scripts import Scripts
 from mufakat_server.services.cache.replicated.subscriptions import Subscriptions
 from mufakat_server.services.cache.replicated.tags import Tags
+from mufakat_server.services.cache.replicated.uploads import Uploads
 from mufakat_server.services.replicated.limits import Limits
 from mufakat_server.services.replicated.versions import BOUNDED_SINCE
 
@@ -115,7 +117,9 @@ class LineStore:
         self._fill_leases = FillLeases()
         self._last_commits = LastCommits()
         self._removals = Removals()
-        self._key_changes = KeyChanges()
+        self._uploads = Uploads()
+        self.replies = KeptReplies()
+        self._set_large(None)
         self.scripts = Scripts()
         self.subscriptions = Subscriptions()
         self._bytes = 0
@@ -124,9 +128,18 @@ class LineStore:
         self._evicted = 0
         self._expired = 0
 
+    def _set_large(self, large: OpenCommit | None) -> None:
+        self.large = large
+        #: True while the large commit is undecided. Lines are then neither evicted nor swept for their expiry.
+        self._is_frozen = large is not None and not large.progress.is_decided
+        #: The keys whose line is outdated, because the decided large commit has changed them. Readers must wait.
+        self.unsettled: Mapping[str, object] = {} if large is None or self._is_frozen else large.changes
+
     # Sweeping
 
     def next_due_ms(self) -> int | None:
+        if self._is_frozen:
+            return self._fill_leases.deadlines.next_due_ms()
         if self._tags.to_sweep or self._is_over():
             return self._time_ms
         lines, leases = self._deadlines.next_due_ms(), self._fill_leases.deadlines.next_due_ms()
@@ -134,6 +147,8 @@ class LineStore:
             lines -= self.outages_ms
         if self.outages_ms and (lock := self._late_locks.first()) is not None:
             lines = lock[0] if lines is None else min(lines, lock[0])
+        if self._uploads.by_name:
+            return min(each for each in (lines, leases, self._uploads.next_due_ms()) if each is not None)
         if lines is None or leases is None:
             return leases if lines is None else lines
         return min(lines, leases)
@@ -156,13 +171,13 @@ class LineStore:
             self._sweep_dead(context, items_max)
         if leases_due and leases_due[0] <= context.time_ms:
             self._sweep_leases(context, items_max)
-        self._evictable, self._net_added, self._is_spent = EVICTED_PER_ENTRY_MAX, 0, False
+        self._evictable, self._net_added, self._is_spent = 0 if self._is_frozen else EVICTED_PER_ENTRY_MAX, 0, False
         if self._is_over():
             self._evict(context)
 
     def _sweep_expired(self, context: ApplyContext, items_max: int) -> None:
         for _ in range(items_max):
-            key = self._next_due_key() if self._may_sweep() else None
+            key = self._next_due_key() if self._may_sweep() and not self._is_frozen else None
             if key is None:
                 return
             line = self._lines.get(key) or self._pinned.by_key[key]
@@ -236,8 +251,6 @@ class LineStore:
             self._keys.add(key)
             self.by_checksum.add(key)
             self._net_added += 1
-            if context.version >= KEY_CHANGES_SINCE:
-                self._key_changes.add(context.index, key)
         else:
             before, version_before = line.directory, line.version
             self._unindex(line)
@@ -297,8 +310,6 @@ class LineStore:
         self._bytes -= self._bytes_of(line)
         if context.version >= REMOVALS_SINCE:
             self._removals.add(key, line.version)
-        if context.version >= KEY_CHANGES_SINCE:
-            self._key_changes.add(context.index, key)
         self._emit(
             context,
             Transition(key, cause, line.version, 0, before, after, context.index, context.time_ms),
@@ -345,8 +356,6 @@ class LineStore:
             context.events.append((INVALIDATED_TOPIC, Invalidated(tag, context.index, holders, lines)))
             counts.append(lines)
         self._sweep_dead(context, SWEPT_PER_ENTRY_MAX)
-        if self._tags.to_sweep and context.version >= KEY_CHANGES_SINCE:
-            self._key_changes.add(context.index, ANY_KEY)
         return counts
 
     def _count(self, context: ApplyContext, keys: KeySet, *, exact: bool) -> int:
@@ -436,8 +445,8 @@ class LineStore:
         return bool(self._tags.to_sweep)
 
     def has(self, key: str) -> bool:
-        """Returns whether `key` has a line, even a dead one. A read of a dead line must go through the Raft log."""
-        return self._row(key) is not None
+        """Returns whether `key` has a line, even a dead or unsettled one. Their reads must go through the log."""
+        return self._row(key) is not None or key in self.unsettled
 
     def is_pinned(self, key: str) -> bool:
         return key in self._pinned.by_key

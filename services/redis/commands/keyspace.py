@@ -1,17 +1,16 @@
 """Implements the Redis commands that list, count, delete or swap all keys of a database.
 
 Each iteration of the event loop handles one page of keys. `SCAN` orders keys by checksum, and the other commands by
-name. In a transaction or script, a command gets only one page. If a client's access token allows only certain key
-prefixes, the client sees, counts and deletes only those keys.
+name. If a client's access token allows only certain key prefixes, it sees, counts and deletes only those keys.
 
 A key is stored under a *name*. In database 0, a key of ordinary text is its own name (a *plain* name). Every other
 key gets an *escaped* name, which consists of `ESCAPE`, the database number and the percent-encoded key.
 """
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import partial
-from math import inf
+from itertools import chain, islice
 from typing import Any, NamedTuple
 
 from mufakat_server.common.tokens import narrowed, page_in
@@ -19,21 +18,21 @@ from mufakat_server.services.cache.databases import DATABASES, ESCAPE, escaped, 
 from mufakat_server.services.cache.key_listing import KeyListing
 from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.reading import wait_released
+from mufakat_server.services.cache.reading import wait_released, wait_settled
 from mufakat_server.services.cache.replicated.checksum_order import CHECKSUMS, in_order
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
 from mufakat_server.services.cache.replicated.store import LineStore
-from mufakat_server.services.redis.containers import FIND_STEPS, matches
+from mufakat_server.services.cache.request_limits import limits_of
+from mufakat_server.services.redis.containers import matches
 from mufakat_server.services.redis.numbers import database_of, one_of, options, scan_words
 from mufakat_server.services.redis.patterns import glob, prefix_of
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.session import Session
-from mufakat_server.services.redis.staging import StagedChanges
+from mufakat_server.services.redis.staging import ELEMENT_STEPS, KEY_STEPS, StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, connection, data
+from mufakat_server.services.redis.writes.batch import FLUSH_KEYS
 
-#: Maximum number of keys that `KEYS` returns, and that `SWAPDB` swaps.
-KEYS_RETURNED_MAX = 100_000
-#: Maximum number of keys that one `SCAN` examines. Also applies to each command in a transaction or script.
+#: Maximum number of keys that one `SCAN` examines.
 SCANNED_MAX = 10_000
 #: If at most this many keys start with the fixed part of its pattern (`a:` in `a:*`), `SCAN` examines only them.
 ORDERED_MAX = 1_000
@@ -41,8 +40,6 @@ ORDERED_MAX = 1_000
 #: Nodes of older releases issue random cursors up to 2**47. Such a cursor, like any unknown cursor, restarts the
 #: scan. A restart may repeat keys but omits none.
 CURSOR_BASE = 1 << 48
-#: `SWAPDB` starts a new page after it has written this many bytes.
-SWAPPED_BYTES_MAX = 1 << 20
 
 #: All escaped names sort before this string, and all other names after it.
 _ESCAPED_END = chr(ord(ESCAPE) + 1)
@@ -106,28 +103,46 @@ def count_keys(store: LineStore, database: int, allowed: tuple[bytes, ...]) -> i
     )
 
 
-def _staged_keys(staged: StagedChanges, database: int, pattern: bytes = b"*") -> list[bytes]:
-    """Returns the matching keys for a transaction or script, including the keys that it has created."""
+def _staged_keys(staged: StagedChanges, database: int, pattern: bytes = b"*") -> Iterator[bytes]:
+    """Yields the matching keys for a transaction or script, including the keys that it has created."""
     ranges = ranges_of(database, staged.key_prefixes, prefix_of(pattern))
-    store = staged.list_keys(ranges.escaped + ranges.plain)
-    names = _page(store, ranges, "", SCANNED_MAX + 1)
-    if len(names) > SCANNED_MAX:
-        raise RedisError(f"ERR a transaction or script can list at most {SCANNED_MAX} keys; send this separately")
-    staged.spend(FIND_STEPS * (len(names) + len(staged.changes)) // 2)
-    lines = [line for name in names if name not in staged.changes and (line := store.line_at(name))]
-    if expired := [line for line in lines if not store.is_live(line, staged.now_ms)]:
-        # Only the log decides that a line has expired. If it confirms the latest expiry, it confirms them all.
-        staged.version(max(expired, key=lambda line: store.deadline_of(line) or 0).key)
-    names = [line.key for line in lines if store.is_live(line, staged.now_ms)]
-    names += [name for name, change in staged.changes.items() if change[1] is not None]
-    return [key for key in _keys_in(staged, database, names).values() if matches(staged, pattern, key)]
+    store, after = staged.list_keys(database, pattern), ""
+    while names := _page(store, ranges, after):
+        yield from _existing(staged, database, pattern, names)
+        after = names[-1]
+    yield from _existing(staged, database, pattern, _created(staged, store))
 
 
-def _keys_in(staged: StagedChanges, database: int, names: Iterable[str]) -> dict[str, bytes]:
-    """Maps names to Redis keys. Omits keys of other databases, and keys that the client may not see."""
+def _created(staged: StagedChanges, store: LineStore) -> Iterator[str]:
+    for name in staged.changes:
+        staged.spend(ELEMENT_STEPS)
+        if not store.has(name):
+            yield name
+
+
+def _keys_in(staged: StagedChanges, database: int, names: Iterable[str]) -> Iterator[tuple[str, bytes]]:
+    """Yields names with their Redis keys. Omits keys of other databases, and keys that the client may not see."""
     allowed = staged.key_prefixes
-    found = ((name, *key_in(name)) for name in names)
-    return {name: key for name, number, key in found if number == database and key.startswith(allowed)}
+    for name in names:
+        staged.spend(KEY_STEPS + len(name) // 8)
+        number, key = key_in(name)
+        if number == database and key.startswith(allowed):
+            yield name, key
+
+
+def _existing(staged: StagedChanges, database: int, pattern: bytes, names: Iterable[str]) -> Iterator[bytes]:
+    store = staged.replica()
+    for name, key in _keys_in(staged, database, names):
+        if not matches(staged, pattern, key):
+            continue
+        if name in staged.changes:
+            exists = staged.changes[name].value is not None
+        else:
+            # Only the log decides that a line has expired, and the pattern does not reserve tags. So read such keys.
+            line = store.line_at(name, staged.now_ms)
+            exists = (line is not None and not line.tags) or bool(staged.version(name))
+        if exists:
+            yield key
 
 
 async def _all_keys(session: Session, database: int, pattern: bytes = b"*") -> list[bytes]:
@@ -138,10 +153,10 @@ async def _all_keys(session: Session, database: int, pattern: bytes = b"*") -> l
         number, key = key_in(name)
         return number == database and key.startswith(allowed) and bool(fits(key))
 
-    listing = KeyListing(session.call)
-    names = await listing.collect(lambda store, after: _page(store, ranges, after), is_wanted, KEYS_RETURNED_MAX)
+    listing, limits = KeyListing(session.call), limits_of(session.call.context)
+    names = await listing.collect(lambda store, after: _page(store, ranges, after), is_wanted, limits.items)
     if names is None:
-        raise RedisError(f"ERR more than {KEYS_RETURNED_MAX} keys match; use SCAN")
+        raise RedisError(f"ERR {limits.exceeded('items', 'too many keys match, so use SCAN')}")
     keys: list[bytes] = []
     for first in range(0, len(names), KEYS_MAX):
         keys += [key_in(name)[1] for name in names[first : first + KEYS_MAX]]
@@ -151,7 +166,7 @@ async def _all_keys(session: Session, database: int, pattern: bytes = b"*") -> l
 
 @data("keys", 2, NO_KEYS)
 def keys_staged(staged: StagedChanges, arguments: Arguments) -> Any:
-    return _staged_keys(staged, staged.database, arguments[1])
+    return [*_staged_keys(staged, staged.database, arguments[1])]
 
 
 @connection("keys", 2)
@@ -169,11 +184,16 @@ def _scan_options(arguments: Arguments) -> tuple[int, int, bytes, str | None]:
 
 @data("scan", -2, NO_KEYS)
 def scan_staged(staged: StagedChanges, arguments: Arguments) -> Any:
-    _, _, pattern, wanted = _scan_options(arguments)
-    found = _staged_keys(staged, staged.database, pattern)
+    cursor, count, pattern, wanted = _scan_options(arguments)
+    store = staged.list_keys(staged.database, pattern)
+    ranges = ranges_of(staged.database, staged.key_prefixes, prefix_of(pattern))
+    following, names = scan_page(store, ranges, cursor, max(count, ORDERED_MAX))
+    staged.spend(ELEMENT_STEPS * (SCANNED_MAX if following else len(names)))
+    # The last page also has the keys that the transaction or script has created.
+    found = [*_existing(staged, staged.database, pattern, chain(names, () if following else _created(staged, store)))]
     if wanted is not None:
         found = [key for key in found if (stored := staged.stored(key)) is not None and type_of(stored) == wanted]
-    return [b"0", found]
+    return [b"%d" % following, found]
 
 
 @connection("scan", -2)
@@ -194,7 +214,7 @@ async def scan(session: Session, arguments: Arguments) -> Any:
 
 @data("randomkey", 1, NO_KEYS)
 def randomkey_staged(staged: StagedChanges, arguments: Arguments) -> Any:
-    found = _staged_keys(staged, staged.database)
+    found = [*islice(_staged_keys(staged, staged.database), KEYS_MAX)]
     return staged.context.environment.random.choice(found) if found else None
 
 
@@ -213,11 +233,9 @@ async def randomkey(session: Session, arguments: Arguments) -> Any:
 
 @data("dbsize", 1, NO_KEYS)
 def dbsize(staged: StagedChanges, arguments: Arguments) -> Any:
-    staged.spend(FIND_STEPS * len(staged.changes))
-    ranges = ranges_of(staged.database, staged.key_prefixes)
-    store = staged.list_keys(ranges.escaped + ranges.plain)
+    store = staged.list_keys(staged.database)
     changed = _keys_in(staged, staged.database, staged.changes)
-    added = sum((staged.changes[name][1] is not None) - store.has(name) for name in changed)
+    added = sum((staged.changes[name].value is not None) - store.has(name) for name, _ in changed)
     return count_keys(store, staged.database, staged.key_prefixes) + added
 
 
@@ -226,17 +244,13 @@ def _flushed(arguments: Arguments, database: int) -> range:
     return range(DATABASES) if arguments[0].upper() == b"FLUSHALL" else range(database, database + 1)
 
 
-def _remove(database: int, found: list[bytes], staged: StagedChanges) -> None:
-    with staged.selecting(database):
-        for key in found:
-            staged.remove(key, is_deletion=False)
-
-
 @data("flushdb", -1, NO_KEYS, audited_right="client")
 @data("flushall", -1, NO_KEYS, audited_right="client")
 def flush_staged(staged: StagedChanges, arguments: Arguments) -> Any:
     for database in _flushed(arguments, staged.database):
-        _remove(database, _staged_keys(staged, database), staged)
+        with staged.selecting(database):
+            for key in [*_staged_keys(staged, database)]:
+                staged.remove(key, is_deletion=False)
     return OK
 
 
@@ -246,10 +260,13 @@ async def flush(session: Session, arguments: Arguments) -> Any:
     """Deletes all keys that existed when the command started, one page at a time."""
     databases, coherence = _flushed(arguments, session.database), session.call.context.parts[Coherence]
     await session.call.linearizable()
+    await wait_settled(session.call)
     for database in databases:
         ranges, after = ranges_of(database, session.call.key_prefixes), ""
         while page := _page(coherence.machine, ranges, after):
-            await session.run_alone(partial(_remove, database, [key_in(name)[1] for name in page]), is_read=False)
+            request = session.request([[FLUSH_KEYS, *(key_in(name)[1] for name in page)]])
+            request.database = database
+            await session.run_alone(request)
             if len(page) < KEYS_MAX:
                 break
             after = page[-1]
@@ -258,18 +275,13 @@ async def flush(session: Session, arguments: Arguments) -> Any:
     return OK
 
 
-def _swapped(arguments: Arguments) -> tuple[int, int]:
-    return database_of(arguments[1], "invalid first DB index"), database_of(arguments[2], "invalid second DB index")
-
-
-def _swap(databases: tuple[int, int], found: list[bytes], bytes_max: float, staged: StagedChanges) -> int:
-    """Swaps keys between the two databases until `bytes_max` bytes are written. Returns how many it swapped."""
-    # A key grows when it leaves database 0, because its name is escaped. So a full cache could stop the swap halfway.
-    # Setting `staged.consumes` counters this: it lets the command use memory that the cache keeps in reserve.
-    staged.consumes, before = True, staged.changed_bytes
-    for count, key in enumerate(found):
-        if staged.changed_bytes - before > bytes_max:
-            return count
+@data("swapdb", 3, NO_KEYS, audited_right="admin")
+def swapdb(staged: StagedChanges, arguments: Arguments) -> Any:
+    first = database_of(arguments[1], "invalid first DB index")
+    databases = first, database_of(arguments[2], "invalid second DB index")
+    # A key grows when it leaves database 0, because its name is escaped. The reserve lets a full cache swap anyway.
+    staged.consumes = True
+    for key in {key: None for database in databases for key in _staged_keys(staged, database)}:
         values = []
         for database in databases:
             with staged.selecting(database):
@@ -279,23 +291,9 @@ def _swap(databases: tuple[int, int], found: list[bytes], bytes_max: float, stag
                 staged.remove(key, is_deletion=False)
                 if value is not None:
                     staged.store(key, *value)
-    return len(found)
-
-
-@data("swapdb", 3, NO_KEYS, audited_right="admin")
-def swapdb_staged(staged: StagedChanges, arguments: Arguments) -> Any:
-    databases = _swapped(arguments)
-    _swap(databases, sorted({key for database in databases for key in _staged_keys(staged, database)}), inf, staged)
     return OK
 
 
 @connection("swapdb", 3)
-async def swapdb(session: Session, arguments: Arguments) -> Any:
-    """Swaps the keys that existed when the command started, one page at a time."""
-    databases, step = _swapped(arguments), KEYS_MAX // 2
-    found = sorted({key for database in databases for key in await _all_keys(session, database)})
-    first = 0
-    while first < len(found):
-        swap = partial(_swap, databases, found[first : first + step], SWAPPED_BYTES_MAX)
-        first += await session.run_alone(swap, is_read=False)
-    return OK
+async def swapdb_audited(session: Session, arguments: Arguments) -> Any:
+    return (await session.run_alone(session.request([arguments])))[0]

@@ -1,41 +1,58 @@
 """Implements Redis transactions: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`."""
 
-from functools import partial
+import asyncio
+from inspect import isawaitable
+from itertools import chain
+from operator import itemgetter
 from typing import Any
 
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.raft.errors import RaftError
 from mufakat_server.services.api.audit import result_of
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.reading import read_rows
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX
+from mufakat_server.services.cache.request_limits import limits_of
 from mufakat_server.services.redis.names import name_of
-from mufakat_server.services.redis.replies import NO_ARRAY, OK, RedisError
+from mufakat_server.services.redis.replies import NO_ARRAY, OK, Encoded, RedisError, encode
 from mufakat_server.services.redis.session import Session
-from mufakat_server.services.redis.staging import StagedChanges, TooMuchWork
 from mufakat_server.services.redis.table import Arguments, Command, connection
 from mufakat_server.services.redis.watches import Watch, Watches
+from mufakat_server.services.redis.writes.batch import COMMANDS_MAX, is_for_origin
 
 
-def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: Watch | None, staged: StagedChanges) -> Any:
-    """Runs a transaction and returns its replies. A failed command changes nothing, and the others still run."""
-    if watch is not None and not session.call.context.parts[Watches].is_unchanged(watch, staged):
-        return NO_ARRAY
-    replies: list[Any] = []
-    staged.call, staged.database = session.call, session.database
-    for command, arguments in queue:
-        mark = staged.mark()
+async def _run(session: Session, queue: list[tuple[Command, Arguments]], watch: Watch | None) -> list[Any]:
+    """Runs a transaction and returns the pieces of its reply (see `is_for_origin`)."""
+    is_read_only = all(command.right == "reader" for command, _ in queue[:COMMANDS_MAX])
+    outcomes: list[Any] = []
+    while not outcomes:
+        request = session.request([*map(itemgetter(1), queue)])
+        request.is_transaction = True
+        if watch is not None:
+            if watch.is_dirty:
+                return [NO_ARRAY]
+            request.watched, request.watched_index = watch.versions, session.call.node().applier.applied_index
+        outcomes = await session.run_alone(request, is_read=True, tries_locally=is_read_only)
+    return outcomes
+
+
+async def _finish(session: Session, command: Command, words: Arguments, encoded: bytes) -> bytes:
+    """Applies a command of a committed transaction to the session, and returns its encoded reply."""
+    error = RedisError(encoded[1:-2].decode()) if encoded.startswith(b"-") else None
+    if command.is_audited:
+        _audit(session, words, error)
+    elif command.name == "select" and error is None:
+        session.database = int(words[1])
+    elif command.on_staged is None:
+        assert command.on_session is not None, "a command has an implementation"
         try:
-            if command.on_staged is not None:
-                replies.append(command.on_staged(staged, arguments))
-            else:
-                assert command.on_session is not None, "a command has an implementation"
-                replies.append(command.on_session(session, arguments))
-        except TooMuchWork:
-            # The transaction exceeds the work limit. Fail all of it, so that it is never applied only in part.
-            raise
-        except RedisError as error:
-            staged.undo(mark)
-            replies.append(error)
-    return replies
+            reply = command.on_session(session, words)
+            reply = await reply if isawaitable(reply) else reply
+        except (RedisError, ApiError, RaftError) as failure:
+            # The other commands have had their effect, so the transaction as a whole must not fail.
+            reply = failure if isinstance(failure, RedisError) else RedisError(f"ERR {failure}")
+        return encode(reply, session.protocol)
+    return encoded
 
 
 @connection("multi", 1)
@@ -65,27 +82,25 @@ async def execute(session: Session, arguments: Arguments) -> Any:
     try:
         if is_aborted:
             raise RedisError("EXECABORT Transaction discarded because of previous errors.")
-        replies = await session.run_alone(partial(_run, session, queue, watch), is_read=True)
+        outcomes = await _run(session, queue, watch)
     except BaseException as error:
-        _audit(session, queue, [error] * len(queue))
+        for command, words in queue:
+            if command.is_audited:
+                _audit(session, words, error)
         raise
     finally:
         if watch is not None:
             session.call.context.parts[Watches].end(watch)
-    # Apply `SELECT` only now. A write conflict reruns the transaction, and each run must start in the old database.
-    for (command, words), reply in zip(queue, () if replies is NO_ARRAY else replies, strict=False):
-        if command.name == "select" and reply is OK:
-            session.database = int(words[1])
-        elif command.is_audited:
-            _audit(session, [(command, words)], [reply])
-    return replies
+    if len(outcomes) == 1:
+        return outcomes[0]
+    own = [(command, words) for command, words in queue if is_for_origin(command)]
+    for (command, words), pieces in zip(own, outcomes[1::2], strict=True):
+        pieces[0] = await _finish(session, command, words, pieces[0])
+    return Encoded(chain.from_iterable(outcomes))
 
 
-def _audit(session: Session, queue: list[tuple[Command, Arguments]], outcomes: list[Any]) -> None:
-    for (command, words), outcome in zip(queue, outcomes, strict=True):
-        if command.is_audited:
-            result = result_of(outcome) if isinstance(outcome, BaseException) else "ok"
-            session.call.audit_entry(words, result, session.database).write()
+def _audit(session: Session, words: Arguments, error: BaseException | None) -> None:
+    session.call.audit_entry(words, "ok" if error is None else result_of(error), session.database).write()
 
 
 @connection("watch", -2)
@@ -93,16 +108,23 @@ async def watch(session: Session, arguments: Arguments) -> Any:
     if session.queue is not None:
         raise RedisError("ERR WATCH inside MULTI is not allowed")
     context, watched = session.call.context, session.watch or Watch()
-    for key in arguments[1:]:
-        session.call.check_key(key)
-    names = {name_of(key, context.settings.name_bytes_max, session.database) for key in arguments[1:]}
-    names -= watched.versions.keys()
-    if len(names) + len(watched.versions) > KEYS_MAX:
-        raise RedisError(f"ERR at most {KEYS_MAX} keys can be watched")
+    limits = limits_of(context)
+    if len(arguments) - 1 + len(watched.versions) > limits.items:
+        raise RedisError(f"ERR {limits.exceeded('items', 'too many keys are watched')}")
     await context.wait_started(GROUP, session.call.deadline_ms)
-    for name, row in (await read_rows(session.call, names)).items():
-        context.parts[Watches].add(watched, name, 0 if row is None else row.version)
-    session.watch = watched
+    for first in range(1, len(arguments), KEYS_MAX):
+        keys = arguments[first : first + KEYS_MAX]
+        for key in keys:
+            session.call.check_key(key)
+        names = {name_of(key, limits.key_bytes, session.database): None for key in keys}
+        new = [name for name in names if name not in watched.versions]
+        if watched.size + sum(map(len, new)) > limits.command_bytes:
+            raise RedisError(f"ERR {limits.exceeded('command_bytes', 'the watched keys have too many bytes')}")
+        for name, row in (await read_rows(session.call, new)).items():
+            context.parts[Watches].add(watched, name, 0 if row is None else row.version)
+        session.watch = watched
+        if len(keys) == KEYS_MAX:
+            await asyncio.sleep(0)
     return OK
 
 

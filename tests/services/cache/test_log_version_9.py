@@ -14,7 +14,7 @@ COMMANDS = (
     RaiseVersion(9),
     Commit((), (("old", b"1", 90_000, (), False), ("lock", b"1", 5_000, (), True)), "n1", wall_ms=WALL_MS),
     Commit((), (("to", b"1", 7, (), False), ("old", None, MOVED, (), False)), "n1", copied_expiries=(("to", "old"),)),
-    Commit((), (("phantom", b"1", None, (), False),), "n1", listed=(2, ("t",))),
+    Commit((), (("phantom", b"1", None, (), False),), "n1", missing=(("old", 2),)),
     SetClocks(60_000, (("n1", "boot", -5, WALL_MS),)),
 )
 

@@ -1,6 +1,5 @@
 """Tests that a node does not report an expired lock as acquired when the result of its commit arrives late."""
 
-import asyncio
 
 import pytest
 
@@ -11,19 +10,17 @@ LOCK = ("SET", "lock", "A", "NX", "PX", 1000)
 EXTEND = "if redis.call('get', KEYS[1]) == 'A' then return redis.call('pexpire', KEYS[1], 1000) end return 0"
 
 
-def lose_answer(redis, *, after_ms, is_taken):
-    """Applies the next commit of node1 but loses its result. The node resends the commit `after_ms` later. With
+def delay_answer(redis, *, after_ms, is_taken):
+    """Applies the next commit of node1 and lets the node learn of it `after_ms` later. With
     `is_taken`, another client acquires the lock in the meantime."""
-    node, log = redis.cluster.replica("node1"), redis.cluster.log
+    log = redis.cluster.log
 
-    def trouble(command):
-        error = node.lose(command)
+    def delay():
         log.advance(after_ms)
         if is_taken:
             assert log.apply(Put("lock", b'"B"', "node2", 1000, if_version=0))["node2"]["ok"]
-        return error
 
-    node.troubles = [trouble]
+    log.after_apply = delay
 
 
 @pytest.mark.parametrize(
@@ -31,27 +28,14 @@ def lose_answer(redis, *, after_ms, is_taken):
     [(1500, True, None, b"B"), (1500, False, None, None), (900, False, "OK", b"A")],
 )
 async def test_a_lock_is_reported_as_acquired_only_while_it_lasts(redis, client, after_ms, is_taken, reply, holder):
-    lose_answer(redis, after_ms=after_ms, is_taken=is_taken)
+    delay_answer(redis, after_ms=after_ms, is_taken=is_taken)
 
     assert await client(*LOCK) == reply
     assert await client("GET", "lock") == holder
 
 
-async def test_a_late_result_is_also_corrected_without_a_resend(redis, client):
-    log = redis.cluster.log
-    log.way, applied = asyncio.Event(), asyncio.Event()
-    redis.cluster.replica("node1").before_append = applied.set
-    reply = asyncio.ensure_future(client(*LOCK))
-    await applied.wait()
-
-    log.advance(1500)
-    log.way.set()
-
-    assert await reply is None
-
-
 async def test_other_commands_of_the_commit_keep_their_replies(redis, client):
-    lose_answer(redis, after_ms=1500, is_taken=True)
+    delay_answer(redis, after_ms=1500, is_taken=True)
 
     replies = await client.together(LOCK, ("INCR", "count"), ("SET", "value", 1, "PX", 100))
 
@@ -61,7 +45,7 @@ async def test_other_commands_of_the_commit_keep_their_replies(redis, client):
 
 async def test_a_script_does_not_report_the_extension_of_a_lock_that_another_client_holds(redis, client):
     await client(*LOCK)
-    lose_answer(redis, after_ms=1500, is_taken=True)
+    delay_answer(redis, after_ms=1500, is_taken=True)
 
     reply = await client("EVAL", EXTEND, 1, "lock")
 
@@ -69,6 +53,6 @@ async def test_a_script_does_not_report_the_extension_of_a_lock_that_another_cli
 
 
 async def test_a_very_short_time_to_live_does_not_make_a_reply_late(redis, client):
-    lose_answer(redis, after_ms=20, is_taken=False)
+    delay_answer(redis, after_ms=20, is_taken=False)
 
     assert await client("SET", "lock", "A", "NX", "PX", 1) == "OK"

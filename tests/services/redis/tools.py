@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 from typing import Any
 
 from mufakat_server.services.redis.listener import RedisListener
+from mufakat_server.services.redis.port import attach
 from mufakat_server.services.replicated.versions import KNOWN, RaiseVersion
 from tests.services.cache.tools import NODES
 from tests.services.cluster import Cluster, serving_cluster
@@ -108,6 +109,7 @@ async def redis_cluster(version: int = KNOWN) -> AsyncIterator[RedisCluster]:
         found = RedisCluster(cluster)
         servers = []
         for node, here in cluster.hosts.items():
+            attach(here)
             listener = found.listeners[node] = RedisListener(here, connections_max=100)
             server = await asyncio.get_running_loop().create_server(listener, "127.0.0.1", 0)
             servers.append(server)

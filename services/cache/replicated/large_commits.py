@@ -1,0 +1,164 @@
+"""Applies a *large commit*: an atomic change that takes many log entries. At most one is in progress.
+
+    BeginLarge     StagePart ...         DecideLarge          SettleLarge ...
+        └─ readers see the old lines ────────┴─ readers see a new line, or wait for it ─┘
+
+Each part checks its versions and computes its new lines beside the store. Until the decision, no line is evicted or
+swept, so the command keeps the keys that it saw at its start. The decision is one entry of bounded work. A leader
+that finds an undecided commit discards it, and a leader that finds a decided commit completes it.
+
+Other commands run between these entries. The leader holds back those that use the commit's keys
+(`services.redis.writes.reservations`). Atomicity does not depend on that, because `apply` rejects such commands.
+"""
+
+from collections.abc import Iterable, Iterator
+from functools import partial
+from operator import attrgetter
+from typing import Any
+
+from msgspec.structs import replace
+
+from mufakat_server.raft.state_machine import ApplyContext
+from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.cache.replicated.commands import (
+    CONTINUED,
+    BeginLarge,
+    DecideLarge,
+    SettleLarge,
+    StagePart,
+)
+from mufakat_server.services.cache.replicated.committing import CommitStore, apply_edit, mismatch, version_of
+from mufakat_server.services.cache.replicated.kept_replies import REPLIED_TOPIC, Replied
+from mufakat_server.services.cache.replicated.key_tags import key_tag
+from mufakat_server.services.cache.replicated.open_commit import OpenCommit, Progress, Removed, Written
+from mufakat_server.services.cache.replicated.subscriptions import MESSAGES_TOPIC
+from mufakat_server.services.cache.replicated.used_names import read_names, tag_name, written_names
+
+#: One entry moves at most this many changes into the store, or publishes this many messages.
+SETTLED_PER_ENTRY_MAX = 500
+#: An entry publishes no further message after this many bytes, so that subscribers can keep up.
+PUBLISHED_BYTES_MAX = 1 << 20
+
+RESERVED = {"ok": False, "reason": "overloaded", "detail": "A long command is using this key; try again."}
+_NOT_OPEN = {"ok": False, "reason": "overloaded", "detail": "The large commit was discarded."}
+
+
+class LargeCommitStore(CommitStore):
+    def must_wait(self, command: Any, time_ms: int) -> bool:
+        """Returns whether a command at this cluster time would disturb the large commit, or see a part of it."""
+        large, read = self.large, read_names(command)
+        if large is None:
+            return False
+        changed = self.changed_names(read, written_names(command), time_ms, with_tags=bool(large.tags))
+        return any(map(large.has, changed)) or not self.unsettled.keys().isdisjoint(read)
+
+    def changed_names(
+        self, read: Iterable[str], written: Iterable[str], time_ms: int, *, with_tags: bool
+    ) -> Iterator[str]:
+        """Yields the keys and tags that a command changes. A read removes a line that has expired."""
+        for name in written:
+            yield name
+            if with_tags:
+                yield tag_name(key_tag(name))
+        yield from (name for name in read if (line := self._row(name)) and not self.is_live(line, time_ms))
+
+    def _begin_large(self, context: ApplyContext, command: BeginLarge) -> dict[str, Any]:
+        self._discard_undecided()
+        if self.large is not None:
+            return self._failed(context, dict(RESERVED))
+        self._set_large(OpenCommit(Progress(command.node, context.time_ms, self.outages_ms)))
+        return {"ok": True}
+
+    def _stage_part(self, context: ApplyContext, command: StagePart) -> dict[str, Any]:
+        large = self.large
+        if large is None or large.progress.is_decided:
+            return self._failed(context, dict(_NOT_OPEN))
+        progress = large.progress
+        find = partial(self.line_at, time_ms=progress.time_ms)
+        context.spend(len(command.versions) + len(command.changes))
+        for key, version in command.versions:
+            line = find(key)
+            if version != version_of(line):
+                self._discard_undecided()
+                return self._failed(context, mismatch(key, line))
+            large.names[key] = None
+            if line is not None and line.tags:
+                large.tags.update(dict.fromkeys(map(tag_name, line.tags)))
+        rows = {key: find(key) for key, *_ in command.changes}
+        edited = {}
+        for edit in command.edits:
+            key, _, base, _ = edit
+            line = None if base is None else find(base)
+            value = large.unfinished if base == CONTINUED else None if line is None else line.value
+            edited[key] = apply_edit(context, edit, value)
+            large.unfinished = Collection("") if key in rows else edited[key]
+        written, removed = self._resolve(context, command, rows, edited, find, progress.time_ms)
+        more_lines, more_bytes = self._growth(rows, written)
+        progress.more_lines += more_lines
+        progress.more_bytes += more_bytes
+        progress.parts += 1
+        large.changes.update({each.key: each for each in written})
+        large.changes.update({each.key: each for each in removed})
+        large.tags.update({tag_name(tag): None for each in written for tag in each.tags})
+        large.messages += command.messages
+        large.replies += [command.replies] if command.replies else []
+        for text in command.scripts:
+            self.scripts.load(text)
+        return {"ok": True}
+
+    def _decide_large(self, context: ApplyContext, command: DecideLarge) -> dict[str, Any]:
+        large = self.large
+        self._discard_undecided()
+        if large is None or large.progress.is_decided or large.progress.parts != command.parts:
+            return self._failed(context, dict(_NOT_OPEN))
+        progress = large.progress
+        refusal = self._quota_refusal(progress.more_lines, progress.more_bytes, command.uses_reserve)
+        if refusal is not None:
+            return self._failed(context, refusal)
+        progress.is_decided, progress.seen_index, large.names = True, command.seen_index, {}
+        self._set_large(large)
+        # No client may see a new line while a node that has not applied this entry can still serve an old one.
+        self._await_holders(context)
+        return self._settle_large(context, SettleLarge())
+
+    def _settle_large(self, context: ApplyContext, command: SettleLarge) -> dict[str, Any]:
+        self._discard_undecided()
+        large = self.large
+        if large is None:
+            return {"ok": True}
+        progress = large.progress
+        changes = [large.changes.popitem()[1] for _ in range(min(SETTLED_PER_ENTRY_MAX, len(large.changes)))]
+        changes.sort(key=attrgetter("key"))
+        outage_ms = self.outages_ms - progress.outages_ms
+        written = [_after_outage(each, outage_ms) for each in changes if isinstance(each, Written)]
+        self._store(context, progress.node, written, [each for each in changes if isinstance(each, Removed)])
+        if not large.changes and large.messages:
+            _publish_some(context, large)
+        if not large.changes and not large.messages:
+            self._set_large(None)
+            if large.replies:
+                replied = Replied(context.index, progress.time_ms, large.replies)
+                self.replies.add(progress.node, replied, progress.seen_index)
+                context.events.append((REPLIED_TOPIC, (progress.node, replied, [each.key for each in changes])))
+        return {"ok": True}
+
+    def _discard_undecided(self) -> None:
+        if self._is_frozen:
+            self._set_large(None)
+
+
+def _after_outage(written: Written, outage_ms: int) -> Written:
+    if not outage_ms or written.expires_at is None or written.is_lock:
+        return written
+    return replace(written, expires_at=written.expires_at - outage_ms)
+
+
+def _publish_some(context: ApplyContext, large: OpenCommit) -> None:
+    messages, size = [], 0
+    for _ in range(min(SETTLED_PER_ENTRY_MAX, len(large.messages))):
+        messages.append(large.messages.popleft())
+        size += len(messages[-1][2])
+        if size >= PUBLISHED_BYTES_MAX:
+            break
+    context.spend(len(messages))
+    context.events.append((MESSAGES_TOPIC, messages))

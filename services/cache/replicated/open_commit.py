@@ -1,0 +1,104 @@
+"""Holds the state of the large commit that is in progress (`services.cache.replicated.large_commits`).
+
+Each of its snapshot rows starts with "large" and one of these tables:
+
+    "head", ...                   the fields of `Progress`
+    "name", key                   "tag", name                   "replies", bytes
+    "message", ...                "removed", key, how
+    "elements", keys, values      part of the collection in the next "written" row, or else of `unfinished`
+    "written", ...                the fields of `Written`; the value of a collection is the name of its type
+"""
+
+from collections import deque
+from collections.abc import Iterator
+from sys import intern
+from typing import Any
+
+from msgspec import Struct, field
+from msgspec.structs import astuple, replace
+
+from mufakat_server.services.cache.replicated.collection import Collection
+from mufakat_server.services.cache.replicated.commands import Message
+
+
+class Written(Struct, frozen=True, gc=False):
+    """A line that a commit stores. `expires_at` is cluster time."""
+
+    key: str
+    value: bytes | Collection
+    tags: tuple[str, ...]
+    expires_at: int | None
+    date_ms: int | None
+    is_pinned: bool
+    is_lock: bool
+
+
+class Removed(Struct, frozen=True, gc=False):
+    key: str
+    #: None, `TRANSIENT` or `MOVED`.
+    how: int | None
+
+
+class Progress(Struct):
+    node: str
+    #: The cluster time that the commit's command sees, and the total duration of the outages up to then.
+    time_ms: int
+    outages_ms: int
+    parts: int = 0
+    #: The growth of the pinned lines.
+    more_lines: int = 0
+    more_bytes: int = 0
+    is_decided: bool = False
+    seen_index: int = 0
+
+
+class OpenCommit(Struct):
+    progress: Progress
+    #: The keys that the commit has read, until it is decided.
+    names: dict[str, None] = {}
+    #: The `tag_name` of each tag of the lines that it has read or written.
+    tags: dict[str, None] = {}
+    #: The changes that are not in the store yet.
+    changes: dict[str, Written | Removed] = {}
+    messages: deque[Message] = field(default_factory=deque)
+    replies: list[bytes] = []
+    #: The collection that the next part continues.
+    unfinished: Collection = Collection("")
+
+    def has(self, name: str) -> bool:
+        return name in self.changes or name in self.names or name in self.tags
+
+    def rows(self) -> Iterator[list[Any]]:
+        """Copies the state now, and returns an iterator that builds the rows."""
+        tables = (self.names.copy(), self.tags.copy(), self.changes.copy(), self.messages.copy(), self.replies.copy())
+        return (["large", *row] for row in OpenCommit(replace(self.progress), *tables, self.unfinished)._rows())
+
+    def _rows(self) -> Iterator[tuple[Any, ...]]:
+        yield "head", *astuple(self.progress)
+        for table, items in (("name", self.names), ("tag", self.tags), ("replies", self.replies)):
+            yield from ((table, item) for item in items)
+        yield from (("message", *message) for message in self.messages)
+        for change in self.changes.values():
+            key, value, *rest = astuple(change)
+            if isinstance(value, Collection):
+                yield from (("elements", *page) for page in value.rows())
+                value = value.kind
+            yield "written" if isinstance(change, Written) else "removed", key, value, *rest
+        yield from (("elements", *page) for page in self.unfinished.rows())
+
+    def restore_row(self, table: str, *row: Any) -> None:
+        if table in ("name", "tag"):
+            (self.names if table == "name" else self.tags)[row[0]] = None
+        elif table == "replies":
+            self.replies.append(row[0])
+        elif table == "message":
+            self.messages.append(row)
+        elif table == "removed":
+            self.changes[row[0]] = Removed(*row)
+        elif table == "elements":
+            self.unfinished = self.unfinished.splice(self.unfinished.count, self.unfinished.count, *row)
+        else:
+            key, value, tags, *rest = row
+            if isinstance(value, str):
+                value, self.unfinished = Collection(intern(value), self.unfinished.root), Collection("")
+            self.changes[key] = Written(key, value, tuple(tags), *rest)

@@ -1,0 +1,39 @@
+"""Tells which keys and tags a command uses, so that it can wait while another command has reserved them."""
+
+from collections.abc import Sequence
+from typing import Any
+
+from mufakat_server.services.cache.replicated.commands import (
+    Commit,
+    Delete,
+    Fill,
+    FillMany,
+    Incr,
+    Invalidate,
+    Joined,
+    Put,
+    PutMany,
+)
+
+
+def tag_name(tag: str) -> str:
+    """Returns the name of a tag in a set of keys. No key has the first character of the result."""
+    return f"\2{tag}"
+
+
+def read_names(command: Any) -> Sequence[str]:
+    if isinstance(command, Commit):
+        return [key for key, _ in command.versions]
+    if isinstance(command, FillMany):
+        return command.keys
+    return (command.key,) if isinstance(command, Fill) else ()
+
+
+def written_names(command: Any) -> Sequence[str]:
+    if isinstance(command, Put | Delete | Incr):
+        return (command.key,)
+    if isinstance(command, Commit | PutMany):
+        return [each[0] for each in (command.changes if isinstance(command, Commit) else command.items)]
+    if isinstance(command, Joined):
+        return command.keys
+    return (tag_name(command.tag),) if isinstance(command, Invalidate) else ()

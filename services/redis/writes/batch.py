@@ -1,0 +1,202 @@
+"""Runs the requests of several clients on one `StagedChanges`, and collects their encoded replies."""
+
+from collections.abc import Callable, Iterable, Iterator
+from enum import Enum, auto
+from itertools import islice
+from typing import Any
+
+from msgspec import Struct
+
+from mufakat_server.common.logs import SparseLog, get_logger
+from mufakat_server.common.tokens import Token
+from mufakat_server.services.api.errors import refused
+from mufakat_server.services.cache import GROUP
+from mufakat_server.services.redis.call import RedisCall
+from mufakat_server.services.redis.errors import from_api
+from mufakat_server.services.redis.long_runs import Abandoned, NeedsLongRun
+from mufakat_server.services.redis.replies import NO_ARRAY, RedisError, encode, encode_in_pieces
+from mufakat_server.services.redis.staged_change import NotUpgraded, RowNotRead, TooMuchWork
+from mufakat_server.services.redis.staging import BYTES_PER_STEP, CHANGED, SLICE_STEPS, StagedChanges
+from mufakat_server.services.redis.table import COMMANDS, Arguments, Command, find
+from mufakat_server.services.redis.writes.messages import Expiring, Reply, Request
+
+#: Maximum number of commands in a batch. Their work is limited by `SLICE_STEPS`.
+COMMANDS_MAX = 500
+#: The cost of a command in a transaction, apart from its keys and values.
+COMMAND_STEPS = 50
+#: A long run splits a larger reply into pieces.
+PIECE_BYTES = 256 << 10
+#: The name of a command that only nodes send. It removes keys for `FLUSHDB`, without keyspace notifications.
+FLUSH_KEYS = b"FLUSH KEYS"
+
+log = SparseLog(get_logger("services.redis"))
+
+
+class Verdict(Enum):
+    #: The batch has the reply to the request, or to its first commands.
+    RAN = auto()
+    #: The request uses a reserved key.
+    BLOCKED = auto()
+    #: The request needs a long run.
+    LONG = auto()
+    #: The request needs a newer log version, or another view of the keys.
+    UNSUPPORTED = auto()
+
+
+class Job(Struct, eq=False):
+    """A request at the node that runs it."""
+
+    request: Request
+    #: If set, the first command does not run and gets this reply.
+    preset: Any = None
+
+
+def is_for_origin(command: Command) -> bool:
+    """Returns True if the origin must run or inspect this command of a transaction. The reply of the transaction is
+    cut before and after each such command, so they are at the odd positions of `Reply.outcomes`."""
+    return command.on_staged is None or command.is_audited or command.name == "select"
+
+
+class Batch:
+    def __init__(self, staged: StagedChanges, commands_max: int = COMMANDS_MAX) -> None:
+        self.staged = staged
+        self._commands_max = 1 if staged.long_run is not None else commands_max
+        self.jobs: list[Job] = []
+        self.replies: list[Reply] = []
+        #: The further pieces of a long run's reply.
+        self.pieces: list[bytes] = []
+        #: The conditions of the commit: the versions that each command has read, and `Commit.missing`.
+        self._versions: list[dict[str, int]] = []
+        self.missing: list[tuple[str, int]] = []
+        self.is_full = False
+        self._clients: dict[tuple[Any, ...], RedisCall] = {}
+
+    def versions(self) -> Iterator[tuple[str, int]]:
+        return (item for versions in self._versions for item in versions.items() if item[1] != CHANGED)
+
+    def add(self, job: Job, is_blocked: Callable[[StagedChanges], bool] | None = None) -> Verdict:
+        """Runs the commands of a request until the batch is full or a command cannot run now."""
+        request, staged, reply, verdict = job.request, self.staged, Reply(job.request.number), Verdict.RAN
+        call = self._clients.get((request.address, request.token)) or self._client_of(request)
+        for position in range(1 if request.is_transaction or job.preset is not None else len(request.commands)):
+            staged.begin()
+            staged.call, staged.database = call, request.database
+            try:
+                outcomes = self._run(job, position)
+                verdict = Verdict.BLOCKED if is_blocked is not None and is_blocked(staged) else Verdict.RAN
+            except NeedsLongRun:
+                verdict = Verdict.LONG
+            except (NotUpgraded, RowNotRead):
+                verdict = Verdict.UNSUPPORTED
+            if verdict is Verdict.RAN:
+                self._accept(request, position, reply, outcomes)
+            else:
+                staged.reject()
+            self.is_full = staged.commands >= self._commands_max or staged.steps > SLICE_STEPS
+            if verdict is not Verdict.RAN or self.is_full:
+                break
+        if verdict is not Verdict.RAN and not reply.outcomes:
+            return verdict
+        self.jobs.append(job)
+        self.replies.append(reply)
+        return Verdict.RAN
+
+    def _client_of(self, request: Request) -> RedisCall:
+        call = self._clients[request.address, request.token] = RedisCall(self.staged.context, request.address)
+        if request.token is not None:
+            role, name, prefixes = request.token
+            call.use_token(Token(role, "", name, prefixes))
+        return call
+
+    def _accept(self, request: Request, position: int, reply: Reply, outcomes: list[bytes | int]) -> None:
+        staged = self.staged
+        staged.accept()
+        reply.outcomes += outcomes
+        if request.is_tracked:
+            reply.tracked = staged.versions, [*staged.changed_names()]
+        if not staged.versions:
+            return
+        self._versions.append(staged.versions)
+        if request.watched and (staged.changed_names() or staged.messages):
+            self.missing += [(name, request.watched_index) for name, found in request.watched.items() if not found]
+        # A command that changes more keys than this is no lock command.
+        for name in islice(staged.changed_names(), COMMANDS_MAX):
+            change = staged.changes[name]
+            if change.ttl_ms is not None and change.ttl_ms > 0 and name in staged.versions:
+                reply.expiring.append(Expiring(position, name, int(change.ttl_ms), change.is_pinned))
+
+    def _run(self, job: Job, position: int) -> list[bytes | int]:
+        request, staged = job.request, self.staged
+        if job.preset is not None:
+            return [encode(job.preset, request.protocol)]
+        try:
+            if request.is_transaction:
+                return self._run_transaction(request)
+            reply = _run_command(staged, request.commands[position])
+            if type(reply) is int or type(reply) is str or reply is None:
+                return [encode(reply, request.protocol)]
+            return [self._outcome(encode_in_pieces(reply, request.protocol))]
+        except (NeedsLongRun, NotUpgraded, RowNotRead, Abandoned):
+            raise
+        except Exception as error:
+            staged.undo()
+            self.pieces.clear()
+            if not isinstance(error, RedisError):
+                log.error("a command failed", repr(type(error)), exc_info=error)
+            return [encode(error if isinstance(error, RedisError) else from_api(refused("internal")), 2)]
+
+    def _run_transaction(self, request: Request) -> list[bytes | int]:
+        """A failed command changes nothing, and the others still run."""
+        staged, store = self.staged, self.staged.context.nodes[GROUP].machine.inner
+        for name, version in (request.watched or {}).items():
+            if staged.version(name) != version:
+                return [encode(NO_ARRAY, request.protocol)]
+            if not version and store.may_have_existed(name, request.watched_index):
+                # Only the origin knows for certain. It sends the transaction again if the key was not written.
+                return []
+        outcomes: list[bytes | int] = []
+        encoded = [b"*%d\r\n" % len(request.commands)]
+        for words in request.commands:
+            staged.spend(COMMAND_STEPS)
+            command, mark = find(words), staged.mark(1)
+            try:
+                reply = None if command.on_staged is None else command.on_staged(staged, words)
+            except TooMuchWork:
+                raise
+            except RedisError as error:
+                staged.undo(mark)
+                reply = error
+            if is_for_origin(command):
+                outcomes += self._outcome(encoded), encode(reply, request.protocol)
+                encoded = []
+                continue
+            for piece in encode_in_pieces(reply, request.protocol):
+                staged.spend(len(piece) // BYTES_PER_STEP)
+                encoded.append(piece)
+        return [*outcomes, self._outcome(encoded)]
+
+    def _outcome(self, encoded: Iterable[bytes]) -> bytes | int:
+        """Returns an item of `Reply.outcomes`."""
+        buffer, before, long_run = bytearray(), len(self.pieces), self.staged.long_run
+        for piece in encoded:
+            self.staged.spend(1 + len(piece) // BYTES_PER_STEP)
+            buffer += piece
+            if long_run is not None and len(buffer) >= PIECE_BYTES:
+                self.pieces.append(bytes(buffer))
+                buffer.clear()
+                long_run.pause()
+        if len(self.pieces) == before:
+            return bytes(buffer)
+        self.pieces += [bytes(buffer)] if buffer else []
+        return len(self.pieces) - before
+
+
+def _run_command(staged: StagedChanges, words: Arguments) -> Any:
+    if words[0] == FLUSH_KEYS:
+        for key in words[1:]:
+            staged.remove(key, is_deletion=False)
+        return None
+    # `find` raises the error for a command that only a newer release at the origin knows.
+    command = COMMANDS.get(words[0].upper()) or find(words)
+    assert command.on_staged is not None, "the command runs on keys"
+    return command.on_staged(staged, words)

@@ -1,0 +1,76 @@
+"""Predicts the lines that the leader's unapplied batches will write, so that the next batch can run on top of them.
+
+A line's version is the log index of its batch. So a batch names the predecessors on which it depends by the versions
+that it has read. If a predecessor fails, or another entry changes the key, the version check fails this batch too.
+"""
+
+from collections import deque
+from itertools import islice
+
+from msgspec import Struct
+
+from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY, KEEP_VALUE
+from mufakat_server.services.cache.replicated.directory import Directories
+from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.services.cache.replicated.store import LineStore
+from mufakat_server.services.redis.drafts import Draft
+from mufakat_server.services.redis.expiries import StoredTtl
+from mufakat_server.services.redis.staging import StagedChanges
+from mufakat_server.services.redis.writes.batch import Batch, Job
+
+_NO_HOLDERS = Directories().empty
+
+
+class Origin(Struct, eq=False):
+    """One process whose clients have sent requests."""
+
+    node: str
+    boot: str
+    ready: deque[Job]
+    seen_index: int = 0
+    #: The number of its unapplied batches.
+    batches: int = 0
+    #: This many commands each get their own batch, to find out which of them exceed a storage quota.
+    singles: int = 0
+
+
+class Appended(Struct):
+    index: int
+    origin: Origin
+    batch: Batch
+
+
+class Unapplied:
+    def __init__(self, store: LineStore) -> None:
+        self._store = store
+        #: Newest first.
+        self.batches: deque[Appended] = deque()
+
+    def line(self, time_ms: int, name: str, skipped: int = 0) -> Line | None:
+        """Returns the live line of a key after all batches except the `skipped` newest ones."""
+        for appended in islice(self.batches, skipped, None):
+            skipped += 1
+            if name in appended.batch.staged.changes:
+                line = self._written(appended.index, appended.batch.staged, name, skipped)
+                return line if line is not None and self._store.is_live(line, time_ms) else None
+        return self._store.line_at(name, time_ms)
+
+    def _written(self, index: int, staged: StagedChanges, name: str, skipped: int) -> Line | None:
+        change = staged.changes[name]
+        value, ttl_ms, tags = change.value, change.ttl_ms, change.tags
+        before = self.line(staged.now_ms, name, skipped) if value == KEEP_VALUE or ttl_ms == KEEP_EXPIRY else None
+        stored = value.value if isinstance(value, Draft) else value
+        if value == KEEP_VALUE:
+            stored, tags = (None, ()) if before is None else (before.value, before.tags)
+        if stored is None:
+            return None
+        source = ttl_ms.line if isinstance(ttl_ms, StoredTtl) else before if ttl_ms == KEEP_EXPIRY else None
+        expires_at, date_ms, is_lock = None, None, False
+        if source is not None:
+            expires_at, date_ms, is_lock = source.expires_at, source.expiry_date_ms, source.is_lock
+        elif ttl_ms is not None and ttl_ms != KEEP_EXPIRY:
+            expires_at, date_ms = staged.now_ms + self._store.outages_ms + ttl_ms, staged.wall_ms + ttl_ms
+        return Line(name, stored, index, index, expires_at, None, _NO_HOLDERS, tags, date_ms, is_lock)
+
+    def pins(self, name: str) -> bool:
+        return any((change := each.batch.staged.changes.get(name)) and change.is_pinned for each in self.batches)
