@@ -1,29 +1,66 @@
 """Gives Redis commands access to one collection, such as a hash or a list. Each element has a key and a value.
 
-A command may do only a limited amount of work, counted in *steps* of about 0.1 us.
+Only the elements that a command takes from its client or returns count against the request limits. All other work,
+such as a search or the removal of a range, has no limit and pauses regularly (see `services.redis.pacing`).
 """
 
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
-from mufakat_server.services.cache.layouts import CHECKSUM_BYTES
+from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, hashed
 from mufakat_server.services.cache.replicated.collection import Page, Splice, size_of
+from mufakat_server.services.redis.drafts import is_rewrite_faster
 from mufakat_server.services.redis.numbers import scan_words
+from mufakat_server.services.redis.pacing import (
+    CHUNK_ITEMS,
+    ITEM_STEPS,
+    STEP_BYTES,
+    chunks,
+    ordered,
+    paced,
+    paced_strings,
+)
 from mufakat_server.services.redis.patterns import PAIRS_PER_STEP, glob
 from mufakat_server.services.redis.replies import NO_ARRAY, RedisError
-from mufakat_server.services.redis.staging import ELEMENT_STEPS, StagedChanges
+from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments
 
 #: The steps for reading one page of elements, and for finding one element by its key.
 PAGE_STEPS, FIND_STEPS = 100, 80
 #: Maximum steps for matching one text against a glob pattern. The match blocks the event loop.
-MATCH_STEPS_MAX = 500_000
+MATCH_STEPS_MAX = 2_000_000
+#: Each element counts as this many more bytes, so that a transaction or script cannot collect empty ones without end.
+ELEMENT_BYTES = 16
+#: Reading this many consecutive elements takes as long as finding one by its key.
+READ_PER_FIND = 16
+#: Up to this number of keys or splices are handled one by one.
+SINGLY_MAX = 8
 #: Bounds for `COUNT` in `HSCAN`, `SSCAN` and `ZSCAN`. The minimum makes one call enough for a small collection.
 SCANNED_MAX, SCANNED_MIN = 10_000, 128
 
 #: `(position, value)` of an element. For a missing element: `(position at which to insert it, None)`.
 Found = tuple[int, bytes | None]
+
+
+class ReplyRoom:
+    """The remaining room in a reply that may have fewer elements than the client asked for."""
+
+    def __init__(self, staged: StagedChanges) -> None:
+        self._staged = staged
+        self._count = self._bytes = 0
+
+    def take(self, size: int) -> bool:
+        """Counts an element of `size` bytes, and returns whether it fits. The first element always fits. After one
+        that does not fit, no other fits."""
+        limits = self._staged.limits
+        self._count += 1
+        self._bytes += size + ELEMENT_BYTES
+        # Leave half of the bytes, because a script may write the elements to another key.
+        if self._count > 1 and (self._count > limits.items or self._bytes > limits.command_bytes // 2):
+            return False
+        self._staged.spend_bytes(size + ELEMENT_BYTES)
+        return True
 
 
 class Container:
@@ -51,22 +88,30 @@ class Container:
         """Returns the number of smaller keys."""
         return self.find(key)[0]
 
-    def find_all(self, keys: Sequence[bytes], start: int = 0, stop: int | None = None) -> list[Found]:
-        """Like `find` for each key, but faster for many keys. Their positions must be between `start` and `stop`."""
-        stop = self.count if stop is None else stop
-        if len(keys) * FIND_STEPS <= (stop - start) * ELEMENT_STEPS or len(keys) == 1:
-            return [self.find(key) for key in keys]
-        present: list[bytes] = []
-        values: list[bytes] = []
-        for page in self.pages(start, stop):
-            present += page[0]
-            values += page[1]
-        found: list[Found] = []
-        for key in keys:
-            self.staged.spend(2 * ELEMENT_STEPS)
-            index = bisect_left(present, key)
-            found.append((start + index, values[index] if present[index : index + 1] == [key] else None))
-        return found
+    def values_of(self, keys: Sequence[bytes]) -> list[bytes | None]:
+        """Returns the value of each key, or None if it is missing."""
+        if len(keys) <= SINGLY_MAX:
+            return [self.find(key)[1] for key in keys]
+        if not self.count:
+            return [None] * len(keys)
+        values: dict[bytes, bytes | None] = {}
+        for chunk in chunks(self.staged, ordered(self.staged, keys)):
+            for key, (_, value) in zip(paced_strings(self.staged, chunk), self._find_all(chunk), strict=True):
+                values[key] = value
+        return [values[key] for key in paced(self.staged, keys)]
+
+    def _find_all(self, keys: list[bytes]) -> list[Found]:
+        """Like `find` for each key of a sorted chunk, but faster if the keys are close together."""
+        if len(keys) > SINGLY_MAX:
+            start, stop = self.rank(keys[0]), self.rank(keys[-1]) + 1
+            if stop - start <= READ_PER_FIND * len(keys):
+                present, values = self.load(start, stop)
+                found: list[Found] = []
+                for key in keys:
+                    index = bisect_left(present, key)
+                    found.append((start + index, values[index] if present[index : index + 1] == [key] else None))
+                return found
+        return [*map(self.find, keys)]
 
     def pages(self, start: int, stop: int, *, reverse: bool = False) -> Iterator[Page]:
         """Yields the elements from position `start` up to `stop`, in pages of `(keys, values)`."""
@@ -74,21 +119,64 @@ class Container:
             self.staged.spend(PAGE_STEPS)
             yield page
 
-    def read(self, start: int, stop: int, weight: int = 1) -> Page:
-        """Returns elements for a reply. `weight` multiplies the steps that are counted for each element."""
-        self.staged.spend_elements(weight * max(0, min(stop, self.count) - start))
+    def elements(self, start: int, stop: int) -> Iterator[tuple[bytes, bytes]]:
+        """Yields `(key, value)` for these positions. Changes during the loop do not affect it."""
+        for keys, values in self.pages(start, stop):
+            self.staged.spend(ITEM_STEPS * len(keys) + size_of(keys, values) // STEP_BYTES)
+            yield from zip(keys, values, strict=True)
+
+    def load(self, start: int, stop: int, *, is_reply: bool = False) -> Page:
+        """Returns the elements from position `start` up to `stop`."""
         keys: list[bytes] = []
         values: list[bytes] = []
         for page in self.pages(start, stop):
-            self.staged.spend_bytes(size_of(*page))
+            if is_reply:
+                self.staged.spend_bytes(size_of(*page))
             keys += page[0]
             values += page[1]
         return keys, values
 
+    def read(self, start: int, stop: int) -> Page:
+        """Works like `load`, and counts the elements against the request limits."""
+        count_elements(self.staged, max(0, min(stop, self.count) - start))
+        return self.load(start, stop, is_reply=True)
+
     def splice(self, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> None:
-        if keys or start < stop:
-            self.staged.spend_elements(len(keys))
+        if len(keys) > CHUNK_ITEMS:
+            for some_keys, some_values in zip(chunks(self.staged, keys), chunks(self.staged, values), strict=True):
+                self.splice(start, stop, some_keys, some_values)
+                start = stop = start + len(some_keys)
+        elif keys or start < stop:
+            self.staged.spend(ITEM_STEPS * len(keys))
             self.value = self.staged.splice(self.key, self.value, (start, stop, keys, values))
+
+    def _splice_all(self, splices: list[Splice]) -> None:
+        """Applies splices that are sorted by position. If they are close together, rewrites their range instead."""
+        if len(splices) > SINGLY_MAX:
+            first, end = splices[0][0], splices[-1][1]
+            if is_rewrite_faster(len(splices), end - first, 0):
+                keys, values = self.load(first, end)
+                if is_rewrite_faster(len(splices), end - first, size_of(keys, values)):
+                    for start, stop, new_keys, new_values in reversed(splices):
+                        replaced = slice(start - first, stop - first)
+                        keys[replaced], values[replaced] = new_keys, new_values
+                    splices = [(first, end, keys, values)]
+        # Start at the end, so that the positions of the remaining splices stay valid.
+        for splice in reversed(splices):
+            self.splice(*splice)
+
+    def cut_all(self, positions: Iterable[int]) -> int:
+        """Removes the elements at these ascending positions, and returns their number. All positions refer to the
+        collection before the first removal."""
+        removed = 0
+        for chunk in chunks(self.staged, positions):
+            splices: list[Splice] = []
+            for position in chunk:
+                at = position - removed
+                splices.append((splices.pop()[0] if splices and splices[-1][1] == at else at, at + 1, [], []))
+            self._splice_all(splices)
+            removed += len(chunk)
+        return removed
 
     def cut(self, start: int, stop: int) -> None:
         self.splice(start, stop, [], [])
@@ -97,13 +185,17 @@ class Container:
         position, before = self.find(key)
         self.splice(position, position + (before is not None), [key], [value])
 
-    def update(self, changes: Mapping[bytes, bytes | None], start: int = 0, stop: int | None = None) -> int:
-        """Sets the values of these keys; None removes a key. Returns how many of the keys existed. Their positions
-        must be between `start` and `stop`."""
-        self.staged.spend_elements(2 * len(changes))
-        keys, existed = sorted(changes), 0
+    def update(self, changes: Mapping[bytes, bytes | None]) -> int:
+        """Sets the values of these keys; None removes a key. Returns how many of the keys existed."""
+        keys = ordered(self.staged, changes)
+        if len(keys) <= CHUNK_ITEMS:
+            return self._update(keys, changes)
+        return sum(self._update(chunk, changes) for chunk in chunks(self.staged, keys))
+
+    def _update(self, keys: list[bytes], changes: Mapping[bytes, bytes | None]) -> int:
+        existed = 0
         splices: list[Splice] = []
-        for key, (position, before) in zip(keys, self.find_all(keys, start, stop), strict=True):
+        for key, (position, before) in zip(keys, self._find_all(keys), strict=True):
             value = changes[key]
             existed += before is not None
             if not value and value == before:
@@ -115,9 +207,7 @@ class Container:
                 new_keys.append(key)
                 new_values.append(value)
             splices.append((first, position + (before is not None), new_keys, new_values))
-        # Start at the end, so that the positions of the remaining splices stay valid.
-        for splice in reversed(splices):
-            self.splice(*splice)
+        self._splice_all(splices)
         return existed
 
     def scan(self, arguments: Arguments, prefix: bytes, stop: int) -> tuple[bytes, list[tuple[bytes, bytes]]]:
@@ -130,16 +220,16 @@ class Container:
         if cursor >> 8 * CHECKSUM_BYTES:
             return b"0", []
         start, member_at = self.rank(prefix + cursor.to_bytes(CHECKSUM_BYTES)), len(prefix) + CHECKSUM_BYTES
-        keys, values = self.read(start, min(stop, start + count), weight=3)
-        following = 0
-        if start + count < stop:
-            # More members may share the last checksum. Return them now, because the next cursor skips that checksum.
-            following = (int.from_bytes(keys[-1][len(prefix) : member_at]) + 1) % (1 << 8 * CHECKSUM_BYTES)
-            end = self.rank(prefix + following.to_bytes(CHECKSUM_BYTES)) if following else stop
-            more_keys, more_values = self.read(start + count, end, weight=3)
-            keys, values = keys + more_keys, values + more_values
-        pairs = zip([key[member_at:] for key in keys], values, strict=True)
-        return b"%d" % following, [pair for pair in pairs if matches(self.staged, pattern, pair[0])]
+        pairs, room, previous = [], ReplyRoom(self.staged), b""
+        for index, (key, value) in enumerate(self.elements(start, stop)):
+            checksum = key[len(prefix) : member_at]
+            # A cursor cannot point between two members with the same checksum.
+            if (index >= count or not room.take(len(key) + len(value))) and checksum != previous:
+                return b"%d" % (int.from_bytes(previous) + 1), pairs
+            previous = checksum
+            if matches(self.staged, pattern, member := key[member_at:]):
+                pairs.append((member, value))
+        return b"0", pairs
 
 
 class Poppable(Protocol):
@@ -151,11 +241,32 @@ class Poppable(Protocol):
     def pop(self, is_first: bool, count: int, /) -> list[Any]: ...
 
 
+def count_elements(staged: StagedChanges, count: int) -> None:
+    """Counts the elements that one command takes or returns against the request limits."""
+    staged.spend_elements(count)
+    staged.spend_bytes(ELEMENT_BYTES * count)
+
+
+def accept(staged: StagedChanges, strings: Sequence[bytes], per_element: int = 1) -> int:
+    """Checks the strings that a client wants to store against the request limits. Returns their total length."""
+    count_elements(staged, len(strings) // per_element)
+    size, limits = sum(map(len, paced(staged, strings))), staged.limits
+    if size > limits.value_bytes and (longest := max(map(len, paced(staged, strings)))) > limits.value_bytes:
+        raise RedisError(f"ERR {limits.exceeded('value_bytes', f'an element has {longest} bytes')}")
+    staged.spend_bytes(size)
+    return size
+
+
 def matches(staged: StagedChanges, pattern: bytes, text: bytes) -> bool:
     """Returns whether the text matches a glob pattern. Counts steps for the worst case, which is quadratic."""
-    steps = ELEMENT_STEPS + len(pattern) * len(text) // PAIRS_PER_STEP
+    # The part before the first star is compared only once.
+    repeated = len(pattern.partition(b"*")[2])
+    steps = ITEM_STEPS + repeated * len(text) // PAIRS_PER_STEP
     if steps > MATCH_STEPS_MAX:
-        raise RedisError("ERR the pattern is too long for a member of this size")
+        raise RedisError(
+            f"ERR the pattern is too long for a member of {len(text)} bytes; use at most "
+            f"{MATCH_STEPS_MAX * PAIRS_PER_STEP // len(text)} bytes after its first *"
+        )
     staged.spend(steps)
     return pattern == b"*" or glob(pattern).fullmatch(text) is not None
 
@@ -168,7 +279,7 @@ def scan_options(arguments: Arguments) -> tuple[int, int, bytes]:
 
 def pop_first(kind: type[Poppable], staged: StagedChanges, keys: Arguments, is_first: bool, count: int) -> Any:
     """Pops from one end of the first collection that exists. Returns its key and the popped elements."""
-    for key in keys:
+    for key in paced(staged, keys):
         if (found := kind(staged, key)).count:
             return [key, found.pop(is_first, count)]
     return NO_ARRAY
@@ -176,6 +287,7 @@ def pop_first(kind: type[Poppable], staged: StagedChanges, keys: Arguments, is_f
 
 def replace(staged: StagedChanges, key: bytes, kind: str, keys: list[bytes], values: list[bytes]) -> None:
     """Replaces the value of a key, whatever its type, with these elements. The key loses its expiry."""
+    staged.spend_bytes(sum(sum(map(len, paced(staged, strings))) for strings in (keys, values)))
     staged.remove(key)
     Container(staged, key, kind).splice(0, 0, keys, values)
 
@@ -190,14 +302,30 @@ def sample(container: Container, start: int, stop: int, count: int) -> Page:
     """Returns `abs(count)` random elements between `start` and `stop`. A negative `count` allows repeats."""
     staged, size = container.staged, stop - start
     if not size or count >= size:
-        return container.read(start, stop, weight=2)
-    staged.spend_elements(2 * abs(count))
+        return container.read(start, stop)
+    count_elements(staged, abs(count))
     random = staged.context.environment.random
-    chosen = random.sample(range(size), count) if count >= 0 else random.choices(range(size), k=-count)
-    if size * ELEMENT_STEPS > len(chosen) * FIND_STEPS:
-        pages = [container.read(start + index, start + index + 1) for index in chosen]
-        return [keys[0] for keys, _ in pages], [values[0] for _, values in pages]
-    keys, values = container.read(start, stop)
-    page = [keys[index] for index in chosen], [values[index] for index in chosen]
-    staged.spend_bytes(size_of(*page))
-    return page
+    loaded = container.load(start, stop) if size <= READ_PER_FIND * abs(count) else None
+    keys, values = [], []
+    # A Fisher-Yates shuffle that stores only the moved indexes. `random.sample` could not pause.
+    moved: dict[int, int] = {}
+    for drawn in range(abs(count)):
+        staged.spend(2 * ITEM_STEPS)
+        index = chosen = random.randrange(drawn if count > 0 else 0, size)
+        if count > 0:
+            index, moved[chosen] = moved.get(chosen, chosen), moved.get(drawn, drawn)
+        page, at = (loaded, index) if loaded else (container.load(start + index, start + index + 1), 0)
+        keys.append(page[0][at])
+        values.append(page[1][at])
+        staged.spend_bytes(len(keys[-1]) + len(values[-1]))
+    return keys, values
+
+
+def hashed_all(staged: StagedChanges, members: Iterable[bytes]) -> Iterator[bytes]:
+    """Yields the stored keys of set members or hash fields."""
+    return map(hashed, paced_strings(staged, members))
+
+
+def unhashed(staged: StagedChanges, keys: Iterable[bytes]) -> list[bytes]:
+    """Reverses `hashed_all`."""
+    return [key[CHECKSUM_BYTES:] for key in paced_strings(staged, keys)]

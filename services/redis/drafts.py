@@ -3,6 +3,8 @@
 Each change is a *splice*, `(start, stop, keys, values)`: new elements replace the positions from `start` to `stop`.
 """
 
+from collections.abc import Callable
+
 from msgspec import Struct
 
 from mufakat_server.services.cache.replicated.collection import Collection, Splice, size_of
@@ -10,9 +12,14 @@ from mufakat_server.services.cache.replicated.commands import Edit
 
 #: Approximate size of a splice in a log entry, and of each of its elements, without their contents.
 SPLICE_OVERHEAD_BYTES, ELEMENT_OVERHEAD_BYTES = 16, 4
-#: Replicas can load a small collection faster than they can apply many splices. So the log entry holds the whole
-#: collection if there are more than 500 splices, and the collection has at most 25 elements per splice and 2 MiB.
-REWRITTEN_SPLICES_MIN, REWRITTEN_PER_SPLICE_MAX, REWRITTEN_BYTES_MAX = 500, 25, 2 << 20
+#: One splice takes about as long as rewriting this many unchanged elements, or this many bytes of them.
+REWRITTEN_PER_SPLICE_MAX, REWRITTEN_BYTES_PER_SPLICE_MAX = 25, 512
+#: Above this number of splices, the log entry holds the whole collection if replicas can load that faster.
+REWRITTEN_SPLICES_MIN = 500
+#: A splice with this many elements is not extended. Inserting at its start again and again would take quadratic time.
+MERGED_MAX = 512
+#: The steps of about 0.1 us for merging one splice.
+MERGE_STEPS = 20
 
 #: A linked list of splices, newest first.
 _Chain = tuple[Splice, "_Chain"] | None
@@ -37,16 +44,19 @@ class Draft(Struct, frozen=True):
         size = SPLICE_OVERHEAD_BYTES + ELEMENT_OVERHEAD_BYTES * len(splice[2]) + size_of(splice[2], splice[3])
         return Draft(value, self.base, (splice, self.chain), self.splices + 1, self.size + size)
 
-    def edit(self, name: str) -> Edit:
+    def edit(self, name: str, spend: Callable[[int], None] = lambda steps: None) -> Edit:
         """Converts the draft to an `Edit` of the key `name`, for a log entry. Merges consecutive splices whose ranges
-        touch or overlap, so that many pushes or pops become one splice."""
+        touch or overlap, so that many pushes or pops become one splice. Reports its work to `spend`, in steps."""
         newest_first, chain = [], self.chain
         while chain is not None:
+            spend(1)
             newest_first.append(chain[0])
             chain = chain[1]
         merged: list[Splice] = []
         for start, stop, keys, values in reversed(newest_first):
-            if merged and start <= (end := merged[-1][0] + len(merged[-1][2])) and stop >= merged[-1][0]:
+            spend(MERGE_STEPS + len(keys))
+            has_room = merged and len(merged[-1][2]) < MERGED_MAX
+            if has_room and start <= (end := merged[-1][0] + len(merged[-1][2])) and stop >= merged[-1][0]:
                 first, last, all_keys, all_values = merged[-1]
                 replaced = slice(max(0, start - first), stop - first)
                 all_keys[replaced], all_values[replaced] = keys, values
@@ -54,7 +64,15 @@ class Draft(Struct, frozen=True):
             else:
                 merged.append((start, stop, keys.copy(), values.copy()))
         value = self.value
-        is_dense = value.count <= REWRITTEN_PER_SPLICE_MAX * len(merged) and value.size <= REWRITTEN_BYTES_MAX
-        if len(merged) > REWRITTEN_SPLICES_MIN and is_dense:
-            return name, value.kind, None, [(0, 0, *value.read(0, value.count))]
-        return name, value.kind, self.base, merged
+        if len(merged) <= REWRITTEN_SPLICES_MIN or not is_rewrite_faster(len(merged), value.count, value.size):
+            return name, value.kind, self.base, merged
+        whole: list[Splice] = []
+        for start in range(0, value.count, MERGED_MAX):
+            spend(MERGE_STEPS * MERGED_MAX)
+            whole.append((start, start, *value.read(start, start + MERGED_MAX)))
+        return name, value.kind, None, whole
+
+
+def is_rewrite_faster(splices: int, count: int, size: int) -> bool:
+    """Returns True if writing `count` elements with `size` bytes in total is faster than this many splices."""
+    return count <= REWRITTEN_PER_SPLICE_MAX * splices and size <= REWRITTEN_BYTES_PER_SPLICE_MAX * splices

@@ -12,6 +12,14 @@ from mufakat_server.services.redis.values import NUMBER_MAX, whole_number
 _DIGITS_MAX = 300
 #: A sum keeps 17 digits after the decimal point.
 _SUM_DIGITS = Decimal(1).scaleb(-17)
+#: Maximum number of words in the options of a command, which are parsed without a pause. Only a command that repeats
+#: its options can have so many.
+OPTION_WORDS_MAX = 30_000
+
+
+def check_option_count(count: int) -> None:
+    if count > OPTION_WORDS_MAX:
+        raise RedisError(f"ERR syntax error, options can have at most {OPTION_WORDS_MAX} words; do not repeat them")
 
 
 def integer(text: bytes, problem: str = "") -> int:
@@ -44,7 +52,7 @@ def signed_count(text: bytes) -> int:
 def draw_count(words: list[bytes], option: bytes) -> int:
     """Parses `[count [option]]` of a command that returns random members."""
     count = signed_count(words[0]) if words else 1
-    if [word.upper() for word in words[1:]] not in ([], [option]):
+    if [word.upper() for word in words[1:3]] not in ([], [option]):
         raise syntax_error()
     if words[1:] and abs(count) > NUMBER_MAX // 2:
         raise RedisError("ERR value is out of range")
@@ -114,6 +122,7 @@ def sum_text(number: Decimal, by: Decimal) -> bytes:
 def options(words: list[bytes], *, flags: str = "", valued: str = "") -> dict[str, bytes]:
     """Parses the options of a command into a dict by name. If an option appears twice, its last value wins. Raises
     `RedisError` if an option is unknown or lacks its value."""
+    check_option_count(len(words))
     found: dict[str, bytes] = {}
     rest = iter(words)
     for word in rest:

@@ -1,8 +1,11 @@
 """Reads and changes a Redis stream. One list, sorted by key, stores its entries, consumer groups, pending entries and
 metadata (see `services.cache.layouts`). An entry id is the integer `milliseconds << 64 | sequence number`."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import groupby
 from typing import Any, NamedTuple
+
+from msgspec import Struct
 
 from mufakat_server.common.wire import known_unpacker, pack_known
 from mufakat_server.services.cache.layouts import (
@@ -18,16 +21,17 @@ from mufakat_server.services.cache.layouts import (
     unpack_fields,
 )
 from mufakat_server.services.cache.replicated.collection import Collection
-from mufakat_server.services.redis.containers import Container
+from mufakat_server.services.redis.containers import ELEMENT_BYTES, Container, ReplyRoom, count_elements
+from mufakat_server.services.redis.pacing import CHUNK_ITEMS, ITEM_STEPS, chunks, ordered, paced, paced_strings
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 
 PART_MAX = (1 << 64) - 1
 ID_MAX = (1 << 128) - 1
-#: Maximum length of the name of a group or consumer. Each pending entry repeats both names.
-NAME_BYTES_MAX = 256
-#: A command may read only a limited number of elements. An entry counts as this many elements, plus its fields.
-ENTRY_WEIGHT = 8
+#: The name of a group or consumer may be as long as a key, or this long if the limit of keys is lower.
+NAME_BYTES_MIN = 256
+#: The approximate size of the two elements of a pending entry, without the names.
+PENDING_BYTES = 64
 
 _unpack = known_unpacker(list[Any])
 
@@ -39,12 +43,24 @@ class State(NamedTuple):
     added: int = 0
 
 
-class Pending(NamedTuple):
+class Pending(Struct, frozen=True, array_like=True, gc=False):
     """An entry that was delivered and not acknowledged."""
 
     consumer: bytes
     delivered_ms: int
     deliveries: int
+
+    def idle_ms(self, now_ms: int) -> int:
+        return max(0, now_ms - self.delivered_ms)
+
+
+def listed(staged: StagedChanges, pending: Iterable[tuple[int, Pending]]) -> Iterator[tuple[bytes, Pending]]:
+    """Counts pending entries for a reply against the request limits. Yields their ids as text, and their records."""
+    for count, (number, each) in enumerate(pending, 1):
+        if count > staged.limits.items:
+            staged.spend_elements(count)
+        staged.spend_bytes(PENDING_BYTES + len(each.consumer))
+        yield id_text(number), each
 
 
 def id_of(word: bytes, sequence: int = 0, *, is_bound: bool = False) -> int:
@@ -77,14 +93,15 @@ def _id_in(key: bytes) -> int:
     return int.from_bytes(key[-ID_BYTES:])
 
 
-def _checked(name: bytes) -> bytes:
-    if len(name) > NAME_BYTES_MAX:
-        raise RedisError(f"ERR the name of a group or consumer can have at most {NAME_BYTES_MAX} bytes")
-    return name
-
-
 def _named(name: bytes) -> bytes:
-    return len(name).to_bytes(4) + _checked(name)
+    return len(name).to_bytes(4) + name
+
+
+def entry_of(staged: StagedChanges, number: int, packed: bytes) -> tuple[list[Any], int]:
+    """Returns `[id as text, fields]` of a stored entry, and the bytes that it counts as in a reply."""
+    fields = unpack_fields(packed)
+    staged.spend(2 * ITEM_STEPS + len(fields))
+    return [id_text(number), fields], len(packed) + ELEMENT_BYTES * len(fields)
 
 
 def count_after(number: int, value: Collection | None) -> int:
@@ -144,22 +161,44 @@ class Stream(Container):
 
     def entries(self, start: int, stop: int) -> dict[int, list[Any]]:
         """Returns `{id: [id as text, fields]}` for the entries in this index range."""
+        count_elements(self.staged, max(0, stop - start))
         found = {}
-        for key, packed in zip(*self.read(start, stop, ENTRY_WEIGHT), strict=True):
-            number, fields = _id_in(key), unpack_fields(packed)
-            self.staged.spend_elements(len(fields))
-            found[number] = [id_text(number), fields]
+        for key, packed in self.elements(start, stop):
+            number = _id_in(key)
+            found[number], size = entry_of(self.staged, number, packed)
+            self.staged.spend_bytes(size)
         return found
 
-    def entry(self, number: int) -> list[Any] | None:
-        return self.entries(*self.positions(number, number)).get(number)
+    def entries_after(self, last: int, count: int, room: ReplyRoom, extra_bytes: int = 0) -> dict[int, list[Any]]:
+        """Works like `entries`, for up to `count` entries after the id `last`, as far as they fit into `room`. Each
+        entry takes `extra_bytes` more of it."""
+        (start, stop), found = self.positions(last + 1), {}
+        for key, packed in self.elements(start, min(stop, start + count)):
+            entry, size = entry_of(self.staged, number := _id_in(key), packed)
+            if not room.take(size + extra_bytes):
+                break
+            found[number] = entry
+        return found
 
-    def remove(self, numbers: Iterable[int]) -> list[int]:
-        """Removes entries, and returns the ids that existed."""
-        keys = [_key(ENTRY, number) for number in set(numbers)]
-        keys = [key for key, (_, value) in zip(keys, self.find_all(keys), strict=True) if value is not None]
-        self.update(dict.fromkeys(keys))
-        return [*map(_id_in, keys)]
+    def look_up(self, numbers: Iterable[int], prefix: bytes = ENTRY) -> Iterator[tuple[int, bytes | None]]:
+        """Yields each id with the value of its element, or with None if that is missing."""
+        for chunk in chunks(self.staged, numbers):
+            yield from zip(chunk, self.values_of([_key(prefix, number) for number in chunk]), strict=True)
+
+    def remove(self, numbers: list[int]) -> tuple[int, int]:
+        """Removes entries. Returns how many of them existed, and the highest id of those."""
+        found = [number for number, packed in self.look_up(ordered(self.staged, numbers)) if packed is not None]
+        count = self.update({_key(ENTRY, number): None for number in paced(self.staged, found)})
+        return count, found[-1] if found else 0
+
+    def put_named(self, prefix: bytes, name: bytes, value: bytes) -> None:
+        """Stores the record of a group or consumer. Only the name of a new one is checked."""
+        limits = self.staged.limits
+        if len(name) > max(NAME_BYTES_MIN, limits.key_bytes) and self.find(prefix + name)[1] is None:
+            what = f"the name of a group or consumer has {len(name)} bytes"
+            raise RedisError(f"ERR {limits.exceeded('key_bytes', what)}")
+        self.staged.spend_bytes(len(prefix) + len(name))
+        self.put(prefix + name, value)
 
     def with_prefix(self, prefix: bytes) -> tuple[int, int]:
         """Returns `(start, stop)` of the elements whose keys begin with `prefix`."""
@@ -177,14 +216,18 @@ class Stream(Container):
         keys = self.read(*self.with_prefix(GROUP))[0]
         return [group for key in keys if (group := self.group(key[len(GROUP) :]))]
 
-    def number_of(self, number: int) -> int | None:
-        """Returns n if the id `number` belongs to the n-th entry ever added. Returns None if n cannot be computed."""
+    def numbering(self) -> Callable[[int], int | None]:
+        """Returns a function that gives n for the id of the n-th entry ever added, or None if n is unknown."""
         state, length, first_id = self.state, self.length, self.first_id
-        if not state.added or number == state.last_id or (not length and number < state.last_id):
-            return state.added
-        if number > first_id or (state.deleted_id and state.deleted_id >= first_id):
-            return None
-        return state.added - length + (number == first_id)
+
+        def number_of(number: int) -> int | None:
+            if not state.added or number == state.last_id or (not length and number < state.last_id):
+                return state.added
+            if number > first_id or (state.deleted_id and state.deleted_id >= first_id):
+                return None
+            return state.added - length + (number == first_id)
+
+        return number_of
 
     def gaps_end(self) -> int:
         """Returns the highest id that was deleted from the middle of the stream, or -1."""
@@ -203,7 +246,7 @@ class Group:
         self._named = _named(name)
 
     def save(self) -> None:
-        self.stream.put(GROUP + self.name, pack_known((self.last_id.to_bytes(ID_BYTES), self.read)))
+        self.stream.put_named(GROUP, self.name, pack_known((self.last_id.to_bytes(ID_BYTES), self.read)))
 
     def destroy(self) -> None:
         for prefix in (CONSUMER, OWNED, PENDING):
@@ -212,23 +255,27 @@ class Group:
 
     def advance(self, numbers: Iterable[int]) -> None:
         """Records the first delivery of these entries."""
-        gaps_end = self.stream.gaps_end()
+        gaps_end, number_of = self.stream.gaps_end(), None
         for number in numbers:
-            read = self.read
-            self.read = read + 1 if read is not None and number > gaps_end else self.stream.number_of(number)
+            if self.read is not None and number > gaps_end:
+                self.read += 1
+            else:
+                number_of = number_of or self.stream.numbering()
+                self.read = number_of(number)
             self.last_id = number
         self.save()
 
     def lag(self) -> int | None:
         added = self.stream.state.added
         is_known = self.read is not None and self.last_id > self.stream.gaps_end()
-        read = self.read if is_known else self.stream.number_of(self.last_id)
+        read = self.read if is_known else self.stream.numbering()(self.last_id)
         return 0 if not added else None if read is None else added - read
 
     def consumers(self) -> dict[bytes, int]:
         """Returns the time of each consumer's last command."""
         prefix = CONSUMER + self._named
-        pairs = zip(*self.stream.read(*self.stream.with_prefix(prefix), ENTRY_WEIGHT), strict=True)
+        keys, values = self.stream.read(*self.stream.with_prefix(prefix))
+        pairs = zip(paced_strings(self.stream.staged, keys), values, strict=True)
         return {key[len(prefix) :]: _unpack(packed)[0] for key, packed in pairs}
 
     def has(self, consumer: bytes) -> bool:
@@ -236,14 +283,19 @@ class Group:
 
     def touch(self, consumer: bytes) -> None:
         """Creates the consumer, or updates the time of its last command."""
-        self.stream.put(CONSUMER + self._named + _checked(consumer), pack_known((self.stream.staged.wall_ms,)))
+        self.stream.put_named(CONSUMER + self._named, consumer, pack_known((self.stream.staged.wall_ms,)))
 
     def forget(self, consumer: bytes) -> int:
         """Removes a consumer and its pending entries. Returns the number of these entries."""
-        pending = self.pending(consumer=consumer)
-        self.assign(dict.fromkeys(pending), pending)
+        count = self.count(consumer)
+        while pending := dict(self.pending(count=CHUNK_ITEMS, consumer=consumer)):
+            self.assign(dict.fromkeys(pending), pending)
         self.stream.update({CONSUMER + self._named + consumer: None})
-        return len(pending)
+        return count
+
+    def pending_bytes(self, consumer: bytes) -> int:
+        """Returns the bytes that the delivery of one entry writes."""
+        return PENDING_BYTES + 2 * (len(self.name) + len(consumer))
 
     def positions(self, first: int = 0, last: int = ID_MAX, consumer: bytes | None = None) -> tuple[int, int]:
         """Returns `(start, stop)` of the pending entries of the group, or of one consumer."""
@@ -256,27 +308,37 @@ class Group:
 
     def pending(
         self, first: int = 0, last: int = ID_MAX, count: int = ID_MAX, consumer: bytes | None = None
-    ) -> dict[int, Pending]:
-        """Returns the first `count` pending entries from `first` to `last`."""
+    ) -> Iterator[tuple[int, Pending]]:
+        """Yields the ids and records of the first `count` pending entries from `first` to `last`."""
         start, stop = self.positions(first, last, consumer)
-        keys, values = self.stream.read(start, min(stop, start + count), ENTRY_WEIGHT)
+        elements = self.stream.elements(start, min(stop, start + count))
         if consumer is not None:
-            return self.find(map(_id_in, keys))
-        return {_id_in(key): Pending(*_unpack(packed)) for key, packed in zip(keys, values, strict=True)}
+            return self.find(_id_in(key) for key, _ in elements)
+        return ((_id_in(key), Pending(*_unpack(packed))) for key, packed in elements)
 
-    def find(self, numbers: Iterable[int]) -> dict[int, Pending]:
-        """Returns the `Pending` record of each id in `numbers` that is pending."""
-        keys = [_key(PENDING + self._named, number) for number in numbers]
-        pairs = zip(keys, self.stream.find_all(keys), strict=True)
-        return {_id_in(key): Pending(*_unpack(packed)) for key, (_, packed) in pairs if packed is not None}
+    def find(self, numbers: Iterable[int]) -> Iterator[tuple[int, Pending]]:
+        """Yields each id in `numbers` that is pending, with its record."""
+        found = self.stream.look_up(numbers, PENDING + self._named)
+        return ((number, Pending(*_unpack(packed))) for number, packed in found if packed is not None)
+
+    def with_entries(self, pending: Iterable[tuple[int, Pending]]) -> Iterator[tuple[int, Pending, bytes | None]]:
+        """Adds the stored entry to each id and record, or None if the entry was deleted."""
+        for chunk in map(dict, chunks(self.stream.staged, pending)):
+            for number, packed in self.stream.look_up(chunk):
+                yield number, chunk[number], packed
 
     def assign(self, changes: Mapping[int, Pending | None], before: Mapping[int, Pending]) -> None:
         """Stores the `Pending` record of each id in `changes`; None removes it. `before` has the current records."""
-        self.stream.staged.spend_elements(ENTRY_WEIGHT * len(changes))
-        elements: dict[bytes, bytes | None] = {}
-        for number, pending in changes.items():
-            for each, value in ((before.get(number), None), (pending, b"")):
-                if each is not None:
-                    elements[_key(OWNED + self._named + _named(each.consumer), number)] = value
-            elements[_key(PENDING + self._named, number)] = None if pending is None else pack_known(pending)
-        self.stream.update(elements)
+        for chunk in chunks(self.stream.staged, ordered(self.stream.staged, changes)):
+            owned: dict[bytes, bytes | None] = {}
+            records: dict[bytes, bytes | None] = {}
+            for number in chunk:
+                pending = changes[number]
+                for each, value in ((before.get(number), None), (pending, b"")):
+                    if each is not None:
+                        owned[_key(OWNED + self._named + _named(each.consumer), number)] = value
+                records[_key(PENDING + self._named, number)] = None if pending is None else pack_known(pending)
+            self.stream.update(records)
+            # The elements of one consumer are next to each other, and those of different consumers are far apart.
+            for _, keys in groupby(sorted(owned), lambda key: key[:-ID_BYTES]):
+                self.stream.update({key: owned[key] for key in keys})

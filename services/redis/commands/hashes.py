@@ -1,13 +1,25 @@
 """Implements the Redis hash commands."""
 
 from collections.abc import Iterable, Mapping, Sequence
+from itertools import islice
 from typing import Any
 
-from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, HASH, SMALL_HASH, hashed
-from mufakat_server.services.cache.replicated.collection import Collection, Page, size_of
-from mufakat_server.services.redis.containers import FIND_STEPS, Container, matches, sample, scan_options
+from mufakat_server.services.cache.layouts import HASH, SMALL_HASH, hashed
+from mufakat_server.services.cache.replicated.collection import Collection, Page
+from mufakat_server.services.redis.containers import (
+    FIND_STEPS,
+    Container,
+    accept,
+    count_elements,
+    hashed_all,
+    matches,
+    sample,
+    scan_options,
+    unhashed,
+)
 from mufakat_server.services.redis.errors import wrong_arguments
 from mufakat_server.services.redis.numbers import checked_sum, decimal, draw_count, integer, sum_text
+from mufakat_server.services.redis.pacing import paced, paced_dict, paced_strings
 from mufakat_server.services.redis.replies import OK, Pairs, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments, data
@@ -32,28 +44,27 @@ class Hash(Container):
 
     def get_all(self, fields: Sequence[bytes]) -> list[bytes | None]:
         if self.is_small:
-            found = [*map(dict(zip(*self._small(), strict=True)).get, fields)]
-        else:
-            found = [value for _, value in self.find_all([*map(hashed, fields)])]
-        self.staged.spend_bytes(sum(map(len, filter(None, found))))
-        return found
+            return [*map(dict(zip(*self._small(), strict=True)).get, paced(self.staged, fields))]
+        return self.values_of([*hashed_all(self.staged, fields)])
 
     def fields_of(self, keys: list[bytes]) -> list[bytes]:
-        return keys if self.is_small else [key[CHECKSUM_BYTES:] for key in keys]
+        return keys if self.is_small else unhashed(self.staged, keys)
 
-    def set_all(self, pairs: Mapping[bytes, bytes]) -> int:
-        """Sets these fields, and returns how many of them are new."""
-        if not self.is_small:
-            return len(pairs) - self.update({hashed(field): value for field, value in pairs.items()})
-        fields, values = self._small()
-        new = [field for field in pairs if field not in fields] if len(pairs) <= SMALL_COUNT_MAX else [*pairs]
-        size = self.value.size + size_of([*pairs], [*pairs.values()])
-        if len(fields) + len(new) > SMALL_COUNT_MAX or size > SMALL_BYTES_MAX:
-            joined = dict(zip(fields, values, strict=True)) | dict(pairs)
-            keys = sorted(map(hashed, joined))
+    def set_all(self, words: Sequence[bytes]) -> int:
+        """Stores `field value field value ...`, and returns how many of the fields are new."""
+        size = accept(self.staged, words, per_element=2)
+        pairs = paced_dict(self.staged, words)
+        if self.is_small:
+            fields, values = self._small()
+            new = [field for field in islice(pairs, SMALL_COUNT_MAX + 1) if field not in fields]
+            if len(fields) + len(new) <= SMALL_COUNT_MAX and self.value.size + size <= SMALL_BYTES_MAX:
+                return self._set_small(pairs, fields, new)
+            rows = sorted(zip(map(hashed, fields), values, strict=True))
             self.value = Collection(HASH, self.value.root)
-            self.splice(0, len(fields), keys, [joined[key[CHECKSUM_BYTES:]] for key in keys])
-            return len(joined) - len(fields)
+            self.splice(0, len(rows), [key for key, _ in rows], [value for _, value in rows])
+        return len(pairs) - self.update(dict(zip(hashed_all(self.staged, pairs), pairs.values(), strict=True)))
+
+    def _set_small(self, pairs: Mapping[bytes, bytes], fields: list[bytes], new: list[bytes]) -> int:
         if len(new) < len(pairs):
             for position in [fields.index(field) for field in pairs if field in fields]:
                 self.splice(position, position + 1, [fields[position]], [pairs[fields[position]]])
@@ -62,12 +73,9 @@ class Hash(Container):
 
     def remove_all(self, fields: Iterable[bytes]) -> int:
         if not self.is_small:
-            return self.update(dict.fromkeys(map(hashed, fields)))
-        removed = set(fields)
-        positions = [position for position, field in enumerate(self._small()[0]) if field in removed]
-        for position in reversed(positions):
-            self.cut(position, position + 1)
-        return len(positions)
+            return self.update(dict.fromkeys(hashed_all(self.staged, fields)))
+        removed = set(paced_strings(self.staged, fields))
+        return self.cut_all(position for position, field in enumerate(self._small()[0]) if field in removed)
 
     def _small(self) -> Page:
         self.staged.spend(FIND_STEPS + self.count)
@@ -79,7 +87,7 @@ class Hash(Container):
 def hset(staged: StagedChanges, arguments: Arguments) -> Any:
     if len(arguments) % 2:
         raise wrong_arguments(arguments[0])
-    added = Hash(staged, arguments[1]).set_all(dict(zip(arguments[2::2], arguments[3::2], strict=True)))
+    added = Hash(staged, arguments[1]).set_all(arguments[2:])
     return added if arguments[0].upper() == b"HSET" else OK
 
 
@@ -87,32 +95,38 @@ def hset(staged: StagedChanges, arguments: Arguments) -> Any:
 def hsetnx(staged: StagedChanges, arguments: Arguments) -> Any:
     _, key, field, value = arguments
     found = Hash(staged, key)
-    return found.set_all({field: value}) if found.get(field) is None else 0
+    return found.set_all([field, value]) if found.get(field) is None else 0
 
 
 @data("hdel", -3, writes=True, item_words=1)
 def hdel(staged: StagedChanges, arguments: Arguments) -> Any:
+    staged.spend_elements(len(arguments) - 2)
     return Hash(staged, arguments[1]).remove_all(arguments[2:])
 
 
 @data("hget", 3)
 def hget(staged: StagedChanges, arguments: Arguments) -> Any:
-    return Hash(staged, arguments[1]).get(arguments[2])
+    value = Hash(staged, arguments[1]).get(arguments[2])
+    staged.spend_bytes(len(value or b""))
+    return value
 
 
 @data("hmget", -3)
 def hmget(staged: StagedChanges, arguments: Arguments) -> Any:
-    return Hash(staged, arguments[1]).get_all(arguments[2:])
+    count_elements(staged, len(arguments) - 2)
+    values = Hash(staged, arguments[1]).get_all(arguments[2:])
+    staged.spend_bytes(sum(map(len, filter(None, paced(staged, values)))))
+    return values
 
 
 @data("hexists", 3)
 def hexists(staged: StagedChanges, arguments: Arguments) -> Any:
-    return int(hget(staged, arguments) is not None)
+    return int(Hash(staged, arguments[1]).get(arguments[2]) is not None)
 
 
 @data("hstrlen", 3)
 def hstrlen(staged: StagedChanges, arguments: Arguments) -> Any:
-    return len(hget(staged, arguments) or b"")
+    return len(Hash(staged, arguments[1]).get(arguments[2]) or b"")
 
 
 @data("hlen", 2)
@@ -125,10 +139,15 @@ def hlen(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("hvals", 2)
 def hgetall(staged: StagedChanges, arguments: Arguments) -> Any:
     name, found = arguments[0].upper(), Hash(staged, arguments[1])
-    keys, values = found.read(0, found.count, weight=2 if name == b"HGETALL" else 1)
+    if name == b"HKEYS":
+        count_elements(staged, found.count)
+        keys = [key for key, _ in found.elements(0, found.count)]
+        staged.spend_bytes(sum(map(len, paced(staged, keys))))
+        return found.fields_of(keys)
+    keys, values = found.read(0, found.count)
     if name == b"HVALS":
         return values
-    return found.fields_of(keys) if name == b"HKEYS" else dict(zip(found.fields_of(keys), values, strict=True))
+    return dict(zip(paced_strings(staged, found.fields_of(keys)), values, strict=True))
 
 
 @data("hincrby", 4, writes=True)
@@ -138,7 +157,7 @@ def hincrby(staged: StagedChanges, arguments: Arguments) -> Any:
     number = 0 if value is None else whole_number(value)
     if number is None:
         raise RedisError("ERR hash value is not an integer")
-    found.set_all({arguments[2]: checked_sum(number, by)})
+    found.set_all([arguments[2], checked_sum(number, by)])
     return number + by
 
 
@@ -150,7 +169,7 @@ def hincrbyfloat(staged: StagedChanges, arguments: Arguments) -> Any:
     found = Hash(staged, arguments[1])
     value = found.get(arguments[2])
     total = sum_text(decimal(b"0" if value is None else value, "hash value is not a float"), by)
-    found.set_all({arguments[2]: total})
+    found.set_all([arguments[2], total])
     return total
 
 
@@ -162,7 +181,7 @@ def hrandfield(staged: StagedChanges, arguments: Arguments) -> Any:
     fields = found.fields_of(keys)
     if len(arguments) == 2:
         return fields[0] if fields else None
-    return fields if len(arguments) == 3 else Pairs(zip(fields, values, strict=True))
+    return fields if len(arguments) == 3 else Pairs(zip(paced(staged, fields), values, strict=True))
 
 
 @data("hscan", -3)

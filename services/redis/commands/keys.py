@@ -5,7 +5,8 @@ from typing import Any
 from mufakat_server.services.cache.layouts import BITMAP, HASH, LIST, SET, SMALL_HASH, SORTED_SET, STREAM, type_of
 from mufakat_server.services.redis.errors import text_of
 from mufakat_server.services.redis.expiries import LONGEST_MS, date_ms_of
-from mufakat_server.services.redis.numbers import database_of, integer, options
+from mufakat_server.services.redis.numbers import check_option_count, database_of, integer, options
+from mufakat_server.services.redis.pacing import paced
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import ALL_KEYS, TWO_KEYS, Arguments, data
@@ -22,7 +23,7 @@ _ENCODINGS = {
 @data("exists", -2, ALL_KEYS)
 @data("touch", -2, ALL_KEYS)
 def exists(staged: StagedChanges, arguments: Arguments) -> Any:
-    return sum(staged.stored(key) is not None for key in arguments[1:])
+    return sum(staged.stored(key) is not None for key in paced(staged, arguments[1:]))
 
 
 @data("type", 2)
@@ -34,7 +35,7 @@ def type_name(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("unlink", -2, ALL_KEYS, writes=True)
 def delete(staged: StagedChanges, arguments: Arguments) -> Any:
     found = 0
-    for key in arguments[1:]:
+    for key in paced(staged, arguments[1:]):
         found += staged.stored(key) is not None
         # Remove the key even if it is missing. After a cache miss, another client may hold a lease to store a value
         # for the key. That value may now be stale, and the removal cancels the lease.
@@ -111,6 +112,7 @@ def describe(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("pexpireat", -3, writes=True)
 def expire(staged: StagedChanges, arguments: Arguments) -> Any:
     name, key = arguments[0].upper(), arguments[1]
+    check_option_count(len(arguments))
     for word in arguments[3:]:
         if word.upper() not in (b"NX", b"XX", b"GT", b"LT"):
             raise RedisError(f"ERR Unsupported option {text_of(word)}")

@@ -6,7 +6,7 @@ from typing import Any
 
 from mufakat_server.services.cache.layouts import LIST
 from mufakat_server.services.redis.blocking import blocks, pops
-from mufakat_server.services.redis.containers import Container, pop_first, span
+from mufakat_server.services.redis.containers import Container, accept, count_elements, pop_first, span
 from mufakat_server.services.redis.errors import wrong_arguments
 from mufakat_server.services.redis.numbers import (
     at_least,
@@ -17,8 +17,9 @@ from mufakat_server.services.redis.numbers import (
     pop_count,
     signed_count,
 )
+from mufakat_server.services.redis.pacing import ITEM_STEPS
 from mufakat_server.services.redis.replies import NO_ARRAY, OK, RedisError
-from mufakat_server.services.redis.staging import ELEMENT_STEPS, StagedChanges
+from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, TWO_KEYS, Arguments, data
 
 _SIDES = (b"LEFT", b"RIGHT")
@@ -39,10 +40,13 @@ class List(Container):
 
     def pop(self, is_left: bool, count: int) -> list[bytes]:
         elements = self.peek(is_left, count)
-        start = 0 if is_left else self.count - len(elements)
-        self.cut(start, start + len(elements))
-        self.staged.consumes = True
+        self.drop(is_left, len(elements))
         return elements
+
+    def drop(self, is_left: bool, count: int) -> None:
+        start = 0 if is_left else self.count - count
+        self.cut(start, start + count)
+        self.staged.consumes = True
 
     def positions(self, element: bytes, *, reverse: bool = False, examined: int = 0) -> Iterator[int]:
         """Yields the positions of an element. A nonzero `examined` limits how many elements are compared."""
@@ -53,11 +57,9 @@ class List(Container):
             first = offset - len(values) if reverse else offset
             offset = first if reverse else first + len(values)
             if element in values:
-                self.staged.spend(ELEMENT_STEPS * len(values))
+                self.staged.spend(ITEM_STEPS * len(values))
                 found = [first + index for index, value in enumerate(values) if value == element]
-                for position in reversed(found) if reverse else found:
-                    self.staged.spend_elements(2)
-                    yield position
+                yield from reversed(found) if reverse else found
 
 
 @data("lpush", -3, writes=True)
@@ -68,6 +70,7 @@ def push(staged: StagedChanges, arguments: Arguments) -> Any:
     name, found = arguments[0].upper(), List(staged, arguments[1])
     if name.endswith(b"X") and not found.count:
         return 0
+    accept(staged, arguments[2:])
     if name.startswith(b"L"):
         found.insert(0, arguments[:1:-1])
     else:
@@ -130,7 +133,7 @@ def lmove(staged: StagedChanges, arguments: Arguments) -> Any:
     (element,) = source.peek(from_left, 1)
     # Push before popping. If source and target are the same list, popping first could empty it and lose its TTL.
     target.insert(0 if to_left else target.count, [element])
-    source.pop(from_left, 1)
+    source.drop(from_left, 1)
     return element
 
 
@@ -165,6 +168,7 @@ def lset(staged: StagedChanges, arguments: Arguments) -> Any:
     position = _position(found, arguments[2])
     if position is None:
         raise RedisError("ERR index out of range")
+    accept(staged, arguments[3:])
     found.splice(position, position + 1, [b""], [arguments[3]])
     return OK
 
@@ -186,6 +190,7 @@ def linsert(staged: StagedChanges, arguments: Arguments) -> Any:
     position = next(found.positions(arguments[3]), None)
     if position is None:
         return -1
+    accept(staged, arguments[4:])
     found.insert(position + is_after, [arguments[4]])
     return found.count
 
@@ -193,14 +198,8 @@ def linsert(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("lrem", 4, writes=True)
 def lrem(staged: StagedChanges, arguments: Arguments) -> Any:
     count, found = integer(arguments[2]), List(staged, arguments[1])
-    positions = sorted(islice(found.positions(arguments[3], reverse=count < 0), min(abs(count), found.count) or None))
-    removed = len(positions)
-    while positions:
-        start = positions.pop()
-        stop = start + 1
-        while positions and positions[-1] == start - 1:
-            start = positions.pop()
-        found.cut(start, stop)
+    positions = islice(found.positions(arguments[3], reverse=count < 0), min(abs(count), found.count) or None)
+    removed = found.cut_all(reversed([*positions]) if count < 0 else positions)
     staged.consumes |= removed > 0
     return removed
 
@@ -220,4 +219,5 @@ def lpos(staged: StagedChanges, arguments: Arguments) -> Any:
     skipped = min(abs(rank) - 1, found.count)
     matches = found.positions(arguments[2], reverse=rank < 0, examined=examined)
     positions = list(islice(matches, skipped, skipped + min(count, found.count) if count else None))
+    count_elements(staged, len(positions))
     return positions if "COUNT" in given else next(iter(positions), None)

@@ -3,10 +3,19 @@
 from collections.abc import Iterable
 from typing import Any
 
-from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, SET, hashed
-from mufakat_server.services.redis.containers import Container, replace, sample
+from mufakat_server.services.cache.layouts import SET, hashed
+from mufakat_server.services.redis.containers import (
+    Container,
+    accept,
+    count_elements,
+    hashed_all,
+    replace,
+    sample,
+    unhashed,
+)
 from mufakat_server.services.redis.errors import syntax_error
 from mufakat_server.services.redis.numbers import at_least, options, pop_count, signed_count
+from mufakat_server.services.redis.pacing import ordered, paced, paced_strings
 from mufakat_server.services.redis.replies import Members, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import ALL_KEYS, NO_KEYS, TWO_KEYS, Arguments, data
@@ -16,8 +25,8 @@ from mufakat_server.services.redis.values import whole_number
 SORTED_MAX = 512
 
 
-def members_of(keys: Iterable[bytes]) -> list[bytes]:
-    members = [key[CHECKSUM_BYTES:] for key in keys]
+def members_of(staged: StagedChanges, keys: Iterable[bytes]) -> list[bytes]:
+    members = unhashed(staged, keys)
     if len(members) <= SORTED_MAX:
         members.sort(key=None if None in map(whole_number, members) else int)
     return members
@@ -25,13 +34,15 @@ def members_of(keys: Iterable[bytes]) -> list[bytes]:
 
 @data("sadd", -3, writes=True, item_words=1)
 def sadd(staged: StagedChanges, arguments: Arguments) -> Any:
-    added = dict.fromkeys(map(hashed, arguments[2:]), b"")
+    accept(staged, arguments[2:])
+    added = dict.fromkeys(hashed_all(staged, arguments[2:]), b"")
     return len(added) - Container(staged, arguments[1], SET).update(added)
 
 
 @data("srem", -3, writes=True, item_words=1)
 def srem(staged: StagedChanges, arguments: Arguments) -> Any:
-    return Container(staged, arguments[1], SET).update(dict.fromkeys(map(hashed, arguments[2:])))
+    staged.spend_elements(len(arguments) - 2)
+    return Container(staged, arguments[1], SET).update(dict.fromkeys(hashed_all(staged, arguments[2:])))
 
 
 @data("scard", 2)
@@ -42,13 +53,14 @@ def scard(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("smembers", 2)
 def smembers(staged: StagedChanges, arguments: Arguments) -> Any:
     found = Container(staged, arguments[1], SET)
-    return Members(members_of(found.read(0, found.count)[0]))
+    return Members(members_of(staged, found.read(0, found.count)[0]))
 
 
 @data("smismember", -3)
 def smismember(staged: StagedChanges, arguments: Arguments) -> Any:
-    found = Container(staged, arguments[1], SET).find_all([*map(hashed, arguments[2:])])
-    return [int(value is not None) for _, value in found]
+    count_elements(staged, len(arguments) - 2)
+    found = Container(staged, arguments[1], SET).values_of([*hashed_all(staged, arguments[2:])])
+    return [int(value is not None) for value in paced(staged, found)]
 
 
 @data("sismember", 3)
@@ -66,6 +78,7 @@ def smove(staged: StagedChanges, arguments: Arguments) -> Any:
     target = Container(staged, arguments[2], SET)
     if not source.update({key: None}):
         return 0
+    staged.spend_bytes(len(key))
     target.update({key: b""})
     return 1
 
@@ -76,7 +89,7 @@ def srandmember(staged: StagedChanges, arguments: Arguments) -> Any:
         raise syntax_error()
     count = signed_count(arguments[2]) if len(arguments) == 3 else 1
     found = Container(staged, arguments[1], SET)
-    members = [key[CHECKSUM_BYTES:] for key in sample(found, 0, found.count, count)[0]]
+    members = unhashed(staged, sample(found, 0, found.count, count)[0])
     return members if len(arguments) == 3 else next(iter(members), None)
 
 
@@ -87,23 +100,24 @@ def spop(staged: StagedChanges, arguments: Arguments) -> Any:
     count = pop_count(arguments)
     found = Container(staged, arguments[1], SET)
     keys = sample(found, 0, found.count, count)[0]
-    found.update(dict.fromkeys(keys))
+    found.update(dict.fromkeys(paced_strings(staged, keys)))
     staged.consumes |= bool(keys)
-    members = Members(key[CHECKSUM_BYTES:] for key in keys)
+    members = Members(unhashed(staged, keys))
     return members if len(arguments) == 3 else next(iter(members), None)
 
 
 def _combine(staged: StagedChanges, name: bytes, keys: Arguments) -> list[bytes]:
     """Returns an intersection, union or difference, sorted. Each member has its stored form: checksum + member."""
-    sets = [Container(staged, key, SET) for key in keys]
+    sets = [Container(staged, key, SET) for key in paced(staged, keys)]
     if name.startswith(b"SUNION"):
-        return sorted({key for each in sets for key in each.read(0, each.count, weight=2)[0]})
+        return ordered(staged, {key: None for each in sets for key, _ in each.elements(0, each.count)})
     is_intersection = name.startswith(b"SINTER")
-    first, *others = sorted(sets, key=lambda each: each.count) if is_intersection else sets
-    result = first.read(0, first.count)[0]
-    for other in others:
-        pairs = zip(result, other.find_all(result), strict=True)
-        result = [key for key, (_, value) in pairs if (value is not None) == is_intersection]
+    first = min(paced(staged, sets), key=lambda each: each.count) if is_intersection else sets[0]
+    result = first.load(0, first.count)[0]
+    for other in paced(staged, sets):
+        if other is not first:
+            pairs = zip(paced(staged, result), other.values_of(result), strict=True)
+            result = [key for key, value in pairs if (value is not None) == is_intersection]
     return result
 
 
@@ -111,7 +125,10 @@ def _combine(staged: StagedChanges, name: bytes, keys: Arguments) -> list[bytes]
 @data("sunion", -2, ALL_KEYS)
 @data("sdiff", -2, ALL_KEYS)
 def combine(staged: StagedChanges, arguments: Arguments) -> Any:
-    return Members(members_of(_combine(staged, arguments[0].upper(), arguments[1:])))
+    keys = _combine(staged, arguments[0].upper(), arguments[1:])
+    count_elements(staged, len(keys))
+    staged.spend_bytes(sum(map(len, paced(staged, keys))))
+    return Members(members_of(staged, keys))
 
 
 @data("sinterstore", -3, ALL_KEYS, writes=True)
@@ -119,6 +136,7 @@ def combine(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("sdiffstore", -3, ALL_KEYS, writes=True)
 def store(staged: StagedChanges, arguments: Arguments) -> Any:
     keys = _combine(staged, arguments[0].upper(), arguments[2:])
+    count_elements(staged, len(keys))
     replace(staged, arguments[1], SET, keys, [b""] * len(keys))
     return len(keys)
 

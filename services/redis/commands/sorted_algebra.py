@@ -1,15 +1,16 @@
 """Implements the unions, intersections and differences of Redis's sorted sets."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from math import isnan
 from operator import add
 from typing import Any
 
-from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, SET, hashed, type_of
-from mufakat_server.services.redis.commands.sorted_sets import SCORED_WEIGHT, SortedSet, store_scored
-from mufakat_server.services.redis.containers import Container
+from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, SET, type_of
+from mufakat_server.services.redis.commands.sorted_sets import Scored, SortedSet, store_scored
+from mufakat_server.services.redis.containers import Container, count_elements, hashed_all
 from mufakat_server.services.redis.errors import syntax_error
 from mufakat_server.services.redis.numbers import at_least, double, integer
+from mufakat_server.services.redis.pacing import ITEM_STEPS, ordered, paced
 from mufakat_server.services.redis.replies import Pairs, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
@@ -28,22 +29,22 @@ class _Source:
         self.size = self._found.count // (1 if is_set else 2)
         self.weight = 1.0
 
-    def read(self) -> dict[bytes, float]:
+    def read(self) -> Iterator[Scored]:
         if isinstance(self._found, SortedSet):
-            pairs = self._found.scored(0, self.size)
+            pairs = self._found.each_scored(0, self.size)
         else:
-            pairs = [(key[CHECKSUM_BYTES:], 1.0) for key in self._found.read(0, self.size, SCORED_WEIGHT)[0]]
-        return {member: _number(score * self.weight) for member, score in pairs}
+            pairs = ((key[CHECKSUM_BYTES:], 1.0) for key, _ in self._found.elements(0, self.size))
+        return ((member, _number(score * self.weight)) for member, score in pairs)
 
-    def scores(self, members: list[bytes]) -> list[float | None]:
-        self._found.staged.spend_bytes(sum(map(len, members)))
-        self._found.staged.spend_elements(SCORED_WEIGHT * len(members))
+    def scores(self, members: list[bytes]) -> Iterator[float | None]:
+        staged = self._found.staged
         if isinstance(self._found, SortedSet):
             scores = self._found.scores(members)
         else:
-            scores = [None if value is None else 1.0 for _, value in self._found.find_all([*map(hashed, members)])]
+            values = self._found.values_of([*hashed_all(staged, members)])
+            scores = [None if value is None else 1.0 for value in paced(staged, values)]
         # Score times weight can be NaN (`inf * 0`). As in Redis, NaN becomes 0 only after the aggregation.
-        return [None if score is None else score * self.weight for score in scores]
+        return (None if score is None else score * self.weight for score in paced(staged, scores))
 
 
 def _number(score: float) -> float:
@@ -51,12 +52,12 @@ def _number(score: float) -> float:
     return 0.0 if isnan(score) else score
 
 
-def _combine(name: bytes, sources: list[_Source], aggregate: Aggregate) -> dict[bytes, float]:
+def _combine(staged: StagedChanges, name: bytes, sources: list[_Source], aggregate: Aggregate) -> dict[bytes, float]:
     first, *others = sources if name.startswith(b"ZDIFF") else sorted(sources, key=lambda each: each.size)
-    result = first.read()
-    for other in others:
+    result = dict(first.read())
+    for other in paced(staged, others):
         if name.startswith(b"ZUNION"):
-            for member, score in other.read().items():
+            for member, score in other.read():
                 result[member] = _number(aggregate(result[member], score)) if member in result else score
             continue
         rows = zip(result.items(), other.scores([*result]), strict=True)
@@ -82,13 +83,14 @@ def combine(staged: StagedChanges, arguments: Arguments) -> Any:
         raise RedisError(f"ERR at least 1 input key is needed for '{name.decode().lower()}' command")
     if count > len(rest):
         raise syntax_error()
-    sources = [_Source(staged, key) for key in rest[:count]]
+    sources = [_Source(staged, key) for key in paced(staged, rest[:count])]
     has_weights = not counts and not name.startswith(b"ZDIFF")
     aggregate, has_scores, limit, at = _AGGREGATES[b"SUM"], False, 0, count
     while at < len(rest):
+        staged.spend(ITEM_STEPS)
         word, left = rest[at].upper(), len(rest) - at - 1
         if word == b"WEIGHTS" and has_weights and left >= count:
-            for source in sources:
+            for source in paced(staged, sources):
                 at += 1
                 source.weight = double(rest[at], "weight value is not a float")
         elif word == b"AGGREGATE" and has_weights and left and rest[at + 1].upper() in _AGGREGATES:
@@ -102,11 +104,12 @@ def combine(staged: StagedChanges, arguments: Arguments) -> Any:
         else:
             raise syntax_error()
         at += 1
-    result = _combine(name, sources, aggregate)
-    if stores:
-        return store_scored(staged, arguments[1], result)
+    result = _combine(staged, name, sources, aggregate)
     if counts:
         return min(len(result), limit or len(result))
-    staged.spend_elements(SCORED_WEIGHT * len(result))
-    pairs = sorted(result.items(), key=lambda pair: pair[::-1])
-    return Pairs(pairs) if has_scores else [member for member, _ in pairs]
+    count_elements(staged, len(result))
+    staged.spend_bytes(sum(map(len, paced(staged, result))))
+    if stores:
+        return store_scored(staged, arguments[1], result.items())
+    rows = paced(staged, ordered(staged, [pair[::-1] for pair in paced(staged, result.items())]))
+    return Pairs((member, score) for score, member in rows) if has_scores else [member for _, member in rows]

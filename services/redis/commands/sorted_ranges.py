@@ -7,7 +7,7 @@ from typing import Any
 from mufakat_server.services.redis.commands.sorted_sets import SortedSet, store_scored
 from mufakat_server.services.redis.containers import span
 from mufakat_server.services.redis.errors import syntax_error
-from mufakat_server.services.redis.numbers import double, integer
+from mufakat_server.services.redis.numbers import check_option_count, double, integer
 from mufakat_server.services.redis.replies import Pairs, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import TWO_KEYS, Arguments, data
@@ -41,7 +41,7 @@ def _by_member(lowest: bytes, highest: bytes) -> Range:
         if bound in (b"-", b"+") or not found.size:
             return 0 if bound == b"-" else found.size
         # Redis defines these ranges only if all members have the same score.
-        return found.rank_of(found.scored(0, 1)[0][1], bound[1:] + b"\0" * is_after)
+        return found.rank_of(next(found.each_scored(0, 1))[1], bound[1:] + b"\0" * is_after)
 
     return lambda found: (rank(found, lowest, lowest[:1] == b"("), rank(found, highest, highest[:1] == b"["))
 
@@ -81,13 +81,14 @@ def zrange(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("zrangestore", -5, TWO_KEYS, writes=True)
 def zrangestore(staged: StagedChanges, arguments: Arguments) -> Any:
     found, start, stop, _, _ = _select(staged, b"ZRANGESTORE", arguments[2:])
-    return store_scored(staged, arguments[1], dict(found.scored(start, stop)))
+    return store_scored(staged, arguments[1], found.scored(start, stop))
 
 
 def _select(staged: StagedChanges, name: bytes, arguments: Arguments) -> tuple[SortedSet, int, int, bool, bool]:
     """Parses `key start stop options`. Returns `(set, start rank, stop rank, is reversed, include scores)`."""
     is_general = name in (b"ZRANGE", b"ZRANGESTORE")
     parse, is_reversed, has_scores, offset, limit = _parser_of(name), b"REV" in name, False, 0, -1
+    check_option_count(len(arguments))
     at = 3
     while at < len(arguments):
         word = arguments[at].upper()

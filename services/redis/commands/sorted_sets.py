@@ -1,12 +1,14 @@
 """Implements the Redis commands on single members of a sorted set, and the commands that pop members."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import repeat
 from math import isnan
 from typing import Any
 
 from mufakat_server.services.cache.layouts import (
     BY_MEMBER,
     BY_SCORE,
+    CHECKSUM_BYTES,
     SCORE_BYTES,
     SORTED_SET,
     hashed,
@@ -14,19 +16,24 @@ from mufakat_server.services.cache.layouts import (
     score_of,
 )
 from mufakat_server.services.redis.blocking import blocks, pops
-from mufakat_server.services.redis.containers import Container, pop_first, replace, sample
+from mufakat_server.services.redis.containers import (
+    READ_PER_FIND,
+    SINGLY_MAX,
+    Container,
+    accept,
+    count_elements,
+    hashed_all,
+    pop_first,
+    sample,
+)
 from mufakat_server.services.redis.errors import syntax_error
-from mufakat_server.services.redis.numbers import double, draw_count, multi_pop_options, pop_count
+from mufakat_server.services.redis.numbers import check_option_count, double, draw_count, multi_pop_options, pop_count
+from mufakat_server.services.redis.pacing import ITEM_STEPS, STEP_BYTES, paced, paced_strings
 from mufakat_server.services.redis.replies import NO_ARRAY, Pairs, RedisError, double_text
-from mufakat_server.services.redis.session import ZADD_FLAGS
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
 
-#: One command may process only a limited number of elements. A member with its score counts as this many.
-SCORED_WEIGHT = 5
-#: If a command removes more than this many members, and over half of the set, the set is rebuilt from the rest.
-REBUILT_MIN = 1000
-
+_ZADD_FLAGS = {b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"}
 _MEMBER_AT = len(BY_SCORE) + SCORE_BYTES
 _ENDS = (b"MIN", b"MAX")
 
@@ -47,68 +54,85 @@ class SortedSet(Container):
         return self.count // 2
 
     def scores(self, members: Sequence[bytes]) -> list[float | None]:
-        found = self.find_all([BY_MEMBER + hashed(member) for member in members], 0, self.size)
-        return [None if value is None else score_of(value) for _, value in found]
+        found = self.values_of([BY_MEMBER + key for key in hashed_all(self.staged, members)])
+        return [None if value is None else score_of(value) for value in paced(self.staged, found)]
 
     def rank_of(self, score: float, member: bytes = b"") -> int:
         """Returns the number of members that sort before this score and member."""
         return self.rank(BY_SCORE + score_bytes(score) + member) - self.size
 
     def members(self, start: int, stop: int) -> list[bytes]:
-        return [key[_MEMBER_AT:] for key in self.read(self.size + start, self.size + stop)[0]]
+        keys = self.read(self.size + start, self.size + stop)[0]
+        return [key[_MEMBER_AT:] for key in paced_strings(self.staged, keys)]
 
     def scored(self, start: int, stop: int) -> list[Scored]:
-        return _scored(self.read(self.size + start, self.size + stop, SCORED_WEIGHT)[0])
+        return _scored(self.staged, self.read(self.size + start, self.size + stop)[0])
 
-    def change(self, before: Iterable[Scored], after: Iterable[Scored]) -> None:
-        """Removes the members in `before` and adds those in `after`. `before` must have the current scores."""
-        changes, size = {**dict.fromkeys(_elements(before)), **_elements(after)}, self.size
-        self.update({key: value for key, value in changes.items() if key >= BY_SCORE}, size, self.count)
-        self.update({key: value for key, value in changes.items() if key < BY_SCORE}, 0, size)
+    def each_scored(self, start: int, stop: int) -> Iterator[Scored]:
+        """Works like `scored`, for members that are not part of the reply."""
+        for keys, _ in self.pages(self.size + start, self.size + stop):
+            yield from _scored(self.staged, keys)
+
+    def change(self, changes: Iterable[tuple[bytes, float | None, float | None]]) -> None:
+        """Applies `(member, current score, new score)` for each member. None stands for a missing member."""
+        by_member: dict[bytes, bytes | None] = {}
+        by_score: dict[bytes, bytes | None] = {}
+        for member, old, new in changes:
+            self.staged.spend(3 * (ITEM_STEPS + len(member) // STEP_BYTES))
+            if old == new:
+                continue
+            if old is not None:
+                by_score[BY_SCORE + score_bytes(old) + member] = None
+            encoded = by_member[BY_MEMBER + hashed(member)] = None if new is None else score_bytes(new)
+            if encoded is not None:
+                by_score[BY_SCORE + encoded + member] = b""
+        self.update(by_score)
+        self.update(by_member)
 
     def remove_range(self, start: int, stop: int) -> int:
         """Removes the members with these ranks, and returns their number."""
-        count = max(0, stop - start)
-        if count > REBUILT_MIN and 2 * count > self.size:
-            kept = _elements([*self.scored(0, start), *self.scored(stop, self.size)])
-            keys = sorted(kept)
-            self.splice(0, self.count, keys, [kept[key] for key in keys])
-        elif count:
-            self.change(self.scored(start, stop), ())
-        self.staged.consumes |= count > 0
+        count, size = stop - start, self.size
+        if count <= 0:
+            return 0
+        if count == size:
+            self.cut(0, size)
+        elif count > SINGLY_MAX and size <= READ_PER_FIND * count:
+            (first,), (last,) = (self.load(size + rank, size + rank + 1)[0] for rank in (start, stop - 1))
+            member_at = len(BY_MEMBER) + CHECKSUM_BYTES
+            by_score = (BY_SCORE + score + key[member_at:] for key, score in self.elements(0, size))
+            self.cut_all(position for position, key in enumerate(by_score) if first <= key <= last)
+        else:
+            for key, _ in self.elements(size + start, size + stop):
+                position = self.rank(BY_MEMBER + hashed(key[_MEMBER_AT:]))
+                self.cut(position, position + 1)
+        self.cut(size - count + start, size - count + stop)
+        self.staged.consumes = True
         return count
 
     def pop(self, is_lowest: bool, count: int) -> list[Scored]:
-        popped = self.scored(0, count) if is_lowest else self.scored(max(0, self.size - count), self.size)[::-1]
-        self.change(popped, ())
-        self.staged.consumes = True
-        return popped
+        start, stop = (0, min(count, self.size)) if is_lowest else (max(0, self.size - count), self.size)
+        popped = self.scored(start, stop)
+        self.remove_range(start, stop)
+        return popped if is_lowest else popped[::-1]
 
 
-def _scored(keys: list[bytes]) -> list[Scored]:
-    return [(key[_MEMBER_AT:], score_of(key[len(BY_SCORE) : _MEMBER_AT])) for key in keys]
+def _scored(staged: StagedChanges, keys: list[bytes]) -> list[Scored]:
+    return [(key[_MEMBER_AT:], score_of(key[len(BY_SCORE) : _MEMBER_AT])) for key in paced_strings(staged, keys)]
 
 
-def _elements(members: Iterable[Scored]) -> dict[bytes, bytes]:
-    elements = {}
-    for member, score in members:
-        encoded = elements[BY_MEMBER + hashed(member)] = score_bytes(score)
-        elements[BY_SCORE + encoded + member] = b""
-    return elements
-
-
-def store_scored(staged: StagedChanges, key: bytes, members: Mapping[bytes, float]) -> int:
+def store_scored(staged: StagedChanges, key: bytes, members: Iterable[Scored]) -> int:
     """Replaces the value of a key with a sorted set, and returns its size."""
-    staged.spend_elements(SCORED_WEIGHT * len(members))
-    elements = _elements(members.items())
-    keys = sorted(elements)
-    replace(staged, key, SORTED_SET, keys, [elements[each] for each in keys])
-    return len(members)
+    staged.remove(key)
+    found = SortedSet(staged, key)
+    found.change((member, None, score) for member, score in members)
+    return found.size
 
 
-def _zadd_options(arguments: Arguments) -> tuple[set[bytes], list[Scored]]:
+def _zadd_options(arguments: Arguments) -> tuple[set[bytes], Arguments]:
+    """Returns the flags, and the words `score member score member ...`."""
     first = 2
-    while first < len(arguments) and arguments[first].upper() in ZADD_FLAGS:
+    while first < len(arguments) and arguments[first].upper() in _ZADD_FLAGS:
+        check_option_count(first)
         first += 1
     flags, rest = {word.upper() for word in arguments[2:first]}, arguments[first:]
     if not rest or len(rest) % 2:
@@ -119,27 +143,28 @@ def _zadd_options(arguments: Arguments) -> tuple[set[bytes], list[Scored]]:
         raise RedisError("ERR GT, LT, and/or NX options at the same time are not compatible")
     if b"INCR" in flags and len(rest) > 2:
         raise RedisError("ERR INCR option supports a single increment-element pair")
-    return flags, list(zip(rest[1::2], map(double, rest[::2]), strict=True))
+    return flags, rest
 
 
 @data("zadd", -4, writes=True, item_words=2)
 def zadd(staged: StagedChanges, arguments: Arguments) -> Any:
-    flags, given = _zadd_options(arguments)
-    staged.spend_elements(SCORED_WEIGHT * len(given))
-    return _add(staged, arguments[1], flags, given)
+    return _add(staged, arguments[1], *_zadd_options(arguments))
 
 
 @data("zincrby", 4, writes=True)
 def zincrby(staged: StagedChanges, arguments: Arguments) -> Any:
-    return _add(staged, arguments[1], {b"INCR"}, [(arguments[3], double(arguments[2]))])
+    return _add(staged, arguments[1], {b"INCR"}, arguments[2:])
 
 
-def _add(staged: StagedChanges, key: bytes, flags: set[bytes], given: list[Scored]) -> Any:
-    found, members = SortedSet(staged, key), [member for member, _ in given]
-    before = dict(zip(members, found.scores(members), strict=True))
+def _add(staged: StagedChanges, key: bytes, flags: set[bytes], words: Arguments) -> Any:
+    members = words[1::2]
+    accept(staged, members)
+    scores = [*map(double, paced_strings(staged, words[::2]))]
+    found = SortedSet(staged, key)
+    before = dict(zip(paced_strings(staged, members), found.scores(members), strict=True))
     after: dict[bytes, float] = {}
     counted, result = 0, None
-    for member, score in given:
+    for member, score in zip(paced(staged, members), scores, strict=True):
         old = after.get(member, before[member])
         if (b"XX" if old is None else b"NX") in flags:
             continue
@@ -153,18 +178,18 @@ def _add(staged: StagedChanges, key: bytes, flags: set[bytes], given: list[Score
         if score != old:
             counted += old is None or b"CH" in flags
             after[member] = score
-    found.change([(member, old) for member in after if (old := before[member]) is not None], after.items())
+    found.change((member, before[member], score) for member, score in after.items())
     return result if b"INCR" in flags else counted
 
 
 @data("zrem", -3, writes=True, item_words=1)
 def zrem(staged: StagedChanges, arguments: Arguments) -> Any:
-    found, members = SortedSet(staged, arguments[1]), list(dict.fromkeys(arguments[2:]))
-    pairs = zip(members, found.scores(members), strict=True)
-    removed = [(member, score) for member, score in pairs if score is not None]
-    found.change(removed, ())
-    staged.consumes |= bool(removed)
-    return len(removed)
+    staged.spend_elements(len(arguments) - 2)
+    found, members = SortedSet(staged, arguments[1]), arguments[2:]
+    size = found.size
+    found.change(zip(members, found.scores(members), repeat(None)))
+    staged.consumes |= found.size < size
+    return size - found.size
 
 
 @data("zcard", 2)
@@ -174,6 +199,7 @@ def zcard(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @data("zmscore", -3)
 def zmscore(staged: StagedChanges, arguments: Arguments) -> Any:
+    count_elements(staged, len(arguments) - 2)
     return SortedSet(staged, arguments[1]).scores(arguments[2:])
 
 
@@ -224,10 +250,10 @@ def zmpop(staged: StagedChanges, arguments: Arguments) -> Any:
 def zrandmember(staged: StagedChanges, arguments: Arguments) -> Any:
     count = draw_count(arguments[2:], b"WITHSCORES")
     found = SortedSet(staged, arguments[1])
-    chosen = _scored(sample(found, found.size, found.count, count)[0])
+    chosen = _scored(staged, sample(found, found.size, found.count, count)[0])
     if len(arguments) == 2:
         return chosen[0][0] if chosen else None
-    return [member for member, _ in chosen] if len(arguments) == 3 else Pairs(chosen)
+    return [member for member, _ in paced(staged, chosen)] if len(arguments) == 3 else Pairs(chosen)
 
 
 @data("zscan", -3)

@@ -7,14 +7,12 @@ from mufakat_server.services.cache.layouts import LIST, SET, SORTED_SET, type_of
 from mufakat_server.services.redis.commands.hashes import Hash
 from mufakat_server.services.redis.commands.sets import members_of
 from mufakat_server.services.redis.commands.sorted_sets import SortedSet
-from mufakat_server.services.redis.containers import FIND_STEPS, Container, replace
+from mufakat_server.services.redis.containers import ELEMENT_BYTES, FIND_STEPS, Container, replace
 from mufakat_server.services.redis.errors import syntax_error
-from mufakat_server.services.redis.numbers import double, integer
+from mufakat_server.services.redis.numbers import check_option_count, double, integer
+from mufakat_server.services.redis.pacing import ordered, paced, paced_strings
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments, data
-
-#: The work of a command is limited. Sorting one element counts as much as returning this many elements.
-SORTED_WEIGHT = 3
 
 
 @dataclass(slots=True)
@@ -29,6 +27,7 @@ class _Options:
 
 
 def _options(arguments: Arguments) -> _Options:
+    check_option_count(len(arguments))
     given, at = _Options(), 2
     while at < len(arguments):
         word, following = arguments[at].upper(), arguments[at + 1 : at + 3]
@@ -53,7 +52,6 @@ def _options(arguments: Arguments) -> _Options:
 def _look_up(staged: StagedChanges, pattern: bytes, element: bytes) -> bytes | None:
     """Returns the value for a `BY` or `GET` pattern. For element 7, `user:*->name` reads field `name` of `user:7`."""
     staged.spend(FIND_STEPS)
-    staged.spend_elements(1)
     if pattern == b"#":
         staged.spend_bytes(len(element))
         return element
@@ -65,7 +63,11 @@ def _look_up(staged: StagedChanges, pattern: bytes, element: bytes) -> bytes | N
     stored = staged.stored(key)
     if stored is None or type_of(stored) != ("hash" if name else "string"):
         return None
-    return Hash(staged, key).get(name) if name else staged.get(key)
+    if not name:
+        return staged.get(key)
+    value = Hash(staged, key).get(name)
+    staged.spend_bytes(len(value or b""))
+    return value
 
 
 def _elements(staged: StagedChanges, key: bytes) -> tuple[str, list[bytes]]:
@@ -76,7 +78,7 @@ def _elements(staged: StagedChanges, key: bytes) -> tuple[str, list[bytes]]:
         return kind, found.members(0, found.size)
     container = Container(staged, key, SET if kind == SET else LIST)
     keys, values = container.read(0, container.count)
-    return kind, members_of(keys) if kind == SET else values
+    return kind, members_of(staged, keys) if kind == SET else values
 
 
 @data("sort", -2, writes=True)
@@ -84,23 +86,24 @@ def _elements(staged: StagedChanges, key: bytes) -> tuple[str, list[bytes]]:
 def sort(staged: StagedChanges, arguments: Arguments) -> Any:
     given = _options(arguments)
     kind, elements = _elements(staged, arguments[1])
-    staged.spend_elements(SORTED_WEIGHT * len(elements))
 
-    def weight(element: bytes) -> tuple[Any, bytes]:
+    def weight(element: bytes) -> tuple[Any, ...]:
         value = element if given.by is None else _look_up(staged, given.by, element)
         if given.is_alpha:
-            return (value is not None, value), element
+            return value is not None, value, element
         return double(value or b"0", "One or more scores can't be converted into double"), element
 
     if given.by is None or b"*" in given.by:
-        elements.sort(key=weight)
+        rows = ordered(staged, [*map(weight, paced_strings(staged, elements))])
+        elements = [row[-1] for row in paced(staged, rows)]
     elif kind == SET:
-        elements.sort()
+        elements = ordered(staged, elements)
     if given.is_descending:
         elements.reverse()
     chosen = elements[given.offset : None if given.limit < 0 else given.offset + given.limit]
+    staged.spend_bytes(ELEMENT_BYTES * len(chosen) * len(given.gets))
     result = [_look_up(staged, get, element) for element in chosen for get in given.gets] if given.gets else chosen
     if given.store is None:
         return result
-    replace(staged, given.store, LIST, [b""] * len(result), [each or b"" for each in result])
+    replace(staged, given.store, LIST, [b""] * len(result), [each or b"" for each in paced(staged, result)])
     return len(result)

@@ -1,20 +1,31 @@
 """Implements the Redis commands that manage consumer groups and their pending entries."""
 
+from itertools import islice
 from typing import Any
 
 from mufakat_server.services.cache.layouts import id_text
+from mufakat_server.services.redis.containers import ReplyRoom
 from mufakat_server.services.redis.errors import misused_subcommand, syntax_error, text_of
-from mufakat_server.services.redis.numbers import integer
+from mufakat_server.services.redis.numbers import check_option_count, integer
+from mufakat_server.services.redis.pacing import ordered, paced
 from mufakat_server.services.redis.replies import NO_ARRAY, OK, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
-from mufakat_server.services.redis.streams import Group, Pending, State, Stream, id_of, interval_of
+from mufakat_server.services.redis.streams import (
+    ID_MAX,
+    Group,
+    Pending,
+    State,
+    Stream,
+    entry_of,
+    id_of,
+    interval_of,
+    listed,
+)
 from mufakat_server.services.redis.table import Arguments, data
 from mufakat_server.services.redis.values import whole_number
 
 #: `XAUTOCLAIM` examines at most this number times `COUNT` pending entries.
 ATTEMPTS_PER_CLAIM = 10
-#: `XPENDING` with `IDLE` examines this many entries at a time.
-PENDING_PER_PAGE = 256
 
 _XGROUP = {b"CREATE": -5, b"SETID": -5, b"DESTROY": 4, b"CREATECONSUMER": 5, b"DELCONSUMER": 5, b"HELP": 2}
 
@@ -33,6 +44,7 @@ def _group(staged: StagedChanges, arguments: Arguments) -> Group:
 
 def _group_options(arguments: Arguments, subcommand: bytes) -> tuple[bool, int | None]:
     """Parses the options of `XGROUP`. Returns whether `MKSTREAM` was given, and the value of `ENTRIESREAD`."""
+    check_option_count(len(arguments))
     creates, read, rest = False, -1, iter(arguments[5:])
     for word in map(bytes.upper, rest):
         if word == b"MKSTREAM" and subcommand == b"CREATE":
@@ -85,8 +97,9 @@ def xack(staged: StagedChanges, arguments: Arguments) -> Any:
     group = Stream(staged, arguments[1]).group(arguments[2])
     if group is None:
         return 0
-    pending = group.find([*map(id_of, arguments[3:])])
-    group.assign(dict.fromkeys(pending), pending)
+    staged.spend_elements(len(arguments) - 3)
+    pending = dict(group.find(ordered(staged, [*map(id_of, paced(staged, arguments[3:]))])))
+    group.assign(dict.fromkeys(paced(staged, pending)), pending)
     return len(pending)
 
 
@@ -102,14 +115,9 @@ def xpending(staged: StagedChanges, arguments: Arguments) -> Any:
         raise syntax_error()
     count, (first, last) = integer(rest[2]), interval_of(rest[0], rest[1])
     group, consumer = _group(staged, arguments), rest[3] if len(rest) > 3 else None
-    rows: list[Any] = []
-    step = PENDING_PER_PAGE if idle_ms else count
-    while len(rows) < count and (page := group.pending(first, last, step, consumer)):
-        for number, each in page.items():
-            if (waited_ms := max(0, staged.wall_ms - each.delivered_ms)) >= idle_ms:
-                rows.append([id_text(number), each.consumer, waited_ms, each.deliveries])
-        first = max(page) + 1
-    return rows[: max(0, count)]
+    pending, now_ms = group.pending(first, last, ID_MAX if idle_ms else count, consumer), staged.wall_ms
+    idle = islice((pair for pair in pending if pair[1].idle_ms(now_ms) >= idle_ms), max(0, count))
+    return [[text, each.consumer, each.idle_ms(now_ms), each.deliveries] for text, each in listed(staged, idle)]
 
 
 def _summary(group: Group) -> Any:
@@ -120,8 +128,36 @@ def _summary(group: Group) -> Any:
     return [stop - start, *bounds, [[name, b"%d" % n] for name in group.consumers() if (n := group.count(name))]]
 
 
+class _Claim:
+    """Collects the entries that one command gives to a consumer, as far as they fit into the reply."""
+
+    def __init__(self, group: Group, consumer: bytes, ids_only: bool) -> None:
+        self._group, self._consumer, self._ids_only = group, consumer, ids_only
+        self._staged = group.stream.staged
+        self._claimed: list[Any] = []
+        self.room = ReplyRoom(self._staged)
+        #: The new record of each id. None removes the record of a deleted entry.
+        self.changes: dict[int, Pending | None] = {}
+
+    def maybe_add(self, number: int, packed: bytes, delivered_ms: int, deliveries: int) -> bool:
+        entry, size = (id_text(number), 0) if self._ids_only else entry_of(self._staged, number, packed)
+        if fits := self.room.take(size + self._group.pending_bytes(self._consumer)):
+            self.changes[number] = Pending(self._consumer, delivered_ms, deliveries)
+            self._claimed.append(entry)
+        return fits
+
+    def finish(self, before: dict[int, Pending]) -> list[Any]:
+        """Stores the changes, and returns the claimed entries. `before` has the current records."""
+        if self._claimed:
+            self._staged.consumes = True
+            self._group.touch(self._consumer)
+        self._group.assign(self.changes, before)
+        return self._claimed
+
+
 def _claim_options(words: Arguments, now_ms: int) -> dict[bytes, int]:
     """Parses the options of `XCLAIM`. Converts the duration `IDLE` to the timestamp `TIME`."""
+    check_option_count(len(words))
     given, rest = {}, iter(words)
     for word in rest:
         name = word.upper()
@@ -141,7 +177,7 @@ def _claim_options(words: Arguments, now_ms: int) -> dict[bytes, int]:
 def xclaim(staged: StagedChanges, arguments: Arguments) -> Any:
     group, consumer, now_ms = _group(staged, arguments), arguments[3], staged.wall_ms
     idle_ms, numbers = integer(arguments[4], "Invalid min-idle-time argument for XCLAIM"), []
-    for word in arguments[5:]:
+    for word in paced(staged, arguments[5:]):
         try:
             numbers.append(id_of(word))
         except RedisError:
@@ -151,34 +187,25 @@ def xclaim(staged: StagedChanges, arguments: Arguments) -> Any:
     if given.get(b"LASTID", 0) > group.last_id:
         group.last_id = given[b"LASTID"]
         group.save()
-    before, claimed = group.find(numbers), []
-    changes: dict[int, Pending | None] = {}
-    for number in numbers:
-        entry, pending = group.stream.entry(number), changes.get(number, before.get(number))
-        if entry is None:
-            changes[number] = None
-        elif b"FORCE" in given if pending is None else max(0, now_ms - pending.delivered_ms) >= idle_ms:
+    staged.spend_elements(len(numbers))
+    claim, before = _Claim(group, consumer, b"JUSTID" in given), dict(group.find(numbers))
+    for number, packed in group.stream.look_up(numbers):
+        pending = claim.changes.get(number, before.get(number))
+        if packed is None:
+            claim.changes[number] = None
+        elif b"FORCE" in given if pending is None else pending.idle_ms(now_ms) >= idle_ms:
             deliveries = (1 if pending is None else pending.deliveries) + (b"JUSTID" not in given)
             retries = given.get(b"RETRYCOUNT", -1)
-            changes[number] = Pending(consumer, delivered_ms, deliveries if retries < 0 else retries)
-            claimed.append(entry[0] if b"JUSTID" in given else entry)
-    return _finish_claim(group, consumer, changes, before, claimed)
-
-
-def _finish_claim(
-    group: Group, consumer: bytes, changes: dict[int, Pending | None], before: dict[int, Pending], claimed: list[Any]
-) -> list[Any]:
-    group.assign(changes, before)
-    if claimed:
-        group.stream.staged.consumes = True
-        group.touch(consumer)
-    return claimed
+            if not claim.maybe_add(number, packed, delivered_ms, deliveries if retries < 0 else retries):
+                break
+    return claim.finish(before)
 
 
 @data("xautoclaim", -6, writes=True)
 def xautoclaim(staged: StagedChanges, arguments: Arguments) -> Any:
     idle_ms = integer(arguments[4], "Invalid min-idle-time argument for XAUTOCLAIM")
     first = interval_of(arguments[5], b"+")[0]
+    check_option_count(len(arguments))
     count, ids_only, rest = 100, False, iter(arguments[6:])
     for word in map(bytes.upper, rest):
         if word == b"JUSTID":
@@ -190,18 +217,21 @@ def xautoclaim(staged: StagedChanges, arguments: Arguments) -> Any:
         else:
             raise syntax_error()
     group, consumer, now_ms = _group(staged, arguments), arguments[3], staged.wall_ms
-    before = group.pending(first, count=ATTEMPTS_PER_CLAIM * count + 1)
-    changes: dict[int, Pending | None] = {}
-    claimed, cursor = [], 0
-    for attempt, (number, pending) in enumerate(before.items()):
-        if len(changes) == count or attempt == ATTEMPTS_PER_CLAIM * count:
-            cursor = number
+    claim, before, deleted = _Claim(group, consumer, ids_only), {}, []
+    candidates = group.with_entries(group.pending(first, count=ATTEMPTS_PER_CLAIM * count + 1))
+    for attempt, (number, pending, packed) in enumerate(candidates):
+        if len(claim.changes) == count or attempt == ATTEMPTS_PER_CLAIM * count:
             break
-        entry = group.stream.entry(number)
-        if entry is None:
-            changes[number] = None
-        elif max(0, now_ms - pending.delivered_ms) >= idle_ms:
-            changes[number] = Pending(consumer, now_ms, pending.deliveries + (not ids_only))
-            claimed.append(entry[0] if ids_only else entry)
-    deleted = [id_text(number) for number, change in changes.items() if change is None]
-    return [id_text(cursor), _finish_claim(group, consumer, changes, before, claimed), deleted]
+        if packed is None:
+            if not claim.room.take(0):
+                break
+            claim.changes[number], before[number] = None, pending
+            deleted.append(id_text(number))
+        elif pending.idle_ms(now_ms) >= idle_ms:
+            if not claim.maybe_add(number, packed, now_ms, pending.deliveries + (not ids_only)):
+                break
+            before[number] = pending
+    else:
+        number = 0
+    # The cursor is the first entry that was not handled, or 0 at the end.
+    return [id_text(number), claim.finish(before), deleted]

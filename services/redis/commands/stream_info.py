@@ -1,5 +1,6 @@
 """Implements Redis's `XINFO`."""
 
+from collections.abc import Iterator
 from typing import Any
 
 from mufakat_server.services.cache.layouts import id_text
@@ -8,7 +9,7 @@ from mufakat_server.services.redis.errors import misused_subcommand
 from mufakat_server.services.redis.numbers import integer
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.staging import StagedChanges
-from mufakat_server.services.redis.streams import ID_MAX, Group, Stream
+from mufakat_server.services.redis.streams import ID_MAX, Group, Pending, Stream, listed
 from mufakat_server.services.redis.table import Arguments, data
 
 _XINFO = {b"STREAM": -3, b"GROUPS": 3, b"CONSUMERS": 4, b"HELP": 2}
@@ -43,7 +44,7 @@ def _progress(group: Group) -> dict[bytes, Any]:
 
 
 def _stream(stream: Stream, arguments: Arguments) -> dict[bytes, Any]:
-    words = [word.upper() for word in arguments[3:]]
+    words = [word.upper() for word in arguments[3:7]]
     if words not in ([], [b"FULL"]) and (len(words) != 3 or words[:2] != [b"FULL", b"COUNT"]):
         raise misused_subcommand(arguments)
     (start, stop), state = stream.positions(), stream.state
@@ -67,12 +68,15 @@ def _stream(stream: Stream, arguments: Arguments) -> dict[bytes, Any]:
 
 
 def _group(group: Group, count: int) -> dict[bytes, Any]:
+    def pending(consumer: bytes | None) -> Iterator[tuple[bytes, Pending]]:
+        return listed(group.stream.staged, group.pending(count=count, consumer=consumer))
+
     consumers = [
         {
             b"name": name,
             b"seen-time": seen_ms,
             b"pel-count": group.count(name),
-            b"pending": [[id_text(n), *each[1:]] for n, each in group.pending(count=count, consumer=name).items()],
+            b"pending": [[text, each.delivered_ms, each.deliveries] for text, each in pending(name)],
         }
         for name, seen_ms in group.consumers().items()
     ]
@@ -80,6 +84,6 @@ def _group(group: Group, count: int) -> dict[bytes, Any]:
         b"name": group.name,
         **_progress(group),
         b"pel-count": group.count(),
-        b"pending": [[id_text(number), *each] for number, each in group.pending(count=count).items()],
+        b"pending": [[text, each.consumer, each.delivered_ms, each.deliveries] for text, each in pending(None)],
         b"consumers": consumers,
     }

@@ -1,4 +1,7 @@
-"""Implements `XREAD` and `XREADGROUP`, which read several streams and can wait for new entries."""
+"""Implements `XREAD` and `XREADGROUP`, which read several streams and can wait for new entries.
+
+They return fewer entries than requested if the reply would exceed a request limit.
+"""
 
 from dataclasses import dataclass
 from functools import partial
@@ -6,11 +9,22 @@ from typing import Any
 
 from mufakat_server.services.cache.layouts import STREAM, id_text
 from mufakat_server.services.redis.blocking import blocks
+from mufakat_server.services.redis.containers import ReplyRoom
 from mufakat_server.services.redis.errors import syntax_error, text_of
-from mufakat_server.services.redis.numbers import integer
+from mufakat_server.services.redis.numbers import check_option_count, integer
+from mufakat_server.services.redis.pacing import paced
 from mufakat_server.services.redis.replies import NO_ARRAY, ByStream, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
-from mufakat_server.services.redis.streams import ID_MAX, Group, Pending, Stream, count_after, count_unread, id_of
+from mufakat_server.services.redis.streams import (
+    ID_MAX,
+    Group,
+    Pending,
+    Stream,
+    count_after,
+    count_unread,
+    entry_of,
+    id_of,
+)
 from mufakat_server.services.redis.table import NO_KEYS, Arguments, data
 from mufakat_server.services.redis.waiters import Demand, Wait
 
@@ -29,6 +43,7 @@ class _Options:
 def _options(arguments: Arguments) -> _Options:
     name, given, at = arguments[0].upper(), _Options([], []), 1
     while not given.keys:
+        check_option_count(at)
         word, left = arguments[at].upper() if at < len(arguments) else b"", len(arguments) - at - 1
         if word in (b"GROUP", b"NOACK") and name == b"XREAD" and (word == b"NOACK" or left > 1):
             raise RedisError(
@@ -87,19 +102,17 @@ def _wait(staged: StagedChanges, arguments: Arguments) -> Wait | None:
 @blocks(_wait, "xread")
 @data("xread", -4, NO_KEYS)
 def xread(staged: StagedChanges, arguments: Arguments) -> Any:
-    given, found = _options(arguments), ByStream()
+    given, found, room = _options(arguments), ByStream(), ReplyRoom(staged)
     for key, word in zip(given.keys, given.ids, strict=True):
-        stream = Stream(staged, key)
-        start, stop = stream.positions(_after(staged, key, word) + 1)
-        if start < stop:
-            found.append((key, [*stream.entries(start, min(stop, start + given.count)).values()]))
+        if entries := Stream(staged, key).entries_after(_after(staged, key, word), given.count, room):
+            found.append((key, [*entries.values()]))
     return found or NO_ARRAY
 
 
 @blocks(_wait, "xreadgroup")
 @data("xreadgroup", -7, NO_KEYS, writes=True)
 def xreadgroup(staged: StagedChanges, arguments: Arguments) -> Any:
-    given, found = _options(arguments), ByStream()
+    given, found, room = _options(arguments), ByStream(), ReplyRoom(staged)
     assert given.group is not None, "the options were checked"
     for key, word in zip(given.keys, given.ids, strict=True):
         group = Stream(staged, key).group(given.group)
@@ -115,32 +128,41 @@ def xreadgroup(staged: StagedChanges, arguments: Arguments) -> Any:
                 "an empty result set."
             )
         if word != b">":
-            found.append((key, _deliver_again(group, given, id_of(word))))
-        elif entries := _deliver(group, given):
+            found.append((key, _deliver_again(group, given, id_of(word), room)))
+        elif entries := _deliver(group, given, room):
             found.append((key, entries))
     return found or NO_ARRAY
 
 
-def _deliver(group: Group, given: _Options) -> list[Any]:
-    stream = group.stream
-    start, stop = stream.positions(group.last_id + 1)
-    entries = stream.entries(start, min(stop, start + given.count))
+def _deliver(group: Group, given: _Options, room: ReplyRoom) -> list[Any]:
+    staged = group.stream.staged
+    entries = group.stream.entries_after(group.last_id, given.count, room, group.pending_bytes(given.consumer))
     if entries:
-        stream.staged.consumes = True
+        staged.consumes = True
         group.touch(given.consumer)
-        group.advance(entries)
+        group.advance(paced(staged, entries))
         if given.acknowledges:
-            before = group.pending(next(iter(entries)), group.last_id)
-            group.assign(dict.fromkeys(entries, Pending(given.consumer, stream.staged.wall_ms, 1)), before)
+            before = dict(group.pending(next(iter(entries)), group.last_id))
+            group.assign(dict.fromkeys(paced(staged, entries), Pending(given.consumer, staged.wall_ms, 1)), before)
     return [*entries.values()]
 
 
-def _deliver_again(group: Group, given: _Options, after: int) -> list[Any]:
+def _deliver_again(group: Group, given: _Options, after: int, room: ReplyRoom) -> list[Any]:
     """Redelivers the consumer's pending entries. An entry that was deleted is returned as its id without fields."""
+    staged, again = group.stream.staged, {}
+    entries: list[Any] = []
     pending = group.pending(after + 1, count=given.count, consumer=given.consumer)
-    entries = {number: group.stream.entry(number) for number in pending}
-    now_ms = group.stream.staged.wall_ms
+    for number, each, packed in group.with_entries(pending):
+        entry, size = ([id_text(number), NO_ARRAY], 0) if packed is None else entry_of(staged, number, packed)
+        if not room.take(size + group.pending_bytes(given.consumer)):
+            if entries:
+                break
+            # An empty list would tell the client that this stream has no pending entries.
+            staged.spend_bytes(size)
+        entries.append(entry)
+        if packed is not None:
+            again[number] = Pending(given.consumer, staged.wall_ms, each.deliveries + 1)
     group.touch(given.consumer)
-    again = {n: Pending(each.consumer, now_ms, each.deliveries + 1) for n, each in pending.items() if entries[n]}
-    group.assign(again, pending)
-    return [entry or [id_text(number), NO_ARRAY] for number, entry in entries.items()]
+    # The consumer stays the same, so the new records can stand for the old ones.
+    group.assign(again, again)
+    return entries

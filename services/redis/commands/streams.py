@@ -4,8 +4,10 @@ from dataclasses import dataclass
 from typing import Any
 
 from mufakat_server.services.cache.layouts import id_text
+from mufakat_server.services.redis.containers import accept
 from mufakat_server.services.redis.errors import syntax_error, wrong_arguments
-from mufakat_server.services.redis.numbers import integer, options
+from mufakat_server.services.redis.numbers import check_option_count, integer, options
+from mufakat_server.services.redis.pacing import paced
 from mufakat_server.services.redis.replies import NO_ARRAY, OK, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.streams import ID_MAX, PART_MAX, State, Stream, id_of, interval_of
@@ -32,6 +34,7 @@ class _Options:
 def _options(arguments: Arguments, is_add: bool) -> _Options:
     given = _Options()
     while given.end < len(arguments):
+        check_option_count(given.end)
         word, following = arguments[given.end].upper(), arguments[given.end + 1 : given.end + 3]
         if word in (b"MAXLEN", b"MINID") and following:
             if given.strategy:
@@ -101,6 +104,10 @@ def xadd(staged: StagedChanges, arguments: Arguments) -> Any:
         number = state.last_id + 1
     if number <= state.last_id:
         raise RedisError("ERR The ID specified in XADD is equal or smaller than the target stream top item")
+    # An entry is stored as one element. It may be as large as a hash field with its value.
+    if (size := accept(staged, fields, per_element=2)) > 2 * staged.limits.value_bytes:
+        what = f"the entry has {size} bytes, which is more than twice the limit of a value"
+        raise RedisError(f"ERR {staged.limits.exceeded('value_bytes', what)}")
     stream.save(State(number, state.deleted_id, state.added + 1), fields)
     if given.strategy:
         _trim(stream, given)
@@ -116,11 +123,12 @@ def xtrim(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("xdel", -3, writes=True)
 def xdel(staged: StagedChanges, arguments: Arguments) -> Any:
     stream = Stream(staged, arguments[1])
-    removed = stream.remove([*map(id_of, arguments[2:])]) if stream.count else []
+    staged.spend_elements(len(arguments) - 2)
+    removed, highest = stream.remove([*map(id_of, paced(staged, arguments[2:]))]) if stream.count else (0, 0)
     if removed:
         state = stream.state
-        stream.save(state._replace(deleted_id=max(state.deleted_id, *removed)))
-    return len(removed)
+        stream.save(state._replace(deleted_id=max(state.deleted_id, highest)))
+    return removed
 
 
 @data("xlen", 2)

@@ -4,9 +4,12 @@ from typing import Any
 
 from mufakat_server.services.cache.layouts import type_of
 from mufakat_server.services.cache.replicated.commands import KEEP_EXPIRY
+from mufakat_server.services.redis.commands.bitmaps import Bitmap, check_length
+from mufakat_server.services.redis.containers import count_elements
 from mufakat_server.services.redis.errors import not_an_integer
 from mufakat_server.services.redis.expiries import EXPIRIES, ttl_ms_of
 from mufakat_server.services.redis.numbers import checked_sum, decimal, integer, one_of, options, sum_text
+from mufakat_server.services.redis.pacing import paced, paced_dict
 from mufakat_server.services.redis.replies import OK, RedisError
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import ALL_KEYS, Arguments, data
@@ -20,24 +23,27 @@ def get(staged: StagedChanges, arguments: Arguments) -> Any:
 
 @data("mget", -2, ALL_KEYS)
 def mget(staged: StagedChanges, arguments: Arguments) -> Any:
-    found = [(key, staged.stored(key)) for key in arguments[1:]]
+    count_elements(staged, len(arguments) - 1)
+    found = ((key, staged.stored(key)) for key in paced(staged, arguments[1:]))
     return [staged.get(key) if stored is not None and type_of(stored) == "string" else None for key, stored in found]
 
 
 @data("strlen", 2)
 def strlen(staged: StagedChanges, arguments: Arguments) -> Any:
-    return len(staged.get(arguments[1]) or b"")
+    return Bitmap(staged, arguments[1]).length
 
 
 @data("getrange", 4)
 @data("substr", 4)
 def getrange(staged: StagedChanges, arguments: Arguments) -> Any:
     first, last = integer(arguments[2]), integer(arguments[3])
-    value = staged.get(arguments[1]) or b""
+    found = Bitmap(staged, arguments[1])
     if first < 0 and last < 0 and first > last:
         return b""
-    first, last = (max(0, each + len(value)) if each < 0 else each for each in (first, last))
-    return value[first : last + 1]
+    first, last = (max(0, each + found.length) if each < 0 else each for each in (first, last))
+    stop = max(first, min(found.length, last + 1))
+    staged.spend_bytes(stop - first)
+    return found.get(first, stop)
 
 
 def options_of_set(arguments: Arguments) -> dict[str, bytes]:
@@ -116,24 +122,25 @@ def getex(staged: StagedChanges, arguments: Arguments) -> Any:
     return value
 
 
-def _pairs(arguments: Arguments) -> dict[bytes, bytes]:
+def _pairs(staged: StagedChanges, arguments: Arguments) -> dict[bytes, bytes]:
     """Parses key-value pairs. If a key appears twice, its last value wins."""
     if len(arguments) % 2 == 0:
         raise RedisError(f"ERR wrong number of arguments for '{arguments[0].decode().lower()}' command")
-    return dict(zip(arguments[1::2], arguments[2::2], strict=True))
+    staged.spend_elements(len(arguments) // 2)
+    return paced_dict(staged, arguments[1:])
 
 
 @data("mset", -3, (1, -1, 2), writes=True)
 def mset(staged: StagedChanges, arguments: Arguments) -> Any:
-    for key, value in _pairs(arguments).items():
+    for key, value in _pairs(staged, arguments).items():
         staged.set(key, value)
     return OK
 
 
 @data("msetnx", -3, (1, -1, 2), writes=True)
 def msetnx(staged: StagedChanges, arguments: Arguments) -> Any:
-    pairs = _pairs(arguments)
-    if any(staged.stored(key) is not None for key in pairs):
+    pairs = _pairs(staged, arguments)
+    if any(staged.stored(key) is not None for key in paced(staged, pairs)):
         return 0
     mset(staged, arguments)
     return 1
@@ -154,8 +161,7 @@ def setrange(staged: StagedChanges, arguments: Arguments) -> Any:
     value = staged.get(arguments[1]) or b""
     if not piece:
         return len(value)
-    if offset + len(piece) > staged.value_bytes_max:
-        raise RedisError("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
+    check_length(staged, offset + len(piece))
     value = value[:offset].ljust(offset, b"\0") + piece + value[offset + len(piece) :]
     staged.edit(arguments[1], value)
     return len(value)
