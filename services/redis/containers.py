@@ -220,7 +220,8 @@ class Container:
         if cursor >> 8 * CHECKSUM_BYTES:
             return b"0", []
         start, member_at = self.rank(prefix + cursor.to_bytes(CHECKSUM_BYTES)), len(prefix) + CHECKSUM_BYTES
-        pairs, room, previous = [], ReplyRoom(self.staged), b""
+        pairs: list[tuple[bytes, bytes]] = []
+        room, previous = ReplyRoom(self.staged), b""
         for index, (key, value) in enumerate(self.elements(start, stop)):
             checksum = key[len(prefix) : member_at]
             # A cursor cannot point between two members with the same checksum.

@@ -7,7 +7,7 @@ import pytest
 
 from mufakat_server.services.cache.replicated import collection
 from mufakat_server.services.cache.replicated.collection import Collection
-from mufakat_server.services.redis.drafts import Draft
+from mufakat_server.services.redis.drafts import MERGED_MAX, Draft
 
 
 @pytest.fixture(autouse=True)
@@ -88,3 +88,22 @@ def test_the_merged_splices_of_a_draft_give_the_same_collection(seed):
 
         assert elements_of(base) == elements_of(draft.value)
         base = base.splice(8, base.count, [], [])
+
+
+@pytest.mark.parametrize(("step", "is_rewritten"), [(0, False), (2, True)], ids=["at the start", "scattered"])
+def test_many_insertions_become_a_few_splices_of_bounded_size(step, is_rewritten):
+    value = Collection("list").splice(0, 0, [b""] * 1100, [b"old"] * 1100)
+    draft, spent = Draft(value, "key"), []
+    for number in range(1100):
+        splice = step * number, step * number, [b""], [b"%d" % number]
+        draft = draft.after(splice, draft.value.splice(*splice))
+
+    _, _, base, splices = draft.edit("key", spent.append)
+
+    assert (base is None) == is_rewritten
+    assert len(splices) <= 5 and max(len(splice[2]) for splice in splices) == MERGED_MAX
+    assert max(spent) < sum(spent) / 5
+    value = value if base else Collection("list")
+    for splice in splices:
+        value = value.splice(*splice)
+    assert elements_of(value) == elements_of(draft.value)
