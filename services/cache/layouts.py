@@ -47,6 +47,9 @@ CONSUMER, GROUP, OWNED, PENDING, ENTRY, STREAM_STATE = b"c", b"g", b"o", b"p", b
 
 #: Limits for a collection that is shown as JSON: the number of elements, and the approximate size in bytes.
 SHOWN_MAX, SHOWN_BYTES_MAX = 1000, 256 << 10
+#: A larger bitmap or element is not shown, because it would be converted without a pause. The second limit applies
+#: if the response has several values.
+WHOLE_BYTES_MAX, SHARED_WHOLE_BYTES_MAX = 8 << 20, 2 << 20
 
 _DOUBLE = struct.Struct(">d")
 _SIGN, _ALL_BITS = 1 << 63, (1 << 64) - 1
@@ -84,10 +87,13 @@ def json_of(value: bytes | Collection, share: int = 1) -> bytes:
     """Returns a value as JSON. `share` is the number of values in the response; they share the limits equally."""
     if isinstance(value, bytes):
         return value
+    whole_bytes_max = WHOLE_BYTES_MAX if share == 1 else SHARED_WHOLE_BYTES_MAX
     if value.kind == BITMAP:
+        if value.size > whole_bytes_max:
+            return encode({"$type": BITMAP, "length": value.size, "items": []})
         return encode(_bytes(b"".join(value.read(0, value.count)[1])))
     start, stop = span_of(value)
-    page = _first(value, start, min(stop, start + SHOWN_MAX // share), SHOWN_BYTES_MAX // share)
+    page = _first(value, start, min(stop, start + SHOWN_MAX // share), SHOWN_BYTES_MAX // share, whole_bytes_max)
     return encode({"$type": type_of(value), "length": stop - start, "items": _items(value.kind, *page)})
 
 
@@ -98,13 +104,16 @@ def span_of(value: Collection) -> tuple[int, int]:
     return value.count // 2 if value.kind == SORTED_SET else 0, value.count
 
 
-def _first(value: Collection, start: int, stop: int, bytes_left: int) -> Page:
+def _first(value: Collection, start: int, stop: int, bytes_left: int, element_bytes_max: int) -> Page:
     keys: list[bytes] = []
     values: list[bytes] = []
     for more_keys, more_values in value.pages(start, stop):
+        # A large element has its own page.
+        if (size := size_of(more_keys, more_values)) > element_bytes_max:
+            break
         keys += more_keys
         values += more_values
-        bytes_left -= size_of(more_keys, more_values)
+        bytes_left -= size
         if bytes_left <= 0:
             break
     return keys, values

@@ -5,7 +5,7 @@ such as a search or the removal of a range, has no limit and pauses regularly (s
 """
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Protocol
 
 from mufakat_server.services.cache.layouts import CHECKSUM_BYTES, hashed
@@ -322,11 +322,11 @@ def sample(container: Container, start: int, stop: int, count: int) -> Page:
     return keys, values
 
 
-def hashed_all(staged: StagedChanges, members: Iterable[bytes]) -> Iterator[bytes]:
+def hashed_all(staged: StagedChanges, members: Collection[bytes]) -> Iterator[bytes]:
     """Yields the stored keys of set members or hash fields."""
     return map(hashed, paced_strings(staged, members))
 
 
-def unhashed(staged: StagedChanges, keys: Iterable[bytes]) -> list[bytes]:
+def unhashed(staged: StagedChanges, keys: Collection[bytes]) -> list[bytes]:
     """Reverses `hashed_all`."""
     return [key[CHECKSUM_BYTES:] for key in paced_strings(staged, keys)]

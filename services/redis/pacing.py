@@ -4,6 +4,7 @@ A command reports its work to `StagedChanges.spend`, in *steps* of about 0.1 us,
 """
 
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from functools import partial
 from heapq import merge
 from itertools import chain, islice
 from typing import Any, TypeVar
@@ -16,6 +17,8 @@ Item = TypeVar("Item")
 ITEM_STEPS, STEP_BYTES = 10, 64
 #: The number of items that are handled together, and the number that is sorted without a pause.
 CHUNK_ITEMS, SORTED_ITEMS = 512, 8192
+#: Longer strings in total are handled one by one.
+CHUNK_BYTES = 1 << 20
 
 
 def chunks(staged: StagedChanges, items: Iterable[Item], size: int = 0) -> Iterator[list[Item]]:
@@ -34,16 +37,21 @@ def paced(staged: StagedChanges, items: Collection[Item]) -> Iterable[Item]:
     return items
 
 
-def paced_strings(staged: StagedChanges, strings: Iterable[bytes]) -> Iterator[bytes]:
+def paced_strings(staged: StagedChanges, strings: Collection[bytes]) -> Iterable[bytes]:
     """Works like `paced`, for a loop that copies or hashes strings of any length."""
-    for string in strings:
-        staged.spend(ITEM_STEPS + len(string) // STEP_BYTES)
-        yield string
+    if len(strings) > CHUNK_ITEMS:
+        parts = chunks(staged, strings)
+    elif (size := sum(map(len, strings))) > CHUNK_BYTES and len(strings) > 1:
+        parts = chunks(staged, strings, 1)
+    else:
+        staged.spend(ITEM_STEPS * len(strings) + size // STEP_BYTES)
+        return strings
+    return chain.from_iterable(map(partial(paced_strings, staged), parts))
 
 
 def paced_dict(staged: StagedChanges, words: Sequence[bytes]) -> dict[bytes, bytes]:
     """Converts `key value key value ...` to a dict. If a key appears twice, its last value wins."""
-    rest = paced_strings(staged, words)
+    rest = iter(paced_strings(staged, words))
     return dict(zip(rest, rest, strict=True))
 
 

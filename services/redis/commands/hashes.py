@@ -1,6 +1,6 @@
 """Implements the Redis hash commands."""
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Any
 
@@ -71,7 +71,7 @@ class Hash(Container):
         self.splice(len(fields), len(fields), new, [pairs[field] for field in new])
         return len(new)
 
-    def remove_all(self, fields: Iterable[bytes]) -> int:
+    def remove_all(self, fields: Sequence[bytes]) -> int:
         if not self.is_small:
             return self.update(dict.fromkeys(hashed_all(self.staged, fields)))
         removed = set(paced_strings(self.staged, fields))

@@ -1,6 +1,5 @@
 """Implements the Redis set commands."""
 
-from collections.abc import Iterable
 from typing import Any
 
 from mufakat_server.services.cache.layouts import SET, hashed
@@ -25,7 +24,7 @@ from mufakat_server.services.redis.values import whole_number
 SORTED_MAX = 512
 
 
-def members_of(staged: StagedChanges, keys: Iterable[bytes]) -> list[bytes]:
+def members_of(staged: StagedChanges, keys: list[bytes]) -> list[bytes]:
     members = unhashed(staged, keys)
     if len(members) <= SORTED_MAX:
         members.sort(key=None if None in map(whole_number, members) else int)

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from mufakat_server.services.cache import layouts
 from mufakat_server.services.cache.request_limits import RequestLimits, limits_of
 from mufakat_server.services.redis import pacing
 from mufakat_server.services.redis.staging import StagedChanges
@@ -234,3 +235,12 @@ async def test_a_short_command_cannot_ask_for_a_reply_of_any_size(client, lower)
     assert "MUFAKAT_CACHE_ITEMS_MAX" in await client("SRANDMEMBER", "s", -(10**12))
     for words in (("SRANDMEMBER", "s", -200), ("SORT", "l", *["GET", "#"] * 100), ("EVAL", collect, 0)):
         assert "MUFAKAT_CACHE_COMMAND_BYTES_MAX" in await client(*words)
+
+
+async def test_http_leaves_out_a_very_large_bitmap_or_element(redis, client, monkeypatch):
+    monkeypatch.setattr(layouts, "WHOLE_BYTES_MAX", 5000)
+    await client.together(("SETBIT", "b", 8 * 5000, 1), ("RPUSH", "l", "a", "x" * 5001, "b"))
+
+    assert [(await redis.cluster.post("/cache/get", {"key": key}))["val"] for key in "bl"] == [
+        {"$type": "bitmap", "length": 5001, "items": []}, {"$type": "list", "length": 3, "items": ["a"]},
+    ]  # fmt: skip
