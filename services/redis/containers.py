@@ -56,7 +56,7 @@ class ReplyRoom:
         limits = self._staged.limits
         self._count += 1
         self._bytes += size + ELEMENT_BYTES
-        # Leave half of the bytes, because a script may write the elements to another key.
+        # Leave half of the bytes for the other commands of a transaction or script.
         if self._count > 1 and (self._count > limits.items or self._bytes > limits.command_bytes // 2):
             return False
         self._staged.spend_bytes(size + ELEMENT_BYTES)

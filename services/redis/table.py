@@ -35,8 +35,6 @@ class Command:
     on_staged: OnStaged | None = None
     on_session: OnSession | None = None
     is_queued: bool = True
-    #: Arguments per item (`HSET`: 2, `SADD`: 1), for running a huge command as several smaller ones. 0: never split.
-    item_words: int = 0
     #: The arity of each subcommand, if the command has some.
     subcommands: Mapping[bytes, int] | None = None
     #: The name of the module that defines the command, such as `hashes`. The docs group the commands by it.
@@ -83,7 +81,6 @@ def data(
     *,
     writes: bool = False,
     audited_right: Right | None = None,
-    item_words: int = 0,
     subcommands: Mapping[bytes, int] | None = None,
 ) -> Callable[[OnStaged], OnStaged]:
     """Registers a command that works on keys. Such a command also works in pipelines, `MULTI` and scripts.
@@ -93,7 +90,7 @@ def data(
     def add(run: OnStaged) -> OnStaged:
         right: Right = audited_right or ("client" if writes else "reader")
         COMMANDS[name.upper().encode()] = Command(
-            name, arity, right, keys, run, item_words=item_words, subcommands=subcommands, family=_family_of(run),
+            name, arity, right, keys, run, subcommands=subcommands, family=_family_of(run),
             is_audited=audited_right is not None,
         )  # fmt: skip
         return run

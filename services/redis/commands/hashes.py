@@ -82,8 +82,8 @@ class Hash(Container):
         return self.value.read(0, self.count)
 
 
-@data("hset", -4, writes=True, item_words=2)
-@data("hmset", -4, writes=True, item_words=2)
+@data("hset", -4, writes=True)
+@data("hmset", -4, writes=True)
 def hset(staged: StagedChanges, arguments: Arguments) -> Any:
     if len(arguments) % 2:
         raise wrong_arguments(arguments[0])
@@ -98,7 +98,7 @@ def hsetnx(staged: StagedChanges, arguments: Arguments) -> Any:
     return found.set_all([field, value]) if found.get(field) is None else 0
 
 
-@data("hdel", -3, writes=True, item_words=1)
+@data("hdel", -3, writes=True)
 def hdel(staged: StagedChanges, arguments: Arguments) -> Any:
     staged.spend_elements(len(arguments) - 2)
     return Hash(staged, arguments[1]).remove_all(arguments[2:])

@@ -23,6 +23,7 @@ _ENCODINGS = {
 @data("exists", -2, ALL_KEYS)
 @data("touch", -2, ALL_KEYS)
 def exists(staged: StagedChanges, arguments: Arguments) -> Any:
+    staged.spend_elements(len(arguments) - 1)
     return sum(staged.stored(key) is not None for key in paced(staged, arguments[1:]))
 
 
@@ -34,6 +35,7 @@ def type_name(staged: StagedChanges, arguments: Arguments) -> Any:
 @data("del", -2, ALL_KEYS, writes=True)
 @data("unlink", -2, ALL_KEYS, writes=True)
 def delete(staged: StagedChanges, arguments: Arguments) -> Any:
+    staged.spend_elements(len(arguments) - 1)
     found = 0
     for key in paced(staged, arguments[1:]):
         found += staged.stored(key) is not None

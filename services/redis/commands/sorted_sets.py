@@ -146,7 +146,7 @@ def _zadd_options(arguments: Arguments) -> tuple[set[bytes], Arguments]:
     return flags, rest
 
 
-@data("zadd", -4, writes=True, item_words=2)
+@data("zadd", -4, writes=True)
 def zadd(staged: StagedChanges, arguments: Arguments) -> Any:
     return _add(staged, arguments[1], *_zadd_options(arguments))
 
@@ -182,7 +182,7 @@ def _add(staged: StagedChanges, key: bytes, flags: set[bytes], words: Arguments)
     return result if b"INCR" in flags else counted
 
 
-@data("zrem", -3, writes=True, item_words=1)
+@data("zrem", -3, writes=True)
 def zrem(staged: StagedChanges, arguments: Arguments) -> Any:
     staged.spend_elements(len(arguments) - 2)
     found, members = SortedSet(staged, arguments[1]), arguments[2:]

@@ -138,13 +138,6 @@ async def test_removed_collections_free_all_counted_memory(redis, client):
     assert redis.cluster.machine.used() == {"lines_max": 0, "bytes_max": 0, "fill_leases_max": 0}
 
 
-@pytest.mark.parametrize("byte", [b"\xff", b"\0", b'"', b"x"])
-async def test_the_limit_of_a_value_counts_its_own_bytes(client, byte):
-    assert await client("SET", "k", byte * (1 << 20)) == "OK"
-    assert await client("GET", "k") == byte * (1 << 20)
-    assert "at most 1048576" in await client("APPEND", "k", byte)
-
-
 # Other interfaces
 
 

@@ -160,6 +160,15 @@ async def test_small_arguments_cannot_build_a_value_above_the_limit(client, lowe
     assert "MUFAKAT_CACHE_VALUE_BYTES_MAX" in await client(*words)
 
 
+@pytest.mark.parametrize("byte", [b"\xff", b"\0", b'"', b"x"])
+async def test_the_limit_of_a_value_counts_its_own_bytes(client, lower, byte):
+    lower(value_bytes=1000)
+
+    assert await client("SET", "k", byte * 1000) == "OK"
+    assert await client("GET", "k") == byte * 1000
+    assert "the limit is 1000" in await client("APPEND", "k", byte)
+
+
 async def test_the_name_of_a_new_group_or_consumer_can_be_as_long_as_a_key(client, lower):
     name = "n" * (16 << 10)
     read = "XREADGROUP", "GROUP", name, name, "COUNT", 1, "STREAMS", "x", ">"
@@ -233,7 +242,7 @@ async def test_a_short_command_cannot_ask_for_a_reply_of_any_size(client, lower)
     collect = "for i = 1, 1000 do redis.call('lrange', 'l', 0, -1) end"
 
     assert "MUFAKAT_CACHE_ITEMS_MAX" in await client("SRANDMEMBER", "s", -(10**12))
-    for words in (("SRANDMEMBER", "s", -200), ("SORT", "l", *["GET", "#"] * 100), ("EVAL", collect, 0)):
+    for words in (("SRANDMEMBER", "s", -500), ("SORT", "l", *["GET", "#"] * 100), ("EVAL", collect, 0)):
         assert "MUFAKAT_CACHE_COMMAND_BYTES_MAX" in await client(*words)
 
 
