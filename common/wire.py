@@ -73,7 +73,7 @@ def unpack(data: bytes | bytearray | memoryview) -> Any:
 
 
 def pack_large(value: Any) -> bytes:
-    """Like `pack`, without limits. The caller must split the result before it is stored or sent."""
+    """Like `pack`, without limits. The result must be split before it is stored or sent."""
     data: bytes = msgpack.packb(value)
     return data
 

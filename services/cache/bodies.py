@@ -175,6 +175,12 @@ def _check_size(context: NodeContext, value: bytes) -> None:
         raise ApiError(413, "too_large", limits.exceeded("value_bytes", f"The value has {size} bytes") + ".")
 
 
+def size_of(items: list[ItemBody], *keys: str) -> int:
+    """Returns the total length of the items and of further keys. Keys and tags are counted in characters."""
+    values = sum([memoryview(item.val or item.value).nbytes for item in items])
+    return values + sum([len(name) for item in items for name in (item.key, *item.tags)]) + sum(map(len, keys))
+
+
 def commit_of(context: NodeContext, body: CommitBody) -> Commit:
     versions = {key_of(context, key, "if_versions"): version for key, version in body.if_versions.items()}
     changes: list[Change] = []

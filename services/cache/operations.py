@@ -94,7 +94,8 @@ async def put(call: Call, body: bodies.PutBody) -> answers.Written | NotKept:
     """Write a value. With `if_version`, write only if the key has that version."""
     context = call.context
     key, value, ttl_ms, if_version, tags = bodies.item_of(context, body)
-    return await _write(call, Put(key, value, context.node_id, ttl_ms, if_version, tags, body.lease), answers.Written)
+    command = Put(key, value, context.node_id, ttl_ms, if_version, tags, body.lease)
+    return done_of(await write(call, command, len(key) + len(value)), answers.Written)
 
 
 @cache.answers(
@@ -175,7 +176,7 @@ async def mput(call: Call, body: bodies.PutManyBody) -> answers.Written | NotKep
     items = tuple(item if item[-1] else item[:-1] for item in (bodies.item_of(context, each) for each in body.items))
     if len({key for key, *_ in items}) < len(items):
         raise bad_request("The field `items` contains a key twice; list each key once.")
-    return await _write(call, PutMany(items, context.node_id), answers.Written)
+    return done_of(await write(call, PutMany(items, context.node_id), bodies.size_of(body.items)), answers.Written)
 
 
 @cache.answers(
@@ -190,7 +191,7 @@ async def commit(call: Call, body: bodies.CommitBody) -> answers.Committed | Not
     The request takes one log entry, unless it is large.
     """
     command = bodies.commit_of(call.context, body)
-    result = await write(call, command)
+    result = await write(call, command, bodies.size_of(body.items, *body.delete, *body.if_versions))
     if "found" in result:
         result = {**result, "deleted": sum(result["found"][len(body.items) :])}
     return done_of(result, answers.Committed)

@@ -18,6 +18,7 @@ from itertools import repeat
 from typing import Any
 
 from msgspec import Raw, Struct
+from msgspec.structs import replace
 
 from mufakat_server.common.api_error import ApiError, bad_request
 from mufakat_server.raft.deadlines import step_timeout
@@ -33,10 +34,11 @@ from mufakat_server.services.cache.local.lines import LocalLine
 from mufakat_server.services.cache.replicated.collection import Collection
 from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Barrier, Fill, FillMany
 from mufakat_server.services.cache.replicated.line import Line
+from mufakat_server.services.cache.request_limits import limits_of
 from mufakat_server.services.node.context import NodeContext
 
-#: Maximum total size of the values in one response of `/cache/mget`.
-MGET_BYTES_MAX = 16 * 1024 * 1024
+#: One response of `/cache/mget` may have this many bytes of values, even if the limit of a command is lower.
+MGET_BYTES_MIN = 16 * 1024 * 1024
 
 #: Maximum total length of the keys in one `FillMany`.
 FILLED_CHARACTERS_MAX = 256 << 10
@@ -106,9 +108,10 @@ async def read_many(call: Call, asked: KeysBody) -> list[Item]:
                 results[key] = _ABSENT
             elif line.version != results[key].get("version"):
                 results[key] = {**hit_of(coherence, line, len(keys)), "source": "fill"}
-    if sum(memoryview(result["val"]).nbytes for result in results.values() if result["hit"]) > MGET_BYTES_MAX:
-        detail = f"The values exceed {MGET_BYTES_MAX} bytes in total; request fewer keys."
-        raise ApiError(413, "too_large", detail)
+    size = sum(memoryview(results[key]["val"]).nbytes for key in keys if results[key]["hit"])
+    if size > MGET_BYTES_MIN and size > (limits := limits_of(context)).command_bytes:
+        limits = replace(limits, command_bytes=max(MGET_BYTES_MIN, limits.command_bytes))
+        raise ApiError(413, "too_large", limits.exceeded("command_bytes", f"The values have {size} bytes") + ".")
     _count_reads(context, list(results.values()))
     return [item_of(key, results[key]) for key in keys]
 

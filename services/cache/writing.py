@@ -1,21 +1,25 @@
 """Implements cache writes. After a write, this node may answer reads of the key from its own memory.
 
 `WriteBatcher` combines the unconditional writes of one event loop iteration into one log entry. Every other write
-gets its own entry.
+gets its own entry, or several if it is large.
 
 Batching helps because most of the cost is per entry, not per value: a disk record, replication, and an `apply` call.
 """
 
 import asyncio
 from collections.abc import Coroutine
+from contextlib import suppress
 from typing import Any
 
-from mufakat_server.raft.errors import OutcomeUnknown
+from mufakat_server.common.api_error import ApiError
+from mufakat_server.raft.errors import NoLeader, OutcomeUnknown, Reserved
 from mufakat_server.services.api.call import Call
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.local.coherence import Coherence
-from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit, Put, PutItem, PutMany
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit, Piece, Put, PutItem, PutMany
 from mufakat_server.services.cache.replicated.directory import M
+from mufakat_server.services.cache.replicated.uploads import in_pieces
+from mufakat_server.services.cache.request_limits import LARGE_REQUESTS_SINCE, limits_of
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.replicated.envelope import propose
 
@@ -23,21 +27,56 @@ from mufakat_server.services.replicated.envelope import propose
 BATCH_BYTES_MAX = 32 << 10
 #: A batch has the deadline of its first write. The deadlines of its other writes differ by at most this much.
 DEADLINES_APART_MS_MAX = 100
+#: A write with more bytes is replicated in pieces.
+WHOLE_BYTES_MAX = 1536 << 10
+#: A piece is sent up to this many times if its outcome is unknown.
+PIECE_ATTEMPTS_MAX = 4
 
 
-async def write(call: Call, command: Any) -> dict[str, Any]:
+async def write(call: Call, command: Any, size: int = 0) -> dict[str, Any]:
     """Replicates a write command and returns its result, or raises an error of `Call.replicate`. This node may then
-    serve the written values locally."""
+    serve the written values locally. Pass the total `size` of its keys, values and tags if it may be large."""
     # This call raises if this node's cache data is damaged. In that case there is no `WriteBatcher` to look up.
-    call.node()
-    write_batcher: WriteBatcher = call.context.parts[WriteBatcher]
+    context, machine = call.context, call.node().machine
+    write_batcher: WriteBatcher = context.parts[WriteBatcher]
+    if size > (limits := limits_of(context)).command_bytes:
+        raise ApiError(413, "too_large", limits.exceeded("command_bytes", f"The write has {size} bytes") + ".")
+    if size > WHOLE_BYTES_MAX and machine.version >= LARGE_REQUESTS_SINCE:
+        return _on_result(context, command, await _write_in_pieces(call, command))
     is_plain = type(command) is Put and command.if_version is None and command.lease is None
-    if is_plain and call.given_key is None and not call.is_behind_others():
-        item = (command.key, command.value, command.ttl_ms, None)
-        answer = write_batcher.write((*item, command.tags) if command.tags else item, call.deadline_ms)
-        return await asyncio.shield(answer)
-    write_batcher.close()
-    return _on_result(call.context, command, await call.replicate(command))
+    # During a large commit, the leader may hold back the write of one key, and with it the whole batch.
+    may_batch = is_plain and call.given_key is None and machine.inner.large is None and not call.is_behind_others()
+    while True:
+        try:
+            if may_batch:
+                item = (command.key, command.value, command.ttl_ms, None)
+                answer = write_batcher.write((*item, command.tags) if command.tags else item, call.deadline_ms)
+                return await asyncio.shield(answer)
+            write_batcher.close()
+            return _on_result(context, command, await call.replicate(command))
+        except Reserved:
+            # On a stream, a retry could overwrite a later write of the same client.
+            if call.stays_connected or context.environment.clock_ms() >= call.deadline_ms:
+                raise
+            may_batch = False
+
+
+async def _write_in_pieces(call: Call, command: Put | PutMany | Commit) -> dict[str, Any]:
+    """Only the last entry has an effect, so only that one has the idempotency key."""
+    for part in in_pieces(call.context.new_waiter_id(), command):
+        if type(part) is Piece and not (result := await _send_piece(call, part))["ok"]:
+            return result
+    while True:
+        # Waiting is cheaper than a new upload. The leader delays each rejection.
+        with suppress(Reserved):
+            return await call.replicate_at(call.node(), part, command)
+
+
+async def _send_piece(call: Call, piece: Piece) -> dict[str, Any]:
+    for _ in range(PIECE_ATTEMPTS_MAX):
+        with suppress(OutcomeUnknown):
+            return await call.replicate_without_key(piece)
+    raise NoLeader("no leader confirmed a part of the write; try again shortly")
 
 
 class WriteBatcher:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Protocol
 
 from msgspec.structs import asdict, astuple
 
-from mufakat_server.common.wire import known_unpacker, pack, pack_known
+from mufakat_server.common.wire import known_unpacker, pack_known, pack_large
 from mufakat_server.raft.core.types import NOT_OPEN
 from mufakat_server.raft.errors import NotKnownToAll
 from mufakat_server.services.replicated.versions import newest, since
@@ -119,4 +119,4 @@ def fingerprint(command: Any) -> bytes:
         for name, value in asdict(command).items()
         if name not in PER_ATTEMPT_FIELDS and not (name in added and value == added[name])
     }
-    return blake2b(pack([command.OP, asked]), digest_size=16).digest()
+    return blake2b(pack_large([command.OP, asked]), digest_size=16).digest()

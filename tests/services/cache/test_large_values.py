@@ -10,6 +10,8 @@ import pytest
 from aiohttp import WSCloseCode, WSMsgType
 
 from mufakat_server.common.json import LEVELS_MAX, NestingCheck
+from mufakat_server.raft.errors import OutcomeUnknown, Reserved
+from mufakat_server.services.cache import writing
 from mufakat_server.services.cache.replicated.commands import Put
 from mufakat_server.services.cache.request_limits import LARGE_REQUESTS_SINCE, RequestLimits
 from mufakat_server.services.http.stream import intake
@@ -212,3 +214,41 @@ async def test_many_long_keys_are_listed_and_watched(single):
         seen += [event["data"]["key"] for _, _, event in await socket.receive_json() if event["event"] == "write"]
 
     assert keys == listed == seen
+
+
+async def test_a_write_above_the_size_of_an_entry_is_applied_once(single):
+    body, headers = {"key": "k", "val": 5 * VALUE, "if_version": 0}, {"Idempotency-Key": "once"}
+    single.replica().troubles.append(single.replica().lose)
+
+    first = await single.post("/cache/put", body, headers=headers)
+    again = await single.post("/cache/put", body, headers=headers)
+
+    assert again == {**first, "replayed": True}
+    assert len(single.machine.line("k").value) == 5 * len(VALUE) + 2
+    await single.post("/cache/put", {**body, "val": VALUE}, status=422, headers=headers)
+
+
+async def test_a_write_whose_pieces_are_lost_is_known_to_have_failed(single):
+    single.replica().troubles += [OutcomeUnknown("the leader was lost")] * writing.PIECE_ATTEMPTS_MAX
+
+    await single.post("/cache/put", {"key": "k", "val": VALUE}, status=503)
+
+    assert not single.machine.has("k")
+
+
+async def test_a_write_of_a_reserved_key_is_retried_only_until_its_deadline(single):
+    for timeout_ms, status in ((0, 429), (60_000, 200)):
+        single.replica().troubles.append(Reserved("in use"))
+        headers = {"Mufakat-Timeout-Ms": str(timeout_ms)}
+
+        answer = await single.post("/cache/put", {"key": "k", "val": 1}, status=status, headers=headers)
+
+        assert answer["ok"] == single.machine.has("k")
+
+
+async def test_the_limit_of_a_command_applies_below_that_of_a_body(single):
+    configure(single, cache_command_bytes_max=2_000)
+
+    refusal = await single.post("/cache/commit", {"delete": [KEY]}, status=413)
+
+    assert "2000 (raise MUFAKAT_CACHE_COMMAND_BYTES_MAX)" in refusal["detail"]

@@ -199,13 +199,13 @@ async def test_bad_request_is_rejected_and_names_the_field(upgraded):
 
 
 async def test_values_and_mget_responses_are_limited_in_size(cluster, monkeypatch):
-    monkeypatch.setattr(reading, "MGET_BYTES_MAX", (1 << 20) - 1)
+    monkeypatch.setattr(reading, "MGET_BYTES_MIN", (1 << 20) - 1)
 
     refused = await cluster.post("/cache/put", {"key": "k", "val": "x" * (1 << 20)}, status=413)
 
     assert refused["reason"] == "too_large"
     assert (await cluster.post("/cache/put", {"key": "k", "val": "x" * ((1 << 20) - 2)}))["ok"]
-    assert (await cluster.post("/cache/mget", {"keys": ["k"]}, status=413))["reason"] == "too_large"
+    assert (await cluster.post("/cache/mget", {"keys": ["k", "k"]}, status=413))["reason"] == "too_large"
 
 
 async def test_line_shows_the_state_at_every_node(cluster):
