@@ -297,7 +297,6 @@ class Channels:
         if GROUP in self._context.starting:
             # The node is replaying its log, so these messages are old.
             return
-        # An entry can have a million messages, so this method avoids loops in Python.
         tables, channels = self._deliveries.subscribers, list(map(_CHANNEL_OF, messages))
         may_match = self._changes or tables[PATTERN]
         if not may_match and all(table.keys().isdisjoint(channels) for table in tables.values() if table):

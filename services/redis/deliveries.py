@@ -7,7 +7,7 @@ from weakref import finalize
 
 from mufakat_server.services.cache.replicated.commands import Message
 from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, PATTERN, SHARD
-from mufakat_server.services.redis.output import Output, Unsent
+from mufakat_server.services.redis.output import Unsent
 from mufakat_server.services.redis.patterns import PatternIndex
 from mufakat_server.services.redis.replies import Encoded, Push, encode, encode_in_pieces
 from mufakat_server.services.redis.session import Session
@@ -82,7 +82,7 @@ class Deliveries:
     def send(self, session: Session, messages: Iterable[bytes | Unsent]) -> None:
         for kind, run in groupby(messages, type):
             for output in [b"".join(cast(Iterable[bytes], run))] if kind is bytes else run:
-                cast(Output, session.connection).send_ahead(output)
+                session.connection.send_ahead(output)
         self._measure(session)
         if self._backlogs.get(session, 0) > SUBSCRIBER_BYTES_MAX:
             self._disconnect(session, "it reads its messages too slowly")
@@ -115,7 +115,7 @@ class Deliveries:
 
     def _measure(self, session: Session) -> int:
         """Records the backlog of a subscriber. Returns its size, including shared messages."""
-        output = cast(Output, session.connection)
+        output = session.connection
         own, shared = output.unsent_bytes(), output.unsent_shared_bytes()
         self._backlog_bytes += own - self._backlogs.pop(session, 0)
         if own or shared:

@@ -22,6 +22,8 @@ from mufakat_server.services.redis.table import Arguments, find
 READ_AHEAD_BYTES_MAX = 256 << 20
 #: Maximum size of a command, and of the input that is read ahead, before the client has authenticated.
 UNAUTHENTICATED_BYTES_MAX = 256 << 10
+#: Memory overhead per watched key.
+WATCHED_OVERHEAD_BYTES = 300
 
 log = SparseLog(get_logger("services.redis"))
 
@@ -83,7 +85,9 @@ class Flow(Output):
     def _release_commands(self, session: Session, *, keeps_last: bool = False) -> None:
         """Stops counting the commands that the parser has returned, because they have their replies."""
         self._requests.returned_bytes = self._requests.last_bytes if keeps_last else 0
-        self._queued_bytes = session.queued_bytes
+        self._queued_bytes = session.queued_size.memory_bytes
+        if session.watch is not None:
+            self._queued_bytes += session.watch.size + WATCHED_OVERHEAD_BYTES * len(session.watch.versions)
 
     def _release_all(self) -> None:
         if self.session is not None:

@@ -27,7 +27,7 @@ from mufakat_server.services.redis.pauses import Pauses
 from mufakat_server.services.redis.registry import Registry
 from mufakat_server.services.redis.replies import RedisError, encode
 from mufakat_server.services.redis.sentinel import AGREED_NAME, Sentinel
-from mufakat_server.services.redis.session import QueuedBytes, Session, Sessions
+from mufakat_server.services.redis.session import Session, Sessions
 from mufakat_server.services.redis.subscribers import subscribers_of
 from mufakat_server.services.redis.tracking import Tracking
 from mufakat_server.services.redis.waiters import Waiters
@@ -79,7 +79,6 @@ class RedisListener:
         context.parts[Watches] = Watches(context.nodes[GROUP])
         self._sessions = context.parts[Sessions] = Sessions()
         context.parts[CommandCounts] = CommandCounts(context.metrics)
-        context.parts[QueuedBytes] = QueuedBytes()
         pauses = context.parts[Pauses] = Pauses()
         context.nodes[GROUP].pulse.listeners.append(pauses.tick)
         self.sentinel = context.parts[Sentinel] = Sentinel(context, self._channels, self._on_declining)

@@ -16,6 +16,8 @@ from mufakat_server.services.redis.replies import OK, PIECE_BYTES, encode, encod
 #: A connection runs no further commands while it holds this many bytes.
 HELD_BYTES_MAX = 256 << 10
 
+_FLAT = bytes, bytearray
+
 
 class Unsent(NamedTuple):
     pieces: Iterator[bytes]
@@ -127,7 +129,7 @@ class Output(asyncio.Protocol):
     def _buffer(self, reply: Any, protocol: int) -> int:
         """Adds a reply to the output. Returns its size, which is an estimate for a large reply."""
         has_room = self._reply_bytes < PIECE_BYTES and not self._backlog
-        if reply is OK or type(reply) is int or (has_room and type(reply) is bytes and len(reply) < PIECE_BYTES):
+        if reply is OK or type(reply) is int or (has_room and type(reply) in _FLAT and len(reply) < PIECE_BYTES):
             encoded = encode(reply, protocol)
         else:
             pieces = encode_in_pieces(reply, protocol)

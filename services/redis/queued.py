@@ -1,9 +1,9 @@
-"""Holds the commands of an open transaction, and limits their size. `services.redis.budget` limits their sum."""
+"""Limits the size of an open transaction. `services.redis.budget` limits the sum of all transactions."""
 
 from mufakat_server.services.cache.request_limits import RequestLimits
 from mufakat_server.services.redis.replies import RedisError
 from mufakat_server.services.redis.requests import ARGUMENT_OVERHEAD_BYTES
-from mufakat_server.services.redis.table import Arguments, Command
+from mufakat_server.services.redis.table import Arguments
 
 #: The list and the tuple of a queued command take as much memory as the overhead of this many arguments.
 COMMAND_WORDS = 3
@@ -11,17 +11,16 @@ COMMAND_WORDS = 3
 WORDS_PER_ITEM = COMMAND_WORDS + 6
 
 
-class Queued(list[tuple[Command, Arguments]]):
-    """The commands since `MULTI`."""
+class QueuedSize:
+    """The size of the commands since `MULTI`."""
 
-    _words = 0
-    #: The size of the commands, including their overhead.
-    memory_bytes = 0
+    def __init__(self) -> None:
+        self._words = 0
+        #: Includes the overhead.
+        self.memory_bytes = 0
 
-    def add(self, command: Command, arguments: Arguments, limits: RequestLimits) -> None:
-        """Raises `RedisError` if the command cannot be queued."""
-        if not command.is_queued:
-            raise RedisError(f"ERR {command.name.upper()} is not allowed in MULTI; send it separately")
+    def add(self, arguments: Arguments, limits: RequestLimits) -> None:
+        """Raises `RedisError` if the command does not fit."""
         words = COMMAND_WORDS + len(arguments)
         memory_bytes = self.memory_bytes + ARGUMENT_OVERHEAD_BYTES * words + sum(map(len, arguments))
         free_words = min(self._words + words, WORDS_PER_ITEM * limits.items)
@@ -29,4 +28,3 @@ class Queued(list[tuple[Command, Arguments]]):
             raise RedisError(f"ERR {limits.exceeded('command_bytes', 'the commands in MULTI have too many bytes')}")
         self._words += words
         self.memory_bytes = memory_bytes
-        self.append((command, arguments))

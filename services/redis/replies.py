@@ -74,6 +74,8 @@ def encode(reply: Any, protocol: int) -> bytes:
         return b"+OK\r\n"
     if type(reply) is int:
         return b":%d\r\n" % reply
+    if type(reply) is bytearray:
+        return bytes(reply)
     return b"".join(encode_in_pieces(reply, protocol))
 
 

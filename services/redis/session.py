@@ -14,8 +14,9 @@ from mufakat_server.services.cache.request_limits import limits_of
 from mufakat_server.services.redis.call import RedisCall
 from mufakat_server.services.redis.local_reads import LocalReads
 from mufakat_server.services.redis.names import name_of
+from mufakat_server.services.redis.output import Unsent
+from mufakat_server.services.redis.queued import QueuedSize
 from mufakat_server.services.redis.replies import RedisError
-from mufakat_server.services.redis.requests import ARGUMENT_OVERHEAD_BYTES, TOO_LARGE
 from mufakat_server.services.redis.staged_change import RowNotRead
 from mufakat_server.services.redis.staging import StagedChanges
 from mufakat_server.services.redis.table import Arguments, Command, find
@@ -43,7 +44,7 @@ class ClientConnection(Protocol):
 
     def send(self, encoded: bytes) -> None: ...
 
-    def send_ahead(self, encoded: bytes) -> None: ...
+    def send_ahead(self, output: bytes | Unsent) -> None: ...
 
     @property
     def is_holding(self) -> bool: ...
@@ -54,19 +55,13 @@ class ClientConnection(Protocol):
 
     def unsent_bytes(self) -> int: ...
 
+    def unsent_shared_bytes(self) -> int: ...
+
     def push_soon(self, build_message: Callable[[], Any]) -> None: ...
 
     def on_blocked(self) -> None: ...
 
     def abort(self) -> None: ...
-
-
-@dataclass(slots=True)
-class QueuedBytes:
-    """Total memory of the commands that this node's clients have queued with `MULTI`. It is limited, because a
-    client may leave a transaction open for hours."""
-
-    count: int = 0
 
 
 @dataclass(eq=False, slots=True)
@@ -89,7 +84,7 @@ class Session:
     queue: list[tuple[Command, Arguments]] | None = None
     #: True if a command was rejected after `MULTI`, so that `EXEC` must fail.
     is_aborted: bool = False
-    queued_bytes: int = 0
+    queued_size: QueuedSize = field(default_factory=QueuedSize)
     watch: Watch | None = None
     #: The subscribed names by kind (channel, pattern or shard channel). A kind without subscriptions is absent.
     subscriptions: dict[int, dict[bytes, None]] = field(default_factory=dict)
@@ -127,12 +122,9 @@ class Session:
             RedisError: the command was rejected.
             ApiError, RaftError: see `Call.replicate`.
         """
-        if self.tracked is not None and self.queue is None and arguments:
+        if self.tracked is not None and self.queue is None:
             self.tracked.on_command(arguments[0])
         try:
-            if arguments is TOO_LARGE:
-                body_bytes_max = self.call.context.settings.body_bytes_max
-                raise RedisError(f"ERR the command is too large; at most {body_bytes_max} bytes are allowed")
             command = find(arguments)
             if self.has_tokens and command.right != "public":
                 self._check_access(command, arguments)
@@ -231,9 +223,7 @@ class Session:
         self.use_token(None)
 
     def end_transaction(self) -> None:
-        if self.queued_bytes:
-            self.call.context.parts[QueuedBytes].count -= self.queued_bytes
-        self.queue, self.is_aborted, self.queued_bytes = None, False, 0
+        self.queue, self.is_aborted, self.queued_size = None, False, QueuedSize()
         self.unwatch()
 
     def unwatch(self) -> None:
@@ -244,16 +234,7 @@ class Session:
     def _enqueue(self, queue: list[tuple[Command, Arguments]], command: Command, arguments: Arguments) -> str:
         if not command.is_queued:
             raise RedisError(f"ERR {command.name.upper()} is not allowed in MULTI; send it separately")
-        size = ARGUMENT_OVERHEAD_BYTES * (1 + len(arguments)) + sum(map(len, arguments))
-        context = self.call.context
-        if self.queued_bytes + size > context.settings.body_bytes_max:
-            bytes_max = context.settings.body_bytes_max
-            raise RedisError(f"ERR the commands in MULTI exceed {bytes_max} bytes; split the transaction")
-        all_queued = context.parts[QueuedBytes]
-        if all_queued.count + size > context.settings.proposals_bytes_max:
-            raise RedisError("TRYAGAIN the transactions of all clients of this node take too much memory")
-        self.queued_bytes += size
-        all_queued.count += size
+        self.queued_size.add(arguments, limits_of(self.call.context))
         queue.append((command, arguments))
         return "QUEUED"
 

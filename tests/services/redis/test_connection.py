@@ -4,7 +4,8 @@ import asyncio
 
 import pytest
 
-from mufakat_server.raft.errors import OutcomeUnknown
+from mufakat_server.raft.errors import Stopping
+from mufakat_server.raft.node import ENDED_TOPIC
 from mufakat_server.services.api.errors import REFUSALS
 from mufakat_server.services.redis import flow, requests
 from mufakat_server.services.redis.errors import CODES
@@ -74,10 +75,7 @@ async def test_an_oversized_command_after_a_write_gets_its_own_reply(client, mon
 
 async def test_a_small_request_cannot_produce_gigabytes(client):
     await client("SET", "a", b"x" * 1_000_000)
-    assert "together" in await client("MGET", *["a"] * 40)
-    replies = await client.together(("MULTI",), *[("APPEND", "a", "x")] * 100, ("EXEC",))
-    assert len([reply for reply in replies[-1] if isinstance(reply, int)]) < 20
-    assert await client("STRLEN", "a") < 1_000_020
+    assert "MUFAKAT_CACHE_COMMAND_BYTES_MAX" in await client("MGET", *["a"] * 2_000)
 
 
 async def test_a_long_pipeline_yields_to_the_event_loop(redis, client):
@@ -138,7 +136,8 @@ async def test_a_client_over_the_connection_limit_gets_an_error(redis):
 async def test_an_unknown_outcome_closes_the_connection(redis, client, later):
     """Redis clients already handle a lost connection. No later reply is sent, not even an error."""
     client.writer.write(said("PING") + said("SET", "a", 1) + said(*later))
-    redis.cluster.log.broken = OutcomeUnknown("the leader was lost")
+    replica = redis.cluster.replica()
+    replica.before_append = lambda: replica.tell(ENDED_TOPIC, Stopping("the node has stopped"))
 
     assert await client.heard() == "PONG"
     with pytest.raises(asyncio.IncompleteReadError):

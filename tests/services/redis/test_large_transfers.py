@@ -104,8 +104,19 @@ async def test_large_commands_take_turns_within_the_budget(redis, budget):
     await eventually(lambda: not budget.held)
 
 
+async def test_large_transactions_wait_for_each_other_without_a_deadlock(redis, budget):
+    clients = [await redis.connect() for _ in range(5)]
+    commands = [("MULTI",), *[("SET", "a", VALUE[:50_000])] * 80, ("EXEC",)]
+
+    replies = await asyncio.gather(*(client.together(*commands) for client in clients))
+
+    assert [each[-1] for each in replies] == [["OK"] * 80] * 5
+    await eventually(lambda: not budget.held)
+
+
 STALLS = {
     "command": said("ECHO", LARGE)[:-1],
+    "transaction": said("MULTI") + said("SET", "b", VALUE) * 4,
     "reply": said("MGET", *"aaaa") * 2,
 }
 

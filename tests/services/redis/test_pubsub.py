@@ -6,7 +6,7 @@ import pytest
 
 from mufakat_server.raft.errors import NoLeader, Stopping
 from mufakat_server.services.cache.replicated.commands import SetSubscriptions
-from mufakat_server.services.cache.replicated.subscriptions import CHANNEL, MESSAGES_TOPIC
+from mufakat_server.services.cache.replicated.subscriptions import CHANNEL
 from mufakat_server.services.node.leaderless import LEADERLESS_TOPIC
 from mufakat_server.services.redis import deliveries, registry
 from mufakat_server.services.redis.registry import Registry
@@ -271,11 +271,21 @@ async def test_a_large_message_counts_once_for_all_subscribers(redis, client, mo
 
 @pytest.mark.nightly
 @pytest.mark.parametrize(("count", "size"), [(3, 32 << 20), (100_000, 100)])
-async def test_subscribers_get_all_messages_of_a_large_commit(redis, count, size):
+async def test_subscribers_get_all_messages_of_a_script(redis, other, count, size):
     subscribers = [await subscribed(redis, "node2", "PSUBSCRIBE", "n*") for _ in range(3)]
-    payloads = [(b"%d" % number).ljust(size) for number in range(count)]
+    payloads = [b"%06d" % number + bytes(size - 6) for number in range(count)]
+    script = "for n = 0, ARGV[1] - 1 do redis.call('publish', 'news', string.format('%06d', n) .. ARGV[2]) end"
 
-    redis.cluster.replica("node2").tell(MESSAGES_TOPIC, [(CHANNEL, b"news", payload) for payload in payloads])
+    assert await other("EVAL", script, 0, count, bytes(size - 6)) is None
 
     for subscriber in subscribers:
         assert [(await subscriber.heard())[3] for _ in payloads] == payloads
+
+
+@pytest.mark.nightly
+async def test_a_message_may_have_32_mib(redis, other):
+    subscriber, payload = await subscribed(redis, "node3", "SUBSCRIBE", "news"), bytes(32 << 20)
+
+    assert await other("PUBLISH", "news", payload) == 1
+    assert (await subscriber.heard())[2] == payload
+    assert "MUFAKAT_CACHE_VALUE_BYTES_MAX" in await other("PUBLISH", "news", payload + b"x")
