@@ -357,7 +357,7 @@ class RedisConnection(Flow):
                 # A batch does not validate subcommands, so this command must run by itself.
                 break
             size += sum(map(len, following))
-            if size > BYTES_PER_TURN if batch else command.is_read:
+            if size > BYTES_PER_TURN if batch else command.right == "reader":
                 break
             batch.append((command, following))
             following = self._next(session)
