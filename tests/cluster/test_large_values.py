@@ -7,11 +7,13 @@ from urllib.parse import quote
 
 import aiohttp
 import pytest
+import redis
 
 import mufakat
 from mufakat_server.services.cache.databases import name_in
 from mufakat_server.services.launcher.backups import take_backup
 from mufakat_server.services.launcher.lifecycle import Request, down, up
+from mufakat_server.services.launcher.redis_ports import redis_port
 from mufakat_server.services.launcher.restoring import restore_cluster
 from tests.cluster.tools import ask, kill_process_of, replicas_agree, running_cluster, wait_raised, wait_until
 
@@ -19,18 +21,26 @@ pytestmark = [pytest.mark.cluster, pytest.mark.nightly]
 
 KEY_BYTES, VALUE_BYTES = 16 << 10, 32 << 20
 #: The longest stored key: a binary Redis key in another database.
-KEY = name_in(15, b"\xff" * KEY_BYTES)
+REDIS_KEY = b"\xff" * KEY_BYTES
+KEY = name_in(15, REDIS_KEY)
 SLOW = {"headers": {"Mufakat-Timeout-Ms": "30000"}, "timeout_seconds": 40}
 
 
-def test_the_largest_value_survives_a_catch_up_a_restart_and_a_backup(tmp_path):
-    value = {"$bytes": b64encode(random.Random(1).randbytes(VALUE_BYTES)).decode()}
+def test_the_largest_value_and_element_survive_a_catch_up_a_restart_and_a_backup(tmp_path):
+    data = random.Random(1).randbytes(VALUE_BYTES)
+    value = {"$bytes": b64encode(data).decode()}
     settings = {"MUFAKAT_SNAPSHOT_BYTES": str(16 << 20), "MUFAKAT_LOG_RETAINED_BYTES_MAX": "0"}
     settings["MUFAKAT_SNAPSHOT_ENTRIES"] = "50"
 
+    def send(node, *words):
+        port = redis_port(cluster.backend.cluster, cluster.backend.topology.node(node))
+        with redis.Redis("127.0.0.1", port, db=15, socket_timeout=40) as client:
+            return client.execute_command(*words)
+
     def is_intact():
         # Return a bool, because pytest would compare and print the values on a failure.
-        return ask(cluster.port("node3"), f"/cache/read?key={quote(KEY)}", **SLOW)[1]["value"]["value"] == value
+        read = ask(cluster.port("node3"), f"/cache/read?key={quote(KEY)}", **SLOW)[1]["value"]["value"]
+        return read == value and send("node3", "GET", REDIS_KEY) == data == send("node3", "LINDEX", "list", 0)
 
     def has_logged(node, event, index):
         records = [each for each in cluster.log_records(node) if each.get("group") == "cache"]
@@ -43,6 +53,8 @@ def test_the_largest_value_survives_a_catch_up_a_restart_and_a_backup(tmp_path):
     with running_cluster(tmp_path, settings) as cluster:
         wait_raised(cluster.port("node1"))
         kill_process_of(cluster, "node3")
+        ask(cluster.port("node1"), "/cache/incr", {"key": "entries"})
+        send("node1", "RPUSH", "list", data)
         version = ask(cluster.port("node1"), "/cache/put", {"key": KEY, "val": value}, **SLOW)[1]["version"]
         wait_until(is_in_snapshots)
 
