@@ -89,7 +89,7 @@ class Core:
         return self._shared.index if self._shared.way is None or self._shared.way.is_set() else 0
 
     def term_at(self, index: int) -> int:
-        return 1
+        return self.state.term
 
     def cluster_time_ms(self, now_ms: int) -> int:
         return self._shared.time_ms
@@ -229,6 +229,9 @@ class Replica:
         restored = self.log.service.replicated()
         restored.restore(list(self.machine.snapshot()))
         self.machine, self.subscribers = restored, heard
+        for node in self.log.nodes:
+            # A node installs no snapshot during a term in which it leads.
+            node.core.state.term += self.leads
         self.tell(RESTORED_TOPIC, SimpleNamespace(index=self.log.index))
 
     async def read_index(self, deadline_ms: int = 0) -> int:

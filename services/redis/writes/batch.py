@@ -68,11 +68,15 @@ class Batch:
         #: The conditions of the commit: the versions that each command has read, and `Commit.missing`.
         self._versions: list[dict[str, int]] = []
         self.missing: list[tuple[str, int]] = []
-        self.is_full = False
+        self._is_full = False
         self._clients: dict[tuple[Any, ...], RedisCall] = {}
 
     def versions(self) -> Iterator[tuple[str, int]]:
         return (item for versions in self._versions for item in versions.items() if item[1] != CHANGED)
+
+    def takes(self, job: Job) -> bool:
+        """A tracking client gets its own entry, because it recognizes its own changes by their log index."""
+        return not self._is_full and not (self.jobs and (job.request.is_tracked or self.jobs[0].request.is_tracked))
 
     def add(self, job: Job, is_blocked: Callable[[StagedChanges], bool] | None = None) -> Verdict:
         """Runs the commands of a request until the batch is full or a command cannot run now."""
@@ -92,8 +96,8 @@ class Batch:
                 self._accept(request, position, reply, outcomes)
             else:
                 staged.reject()
-            self.is_full = staged.commands >= self._commands_max or staged.steps > SLICE_STEPS
-            if verdict is not Verdict.RAN or self.is_full:
+            self._is_full = staged.commands >= self._commands_max or staged.steps > SLICE_STEPS
+            if verdict is not Verdict.RAN or self._is_full:
                 break
         if verdict is not Verdict.RAN and not reply.outcomes:
             return verdict

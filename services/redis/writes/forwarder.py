@@ -145,8 +145,12 @@ class Forwarder:
         is_decided = large is not None and large.progress.is_decided and large.progress.node == self._node.id
         decided = {reply.number for reply in self._own(large.replies)} if is_decided else set()
         for number in reversed([number for number in self._sent if number not in decided]):
-            self._queued.appendleft(self._sent.pop(number))
-            self._queued[0].since_ms = now_ms
+            pending = self._sent.pop(number)
+            if self._node.closed is None:
+                pending.since_ms = now_ms
+                self._queued.appendleft(pending)
+            else:
+                pending.fail(self._node.closed)
         self._term, self._link, self._withdrawn = term, None, []
 
     def _send(self, leader: str, now_ms: int) -> None:

@@ -104,6 +104,8 @@ class OptimisticWriter:
         self._ran_index = self._node.applier.applied_index
         batch = Batch(self._views.open(), 1 if self._singles else COMMANDS_MAX)
         for job in filter(self._waiting.__contains__, jobs):
+            if not batch.takes(job):
+                break
             job.preset = NO_ARRAY if self._waiting[job].is_withdrawn else None
             verdict = batch.add(job, is_blocked)
             if verdict is Verdict.LONG and not batch.jobs:
@@ -114,7 +116,7 @@ class OptimisticWriter:
                 verdict = await staged.long_run.run(partial(batch.add, job, is_blocked))
             if verdict is Verdict.UNSUPPORTED:
                 self._context.background.start("wait for the log version", self._retry(self._waiting.pop(job)))
-            if verdict is not Verdict.RAN or batch.is_full:
+            if verdict is not Verdict.RAN:
                 break
         return batch
 

@@ -22,10 +22,12 @@ _NO_HOLDERS = Directories().empty
 
 
 class Origin(Struct, eq=False):
-    """One process whose clients have sent requests."""
+    """The requests of one process."""
 
     node: str
     boot: str
+    #: Large requests have their own queue, so that small ones pass them.
+    is_large: bool
     ready: deque[Job]
     seen_index: int = 0
     #: The number of its unapplied batches.

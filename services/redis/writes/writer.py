@@ -33,7 +33,7 @@ from mufakat_server.services.redis.views import Views
 from mufakat_server.services.redis.writes.batch import COMMANDS_MAX, Batch, Job, Verdict
 from mufakat_server.services.redis.writes.effects import commit_of
 from mufakat_server.services.redis.writes.long_write import LongWrite, Phase
-from mufakat_server.services.redis.writes.messages import Request, Requests
+from mufakat_server.services.redis.writes.messages import SECTION_BYTES, Request, Requests
 from mufakat_server.services.redis.writes.reservations import Reservations
 from mufakat_server.services.redis.writes.unapplied import Appended, Origin, Unapplied
 from mufakat_server.services.replicated.envelope import encode_command
@@ -63,7 +63,7 @@ class Writer:
         self._long_interpreter = self._views.new_interpreter()
         self._reservations = Reservations(self._node)
         self._unapplied = Unapplied(self._store)
-        self._origins: dict[tuple[str, str], Origin] = {}
+        self._origins: dict[tuple[str, str, bool], Origin] = {}
         self._blocked: list[Waiting] = []
         self._long: deque[Waiting] = deque()
         self._long_write: LongWrite | None = None
@@ -77,16 +77,18 @@ class Writer:
         self._set_gate()
 
     def accept(self, node: str, message: Requests) -> None:
-        origin = self._origins.get((node, message.boot))
-        if origin is None:
-            origin = self._origins[node, message.boot] = Origin(node, message.boot, deque())
-        origin.seen_index = max(origin.seen_index, message.seen_index)
         for request in message.requests:
+            key = node, message.boot, request.size() > SECTION_BYTES
+            if key not in self._origins:
+                self._origins[key] = Origin(*key, deque())
+            origin = self._origins[key]
+            origin.seen_index = message.seen_index
             origin.ready.append(Job(request, self._kill_script(request) if _is_kill(request) else None))
-        if withdrawn := set(message.withdrawn):
-            waiting = [job for each, job in (*self._blocked, *self._lost, *self._long) if each is origin]
-            for job in (*origin.ready, *waiting):
-                if job.request.number in withdrawn:
+        if withdrawn := {(node, message.boot, number) for number in message.withdrawn}:
+            ready = [(origin, job) for origin in self._origins.values() for job in origin.ready]
+            appended = [(each.origin, job) for each in self._unapplied.batches for job in each.batch.jobs]
+            for origin, job in (*ready, *appended, *self._blocked, *self._lost, *self._long):
+                if (origin.node, origin.boot, job.request.number) in withdrawn:
                     job.preset = NO_ARRAY
             _requeue(self._blocked)
 
@@ -156,8 +158,8 @@ class Writer:
         time_ms = core.cluster_time_ms(now_ms)
         staged = self._views.open(partial(self._unapplied.line, time_ms), time_ms)
         staged.on_listing, staged.will_be_pinned = _list_in_long_run, self._unapplied.pins
-        batch = Batch(staged, 1 if origin.singles else COMMANDS_MAX)
-        while origin.ready and not batch.is_full:
+        batch = Batch(staged, 1 if origin.singles or origin.is_large else COMMANDS_MAX)
+        while origin.ready and batch.takes(origin.ready[0]):
             job = origin.ready.popleft()
             verdict = batch.add(job, self._reservations.blocks if is_large_open else None)
             if verdict is not Verdict.RAN:

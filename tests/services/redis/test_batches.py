@@ -1,16 +1,18 @@
-"""Tests that commands of many clients run in order and share log entries (`services.redis.batches`)."""
+"""Tests that commands of many clients run in order and share log entries (`services.redis.writes`)."""
 
 import asyncio
 
 import pytest
 
-from mufakat_server.raft.errors import NoLeader, NoQuorum
-from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Commit, Put
-from mufakat_server.services.redis.batches import Batches
+from mufakat_server.services.cache.replicated import kept_replies
+from mufakat_server.services.cache.replicated.commands import KEYS_MAX, Put
+from mufakat_server.services.redis.writes.forwarder import Forwarder
+from mufakat_server.services.redis.writes.messages import Request
 from mufakat_server.services.replicated.limits import SetLimits
 from tests.helpers import eventually
-from tests.services.redis.tools import Pushed, Refused, redis_cluster, said
+from tests.services.redis.tools import Pushed, Refused, said
 
+LONG_KEY = "k" * 16_385
 COUNT = "local v = (redis.call('get', KEYS[1]) or 0) + 1 redis.call('set', KEYS[1], v) return v"
 
 
@@ -25,47 +27,22 @@ async def test_concurrent_commands_share_an_entry(redis):
     assert redis.cluster.log.index - before <= 3
 
 
-async def test_a_pipeline_of_any_commands_is_one_entry(redis, client):
+async def test_a_pipeline_continues_after_errors(client):
     """A rejected command has no effect, even if it fails halfway, and does not affect the others."""
-    before = redis.cluster.log.index
-
     told = await client.together(
-        ("SET", "a", "x"), ("SET", "k" * 257, 2), ("SET", "b", 3), ("SET", "c", 4, "EX", "x"), ("GET", "a"),
-        ("INCR", "a"), ("APPEND", "a", "y"), ("NOSUCH",), ("GET", "a"), ("MSET", "b", 7, "k" * 257, 1),
+        ("SET", "a", "x"), ("SET", LONG_KEY, 2), ("SET", "b", 3), ("SET", "c", 4, "EX", "x"), ("GET", "a"),
+        ("INCR", "a"), ("APPEND", "a", "y"), ("NOSUCH",), ("GET", "a"), ("MSET", "b", 7, LONG_KEY, 1),
     )  # fmt: skip
 
     assert (told[::2], [type(each) for each in told[1::2]]) == (["OK", "OK", b"x", 2, b"xy"], [Refused] * 5)
-    assert redis.cluster.log.index - before == 1
     assert await client("MGET", "a", "b", "c") == [b"xy", b"3", None]
 
 
-async def test_a_commit_with_a_lost_result_is_applied_and_published_once(redis, client, other):
-    """When the leader dies, the node resends the commit. The client sees no error and no duplicate effect."""
-    await other("SUBSCRIBE", "news")
-    node = redis.cluster.replica("node1")
-    node.troubles = [node.lose, node.lose]
+async def test_a_pipeline_of_writes_and_reads_is_one_entry(redis, other):
+    before = redis.cluster.log.index
 
-    assert await client.together(("INCR", "a"), ("PUBLISH", "news", 1)) == [1, 1]
-    assert await client.together(("GET", "a"), ("PUBLISH", "news", 2)) == [b"1", 1]
-    assert [(await other.heard())[2] for _ in range(2)] == [b"1", b"2"]
-
-
-async def test_a_partitioned_node_closes_the_connection_without_more_retries(redis, client):
-    """Each retry takes seconds. The node retries during an election, but not when it has no quorum."""
-    node = redis.cluster.replica("node1")
-    node.troubles = [node.lose, NoLeader("none"), NoQuorum("cut off")]
-
-    with pytest.raises(EOFError):
-        await client("INCR", "a")
-
-    assert node.troubles == []
-
-
-async def test_a_commit_that_was_certainly_not_applied_returns_loading(redis, client):
-    redis.cluster.replica("node1").troubles = [NoLeader("none")]
-
-    assert (await client("INCR", "a")).startswith("LOADING")
-    assert await client("INCR", "a") == 1
+    assert await other.together(("SET", "a", 1), ("GET", "a"), ("RPUSH", "b", 1), ("INCR", "a")) == ["OK", b"1", 1, 2]
+    assert redis.cluster.log.index - before == 1
 
 
 async def test_only_the_command_that_exceeds_a_limit_is_rejected(redis):
@@ -93,59 +70,94 @@ async def test_del_handles_more_keys_than_fit_into_one_entry(redis, client):
     assert await client("DBSIZE") == 0
 
 
-async def test_a_read_only_script_needs_no_entry_if_the_line_is_cached_locally(redis, client):
-    redis.cluster.log.apply(Put("a", b"1", "node2"))
-    read = "return redis.call('get', KEYS[1])"
-    for _ in ("loads the script", "reads the line"):
-        assert await client("EVAL", read, 1, "a") == b"1"
+@pytest.mark.parametrize(
+    "commands",
+    [
+        [("EVAL_RO", "return redis.call('get', 'a')", 0)],
+        [("MULTI",), ("GET", "a"), ("LLEN", "b"), ("EXEC",)],
+        [("DBSIZE",)],
+    ],
+)
+async def test_reads_with_unknown_keys_need_no_entry(redis, other, commands):
+    redis.cluster.log.apply(Put("a", b"1", "node3"))
     before = redis.cluster.log.index
 
-    assert await client("EVAL", read, 1, "a") == b"1"
+    assert (await other.together(*commands))[-1] in (b"1", [b"1", 0], 1)
     assert redis.cluster.log.index == before
 
 
-async def test_a_node_that_lost_a_conflict_on_a_key_commits_next(redis, client):
-    """Otherwise a node with a slow link to the leader could lose every conflict."""
-    changes = (("a", b"5", None, (), False),)
-    redis.cluster.log.apply(Commit((("a", 7),), changes, "node2", "node2's commits", 1))
+@pytest.mark.parametrize(("bytes_max", "reply"), [(1000, b"$1\r\n"), (1, b"")], ids=["kept", "forgotten"])
+async def test_a_reply_survives_a_snapshot_or_the_connection_closes(redis, other, monkeypatch, bytes_max, reply):
+    monkeypatch.setattr(kept_replies, "REPLIES_BYTES_MAX", bytes_max)
+    await other("RPUSH", "jobs", "a", "b")
+    node, log = redis.cluster.replica("node2"), redis.cluster.log
 
-    waiting = asyncio.create_task(client("INCR", "a"))
-    batches = redis.cluster.hosts["node1"].parts[Batches]
-    await eventually(lambda: len(batches._idle) < len(batches._senders))
-    redis.cluster.log.apply(Commit((("a", 0),), changes, "node2", "node2's commits", 2))
+    with monkeypatch.context() as patch:
+        patch.setattr(log, "flush", lambda: None)
+        other.writer.write(said("LPOP", "jobs"))
+        await eventually(lambda: log.unapplied)
+    with node.behind_a_snapshot():
+        log.flush()
 
-    assert await waiting == 6
-
-
-async def test_a_node_that_skips_its_turn_blocks_others_only_briefly(redis, client):
-    redis.cluster.log.apply(Commit((("a", 7),), (), "node2", "node2's commits", 1))
-
-    assert await client("INCR", "a") == 1
+    assert await other.reader.readline() == reply
+    assert redis.cluster.machine.line("jobs").value.count == 1
 
 
-async def test_scripts_work_while_a_member_runs_an_earlier_release():
-    """During a rolling upgrade, each node stores scripts locally until all members support replicated scripts."""
-    async with redis_cluster(version=Commit.FIELDS_SINCE["scripts"] - 1) as redis:
-        client, other = await redis.connect("node1"), await redis.connect("node2")
-        digest = await client("SCRIPT", "LOAD", COUNT)
+async def test_replies_are_kept_only_until_their_node_has_them(redis, other):
+    for _ in range(5):
+        await other("INCR", "a")
 
-        assert await client("EVALSHA", digest, 1, "hits") == 1
-        assert (await other("EVALSHA", digest, 1, "hits")).startswith("NOSCRIPT")
-        assert await other("EVAL", COUNT, 1, "hits") == 2
+    assert [each.index for each in redis.cluster.machine.replies.of("node2")[0]] == [redis.cluster.log.index]
 
 
-async def test_small_commits_do_not_wait_for_large_values(redis):
-    way = redis.cluster.log.way = asyncio.Event()
-    clients = [await redis.connect() for _ in range(5)]
-    value = "x" * 100_000
-    large = [asyncio.create_task(client("SET", f"large{key}", value)) for key, client in enumerate(clients[:4])]
-    await eventually(lambda: redis.cluster.machine.statistics().lines == 4)
+async def test_the_node_that_received_a_write_gets_the_line_in_state_m(redis, client, other):
+    await asyncio.gather(client("SET", "a", 1), other("SET", "b", 2))
+    before = redis.cluster.log.index
 
-    small = asyncio.create_task(clients[4]("SET", "small", 1))
-    await eventually(lambda: redis.cluster.machine.statistics().lines == 5)
-    way.set()
+    assert [redis.cluster.machine.line(key).directory.holders for key in "ab"] == [
+        (("node1", "M"),), (("node2", "M"),),
+    ]  # fmt: skip
+    assert (await other("GET", "b"), redis.cluster.log.index) == (b"2", before)
 
-    assert ["OK"] * 5 == await asyncio.gather(*large, small)
+
+@pytest.mark.parametrize(
+    "writes",
+    [
+        [("SET", "k", 5, "PX", 700), ("INCR", "k")],
+        [("PEXPIRE", "k", 300), ("SET", "k", 7, "KEEPTTL")],
+        [("DEL", "k"), ("APPEND", "k", "x")],
+        [("RENAME", "k", "j"), ("RENAME", "j", "k")],
+        [("PERSIST", "k"), ("INCR", "k")],
+    ],
+    ids=lambda writes: writes[0][0],
+)
+async def test_a_batch_sees_what_the_unapplied_batches_will_write(redis, client, other, monkeypatch, writes):
+    log, reader = redis.cluster.log, await redis.connect("node3")
+    read = "EVAL", "return {redis.call('get', 'k'), redis.call('pttl', 'k'), redis.call('pexpiretime', 'k')}", 0
+    await client("SET", "k", 1, "PX", 9000)
+    before, tasks = log.index, []
+
+    with monkeypatch.context() as patch:
+        patch.setattr(log, "flush", lambda: None)
+        for each, words in zip((client, other, reader), (*writes, read), strict=True):
+            tasks.append(asyncio.create_task(each(*words)))
+            await eventually(lambda: len(log.unapplied) == len(tasks))
+        assert not any(task.done() for task in tasks)
+    *_, predicted = await asyncio.gather(*tasks)
+
+    assert log.index - before == 3, "no batch ran twice"
+    assert predicted == await reader(*read)
+
+
+async def test_a_small_write_does_not_wait_for_all_large_values(redis):
+    context, log = redis.cluster.hosts["node1"], redis.cluster.log
+    values = [b"x" * 1_000_000] * 12 + [b"small"]
+    before = log.index
+
+    requests = [Request([[b"SET", b"%d" % number, value]]) for number, value in enumerate(values)]
+    await asyncio.gather(*(context.parts[Forwarder].submit(request).answered for request in requests))
+
+    assert redis.cluster.machine.line("12").version - before <= 2
 
 
 async def test_changes_to_one_key_in_one_entry_are_merged(redis, client):

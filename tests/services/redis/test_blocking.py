@@ -70,7 +70,8 @@ async def test_clients_of_all_nodes_are_served_in_order_of_arrival(redis, client
     assert [int((await each.heard())[1]) for each in blocked] == [*range(6)]
 
 
-async def test_a_new_client_does_not_overtake_a_blocked_one(client, patient, popper):
+async def test_a_new_client_does_not_overtake_a_blocked_one(redis, client, patient, popper):
+    redis.cluster.log.advance(1)
     client.writer.write(said("RPUSH", "jobs", "first") + said("BLPOP", "jobs", 0))
 
     assert await popper.heard() == [b"jobs", b"first"]

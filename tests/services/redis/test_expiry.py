@@ -72,12 +72,12 @@ async def test_key_stays_a_lock_only_if_it_is_set_to_the_same_value(redis, clien
     assert await client("TTL", "k") == left_s
 
 
-async def test_outage_spares_only_locks(redis, client):
+async def test_outage_spares_only_locks(redis, client, other):
     await client.together(("SET", "old", 1, "NX", "EX", 5), ("SET", "counter", 1, "EX", 50))
     await client("RENAME", "old", "lock")
     await client.together(("MULTI",), ("INCR", "counter"), ("SADD", "set", 1), ("EXPIRE", "set", 50), ("EXEC",))
     with redis.cluster.replica().behind_a_snapshot():
-        await client("EXPIRE", "lock", 50)
+        await other("EXPIRE", "lock", 50)
 
     redis.cluster.log.apply(SetClocks(20_000, ()))
     assert [await client("TTL", key) for key in ("lock", "counter", "set")] == [50, 30, 30]

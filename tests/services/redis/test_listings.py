@@ -4,11 +4,9 @@ import asyncio
 
 import pytest
 
-from mufakat_server.services.cache.replicated import key_changes, store
+from mufakat_server.services.cache.replicated import store
 from mufakat_server.services.cache.replicated.commands import Commit, Invalidate, Put, PutMany
-from mufakat_server.services.redis.batch_builder import PHANTOMS_MAX
 from mufakat_server.services.redis.commands import keyspace
-from tests.services.redis.tools import redis_cluster
 
 COUNT_AND_WRITE = "local n = #redis.call('keys', 'a:*') redis.call('set', 'count', n) return n"
 
@@ -37,52 +35,22 @@ async def test_keys_follows_a_change_between_two_pages(redis, client, monkeypatc
     assert [key.decode() for key in await client("KEYS", "*")] == ([] if change == "tag" else ["a", *names[1:]])
 
 
-@pytest.mark.parametrize(
-    ("created", "count", "commits"), [(["a:1"], 1, 2), (["b:1"], 0, 1), (["a:1", "b:1", "b:2"], 1, 2)]
-)
-async def test_script_runs_again_if_a_key_of_its_listing_may_have_appeared(monkeypatch, created, count, commits):
-    monkeypatch.setattr(key_changes, "CHANGES_MAX", 2)
-    async with redis_cluster() as redis:
-        client, log = await redis.connect(), redis.cluster.log
-        redis.cluster.replica().before_append = lambda: [log.apply(Put(key, b"1", "node2")) for key in created]
-        before = log.index
+async def test_a_listing_includes_a_key_whose_entry_was_not_applied_yet(redis, client):
+    redis.cluster.replica().before_append = lambda: redis.cluster.log.apply(Put("a:1", b"1", "node2"))
 
-        assert await client("EVAL", COUNT_AND_WRITE, 0) == count
-        assert log.index - before == len(created) + commits
+    assert await client("EVAL", COUNT_AND_WRITE, 0) == 1
 
 
-async def test_script_with_a_listing_completes_while_http_clients_keep_creating_keys(redis, client):
-    log, replica = redis.cluster.log, redis.cluster.replica()
+async def test_scan_in_a_script_returns_pages_that_can_be_unpacked(redis, client):
+    redis.cluster.log.apply(PutMany(tuple((f"a:{n}", b"1", None, None) for n in range(2500)), "node2"))
+    script = """
+        redis.call('mset', 'a:new', 1, 'b', 1)
+        local at, pages, deleted = '0', 0, 0
+        repeat
+            local page = redis.call('scan', at, 'match', 'a:*')
+            at, pages, deleted = page[1], pages + 1, deleted + redis.call('del', unpack(page[2]))
+        until at == '0'
+        return {pages, deleted, redis.call('keys', '*'), redis.call('dbsize')}
+    """
 
-    def intrude():
-        log.apply(Put(f"a:{log.index}", b"1", "node2"))
-        replica.before_append = intrude
-
-    replica.before_append = intrude
-
-    assert await client("EVAL", COUNT_AND_WRITE, 0) == PHANTOMS_MAX
-
-
-@pytest.mark.parametrize(("ending", "entries"), [("", 0), ("redis.call('set', 'count', n)", 5)])
-async def test_long_listing_is_repeated_only_if_it_writes_and_at_most_twice(redis, client, ending, entries):
-    """Each repetition has two entries, of which the first claims keys."""
-    log, replica, seen = redis.cluster.log, redis.cluster.replica(), []
-    log.apply(PutMany(tuple((f"a:k{n}", b"1", None, None) for n in range(5000)), "node2"))
-
-    def intrude():
-        seen.append(log.apply(Put(f"a:{log.index}", b"1", "node2")))
-        replica.before_append = intrude
-
-    replica.before_append = intrude
-
-    assert await client("EVAL" if ending else "EVAL_RO", f"local n = #redis.call('keys', 'a:*') {ending}", 0) is None
-    assert len(seen) == entries
-
-
-async def test_replica_from_a_snapshot_rejects_the_same_outdated_listing(redis):
-    log = redis.cluster.log
-    commit = Commit((), (), "node1", listed=(log.index, ("a:",)))
-    with redis.cluster.replica().behind_a_snapshot():
-        log.apply(Put("a:1", b"1", "node2"))
-
-    assert [result["ok"] for result in log.apply(commit).values()] == [False] * 3
+    assert await client("EVAL", script, 0) == [3, 2501, [b"b"], 1]

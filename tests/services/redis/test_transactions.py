@@ -51,7 +51,7 @@ async def test_creating_and_removing_a_watched_key_aborts_exec(redis, client, ot
 
 
 @pytest.mark.parametrize(
-    ("keys", "reply", "commits"), [("a", None, 1), ("abcdef", None, 1), ("b", ["OK"], 1), ("bcdef", ["OK"], 2)]
+    ("keys", "reply", "commits"), [("a", None, 2), ("abcdef", None, 2), ("b", ["OK"], 1), ("bcdef", ["OK"], 3)]
 )
 async def test_a_watched_key_is_checked_up_to_the_entry_of_the_transaction(
     redis, client, monkeypatch, keys, reply, commits
@@ -98,7 +98,7 @@ async def test_a_transaction_is_one_entry(redis, client):
 
 async def test_a_failing_command_in_a_transaction_has_no_effect_and_the_others_run(client):
     replies = await client.together(
-        ("SET", "text", "x"), ("MULTI",), ("SET", "a", 1), ("INCR", "text"), ("MSET", "b", 2, "k" * 257, 3),
+        ("SET", "text", "x"), ("MULTI",), ("SET", "a", 1), ("INCR", "text"), ("MSET", "b", 2, "k" * 16_385, 3),
         ("EXEC",),
     )  # fmt: skip
     done, *failed = replies[-1]

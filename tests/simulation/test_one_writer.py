@@ -1,0 +1,205 @@
+"""Tests Redis writes at the leader and large commits on simulated nodes, with faults at chosen moments."""
+
+import asyncio
+import time
+
+import aiohttp
+import pytest
+
+from mufakat_server.services.cache.replicated import large_commits
+from mufakat_server.services.redis import staging
+from mufakat_server.services.redis.long_runs import NeedsLongRun
+from mufakat_server.services.redis.table import COMMANDS, NO_KEYS, Command
+from mufakat_server.services.redis.writes import effects
+from mufakat_server.services.simulation.world import mufakat_world
+from tests.services.redis.tools import said
+from tests.simulation.plan import REDIS_PORT
+from tests.simulation.test_redis_nodes import connect
+
+KEYS = [f"k{number}" for number in range(40)]
+COUNT_ALL = "for _, key in ipairs(KEYS) do redis.call('incr', key) end return redis.call('lpop', 'jobs')"
+
+
+@pytest.fixture
+def world(monkeypatch):
+    """Commands with some dozen keys are large. A script can call `NAP seconds`, which takes simulated time."""
+
+    def nap(staged, arguments):
+        if staged.long_run is None:
+            raise NeedsLongRun
+        staged.long_run.pause(asyncio.ensure_future(asyncio.sleep(float(arguments[1]))))
+
+    monkeypatch.setitem(COMMANDS, b"NAP", Command("nap", 2, "client", NO_KEYS, nap))
+    monkeypatch.setattr(time, "thread_time", lambda: 0.0)
+    monkeypatch.setattr(staging, "SLICE_STEPS", 2_000)
+    monkeypatch.setattr(effects, "PART_WEIGHT", 2_000)
+    monkeypatch.setattr(large_commits, "SETTLED_PER_ENTRY_MAX", 2)
+    with mufakat_world(seed=5, groups=("cache",), settings={"MUFAKAT_REDIS_PORT": str(REDIS_PORT)}) as world:
+        world.until_all_serve()
+        world.sleep(3)
+        yield world
+        assert world.failures == []
+
+
+def roles(world):
+    leader = world.leader("cache")
+    return leader, *(node for node in world.nodes.values() if node is not leader)
+
+
+def store_of(node):
+    return node.context.nodes["cache"].machine.inner
+
+
+async def until(holds):
+    while not holds():  # noqa: ASYNC110 - `eventually` polls more slowly than the simulated network
+        await asyncio.sleep(0.00005)
+
+
+async def timed(awaitable):
+    began = asyncio.get_running_loop().time()
+    return await awaitable, asyncio.get_running_loop().time() - began
+
+
+async def post(world, node, path, **body):
+    async with aiohttp.ClientSession() as session, session.post(world.url(node.name) + path, json=body) as response:
+        return await response.json()
+
+
+async def start_script(node, before, seconds, after=""):
+    """Returns the task of a script that is in the middle of its nap."""
+    task = asyncio.create_task((await connect(node))("EVAL", f"{before} redis.call('nap', {seconds}) {after}", 0))
+    await asyncio.sleep(0.05)
+    return task
+
+
+MOMENTS = {
+    "begun": lambda store: store.large is not None,
+    "staging": lambda store: store.large is not None and store.large.changes,
+    "decided": lambda store: store.unsettled,
+    "settled": lambda store: store.large is None and store.line("k0"),
+}
+
+
+@pytest.mark.parametrize("fault", ["kill", "freeze", "stop"])
+@pytest.mark.parametrize("moment", MOMENTS)
+def test_a_large_commit_runs_once_and_keeps_its_reply_when_the_leader_fails(world, moment, fault):
+    leader, origin, third = roles(world)
+
+    async def run():
+        client = await connect(origin)
+        await client("RPUSH", "jobs", "first", "second")
+        reply = asyncio.create_task(client("EVAL", COUNT_ALL, len(KEYS), *KEYS))
+        await until(lambda: MOMENTS[moment](store_of(leader)))
+        getattr(leader, fault)()
+        return await reply, await (await connect(third))("MGET", *KEYS)
+
+    assert world.run(run()) == (b"first", [b"1"] * len(KEYS))
+
+
+def test_no_reader_sees_an_old_key_after_a_new_one(world):
+    leader, origin, third = roles(world)
+
+    async def run():
+        client, reader = await connect(origin), await connect(third)
+        await client("MSET", *(word for key in KEYS[1:] for word in (key, 0)))
+        await reader("MGET", *KEYS)
+        reads = [("GET", "k0"), ("GET", "k1"), ("DBSIZE",), ("KEYS", "k0"), ("EXISTS", "k0", "k39")]
+        readers = [await connect(third) for _ in reads]
+        client.writer.write(said("EVAL", COUNT_ALL, len(KEYS), *KEYS))
+        await until(lambda: store_of(third).unsettled)
+        assert await reader("GET", "k39") == b"1"
+        assert "k1" in store_of(leader).unsettled
+        return await asyncio.gather(*(each(*words) for each, words in zip(readers, reads, strict=True)))
+
+    assert world.run(run()) == [b"1", b"1", 40, [b"k0"], 2]
+
+
+@pytest.mark.parametrize("place", [0, 2], ids=["leader", "follower"])
+def test_only_writes_of_the_keys_and_patterns_of_a_long_script_wait(world, place):
+    node = roles(world)[place]
+
+    async def run():
+        clients = [await connect(node) for _ in range(4)]
+        await post(world, node, "/cache/put", key="tagged", val=1, tags=["t"])
+        uses = "redis.call('incr', 'a') redis.call('get', 'tagged') redis.call('keys', '*:x')"
+        script = await start_script(roles(world)[1], uses, 0.5, "return redis.call('mget', 'a', 'b', 'tagged')")
+        passing = [clients[0]("SET", "b", 7), clients[1]("GET", "a"), post(world, node, "/cache/incr", key="c")]
+        waiting = [clients[2]("INCR", "a"), clients[3]("SET", "new:x", 1)]
+        passed = await asyncio.gather(*map(timed, passing))
+        waiting += [post(world, node, "/cache/incr", key="a"), post(world, node, "/cache/invalidate", tag="t")]
+        waited = await asyncio.gather(*map(timed, waiting))
+        assert max(seconds for _, seconds in passed) < 0.05 < 0.3 < min(seconds for _, seconds in waited)
+        return await script, await clients[0]("MGET", "a", "tagged")
+
+    assert world.run(run()) == ([b"1", b"7", b"1"], [b"3", None])
+
+
+def test_redis_clients_outwait_a_very_long_script_and_http_writers_are_told_to_retry(world):
+    _, origin, third = roles(world)
+
+    async def run():
+        script = await start_script(origin, "redis.call('incr', 'a')", 12, "return 'done'")
+        waiting = (await connect(third))("INCR", "a")
+        return await asyncio.gather(script, waiting, post(world, third, "/cache/incr", key="a"))
+
+    done, count, rejection = world.run(run())
+    assert (done, count, rejection["reason"]) == (b"done", 2, "overloaded")
+
+
+def test_a_key_does_not_expire_under_a_script(world):
+    _, origin, third = roles(world)
+
+    async def run():
+        reader = await connect(third)
+        await reader.together(("SET", "a", 1, "PX", 200), ("SET", "b", 2, "PX", 200), ("SET", "c", 3, "PX", 200))
+        ending = "redis.call('persist', 'a') return redis.call('mget', 'a', 'b')"
+        script = await start_script(origin, "redis.call('get', 'a')", 3, ending)
+        await asyncio.sleep(0.3)
+        assert (await reader("GET", "c"), script.done()) == (None, False)
+        return await reader("GET", "a"), await script, await reader("GET", "b")
+
+    assert world.run(run()) == (b"1", [b"1", b"2"], None)
+
+
+def test_a_client_that_leaves_while_it_waits_for_a_script_pops_nothing(world):
+    _, origin, third = roles(world)
+
+    async def run():
+        client, worker = await connect(third), await connect(third)
+        await client("RPUSH", "jobs", "job")
+        script = await start_script(origin, "redis.call('llen', 'jobs')", 1)
+        worker.writer.write(said("BLPOP", "jobs", 0))
+        await asyncio.sleep(0.2)
+        worker.writer.close()
+        await script
+        return await client("LPOP", "jobs")
+
+    assert world.run(run()) == b"job"
+
+
+def test_http_and_redis_clients_share_a_hot_key(world):
+    leader, origin, _ = roles(world)
+
+    async def by_http():
+        for _ in range(15):
+            assert (await post(world, leader, "/cache/incr", key="hot"))["ok"]
+
+    async def run():
+        client, others = await connect(origin), asyncio.gather(*(by_http() for _ in range(8)))
+        slowest = max([(await timed(client("INCR", "hot")))[1] for _ in range(10)])
+        await others
+        return await client("GET", "hot"), slowest < 0.03
+
+    assert world.run(run()) == (b"130", True)
+
+
+def test_a_leader_stops_during_a_script_of_its_own_client(world):
+    leader, other, _ = roles(world)
+
+    async def run():
+        script = await start_script(leader, "redis.call('set', 'a', 1)", 10)
+        leader.stop()
+        assert (await script).startswith("READONLY")
+        return await (await connect(other))("INCR", "a")
+
+    assert world.run(run()) == 1
