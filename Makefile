@@ -51,7 +51,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: monitoring dashboards dashboard-pictures
 .PHONY: sim sim-selftest sim-shell sim-shell-selftest fuzz-stream fuzz-http fuzz-lua
 .PHONY: bench bench-report bench-locust bench-compare bench-peers bench-redis bench-calls bench-memory bench-entries bench-rounds bench-scripts bench-bounds bench-snapshot bench-network bench-cache
-.PHONY: bench-busy bench-limited
+.PHONY: bench-busy bench-limited bench-writer
 .PHONY: chaos-clients chaos-library chaos-operator chaos-upgrade soak
 .PHONY: base-image release lock clean
 
@@ -174,6 +174,9 @@ bench-limited: $(DEV)  ## count elections in containers with 0.2 processors each
 
 bench-redis: $(DEV)  ## run `redis-benchmark` alternately against a node and Redis: SECONDS=per run
 	@$(BIN)/python -m bench.redis_benchmark $(if $(SECONDS),--seconds $(SECONDS))
+
+bench-writer: $(DEV)  ## measure a hot Redis key through all nodes, and other clients beside a long script
+	$(BIN)/python -m bench.one_writer
 
 bench-report: $(DEV)  ## update the tables of docs/performance.md from the latest results
 	@$(BIN)/python -m bench.report

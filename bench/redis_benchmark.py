@@ -87,8 +87,8 @@ def compare(ports: tuple[int, int], words: Sequence[str], rounds: int, seconds: 
 
 
 @contextmanager
-def cluster_of(checkout: Path) -> Iterator[int]:
-    """Runs three nodes with the code of `checkout`, and yields the Redis port of the cache's leader."""
+def cluster_of(checkout: Path) -> Iterator[list[int]]:
+    """Runs three nodes with the code of `checkout`, and yields their Redis ports. The cache's leader is first."""
     addresses = free_addresses(6)
     nodes, ports = addresses[:3], [port for _, port in addresses[3:]]
     mufakat = programs(checkout) / "mufakat"
@@ -98,7 +98,7 @@ def cluster_of(checkout: Path) -> Iterator[int]:
     ):
         # The first entries of a new log are slower.
         time.sleep(1)
-        yield ports[nodes.index(leader_first(nodes, WRITE)[0])]
+        yield [ports[nodes.index(node)] for node in leader_first(nodes, WRITE)]
 
 
 def main() -> int:
@@ -110,10 +110,10 @@ def main() -> int:
     options = parser.parse_args()
     with ExitStack() as stack:
         if options.base:
-            their_port = stack.enter_context(cluster_of(stack.enter_context(temporary_worktree(options.base))))
+            their_port = stack.enter_context(cluster_of(stack.enter_context(temporary_worktree(options.base))))[0]
         else:
             [(_, their_port)] = stack.enter_context(Redis(replicated=False).running(1))
-        ports = stack.enter_context(cluster_of(HERE)), their_port
+        ports = stack.enter_context(cluster_of(HERE))[0], their_port
         for port in ports:
             # Create the keys for the reads. A write also leaves the value in the node's local cache.
             per_second(port, ("-t", "set"), 20 * KEYS)
