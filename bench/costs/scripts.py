@@ -57,7 +57,7 @@ class TimedRun(LongRun):
         super().__init__()
         self.slices_s: list[float] = []
 
-    def pause(self) -> None:
+    def pause(self, until: object = None) -> None:
         self.slices_s.append(self.cpu_s() - self.resumed_s)
         self.resumed_s = self.cpu_s()
 

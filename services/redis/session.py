@@ -34,7 +34,6 @@ READ_KEYS_MAX = 10_000
 _WHILE_SUBSCRIBED = frozenset(
     {"subscribe", "psubscribe", "ssubscribe", "unsubscribe", "punsubscribe", "sunsubscribe", "ping", "quit", "reset"}
 )
-ZADD_FLAGS = frozenset({b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"})
 
 
 class ClientConnection(Protocol):

@@ -83,6 +83,13 @@ def append_as_leader(node: "RaftNode", command: Command) -> None:
     node.wake()
 
 
+def append_encoded(node: "RaftNode", data: bytes, version: int, asker: str) -> int:
+    """Works like `append_as_leader` in an open term, for an encoded command of this log version. A client of the
+    node `asker` waits for it. Returns the log index. Outside a turn, the caller must wake the node."""
+    assert version <= node.machine.version
+    return node.core.propose([data], node.core.now_ms, asker)
+
+
 def encode_command(
     command: Command, *, idempotency_key: str | None = None, fingerprint: bytes | None = None
 ) -> bytes:

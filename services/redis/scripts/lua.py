@@ -19,7 +19,8 @@ from mufakat_server.services.redis.long_runs import NeedsLongRun
 from mufakat_server.services.redis.replies import OK, REDIS_VERSION, RedisError, encode_in_pieces
 from mufakat_server.services.redis.scripts.calls import call
 from mufakat_server.services.redis.scripts.results import apply_tokens, line_of
-from mufakat_server.services.redis.staging import StagedChanges, TooMuchWork
+from mufakat_server.services.redis.staged_change import TooMuchWork
+from mufakat_server.services.redis.staging import StagedChanges
 
 #: Maximum total CPU time of the scripts in the first attempt at a command or transaction.
 TIME_MS_MAX = 15

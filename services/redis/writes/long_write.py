@@ -23,7 +23,7 @@ from mufakat_server.services.redis.writes.batch import Batch, Job
 from mufakat_server.services.redis.writes.effects import parts_of
 from mufakat_server.services.redis.writes.reservations import LISTINGS_MAX, Reservations
 from mufakat_server.services.redis.writes.unapplied import Origin
-from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.envelope import append_encoded, encode_command
 
 #: A larger part has one large value or element, and is replicated in pieces.
 PART_BYTES_MAX = 2 << 20
@@ -117,7 +117,7 @@ class LongWrite:
         core = self._node.core
         while core.state.term == self._term:
             try:
-                self.last_index = core.propose([data], core.now_ms, self.origin.node)
+                self.last_index = append_encoded(self._node, data, BeginLarge.SINCE, self.origin.node)
             except ProposalRefused:
                 self._wait_turn()
             else:

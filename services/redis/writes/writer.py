@@ -23,7 +23,7 @@ from mufakat_server.raft.core.types import NOT_OPEN
 from mufakat_server.services.api.errors import refused
 from mufakat_server.services.cache import GROUP
 from mufakat_server.services.cache.replicated.commands import SettleLarge
-from mufakat_server.services.cache.replicated.machine import CacheMachine
+from mufakat_server.services.cache.replicated.store import LineStore
 from mufakat_server.services.node.context import NodeContext
 from mufakat_server.services.redis.errors import from_api
 from mufakat_server.services.redis.long_runs import NeedsLongRun
@@ -33,10 +33,10 @@ from mufakat_server.services.redis.views import Views
 from mufakat_server.services.redis.writes.batch import COMMANDS_MAX, Batch, Job, Verdict
 from mufakat_server.services.redis.writes.effects import commit_of
 from mufakat_server.services.redis.writes.long_write import LongWrite, Phase
-from mufakat_server.services.redis.writes.messages import SECTION_BYTES, Request, Requests
+from mufakat_server.services.redis.writes.messages import ONE_WRITER_SINCE, SECTION_BYTES, Request, Requests
 from mufakat_server.services.redis.writes.reservations import Reservations
 from mufakat_server.services.redis.writes.unapplied import Appended, Origin, Unapplied
-from mufakat_server.services.replicated.envelope import encode_command
+from mufakat_server.services.replicated.envelope import append_encoded, encode_command
 
 #: Maximum number of unapplied batches of one origin. Two keep the nodes busy; more would only make them smaller.
 BATCHES_MAX = 2
@@ -58,7 +58,7 @@ class Writer:
     def __init__(self, context: NodeContext) -> None:
         self._context = context
         self._node = context.nodes[GROUP]
-        self._store: CacheMachine = self._node.machine.inner
+        self._store: LineStore = self._node.machine.inner
         self._views: Views = context.parts[Views]
         self._long_interpreter = self._views.new_interpreter()
         self._reservations = Reservations(self._node)
@@ -136,7 +136,8 @@ class Writer:
             if core.cluster_time_ms(now_ms) - core.log.last_time_ms >= PROGRESS_MS:
                 core.propose_advance(now_ms)
         elif self._store.large is not None and applied_index >= self._large_index:
-            self._large_index = core.propose([encode_command(SettleLarge())], now_ms, self._store.large.progress.node)
+            asker = self._store.large.progress.node
+            self._large_index = append_encoded(self._node, encode_command(SettleLarge()), ONE_WRITER_SINCE, asker)
 
     def _is_large_open(self) -> bool:
         is_unapplied = self._node.applier.applied_index < self._large_index
@@ -154,8 +155,7 @@ class Writer:
     # Batches
 
     def _run_batch(self, origin: Origin, now_ms: int, is_large_open: bool) -> None:
-        core = self._node.core
-        time_ms = core.cluster_time_ms(now_ms)
+        time_ms = self._node.core.cluster_time_ms(now_ms)
         staged = self._views.open(partial(self._unapplied.line, time_ms), time_ms)
         staged.on_listing, staged.will_be_pinned = _list_in_long_run, self._unapplied.pins
         batch = Batch(staged, 1 if origin.singles or origin.is_large else COMMANDS_MAX)
@@ -169,7 +169,7 @@ class Writer:
             self._long += [(origin, job) for job in batch.jobs]
         elif batch.jobs:
             try:
-                index = core.propose([data], now_ms, origin.node)
+                index = append_encoded(self._node, data, ONE_WRITER_SINCE, origin.node)
             except ProposalRefused:
                 origin.ready.extendleft(reversed(batch.jobs))
                 raise
